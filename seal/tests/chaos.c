@@ -10,6 +10,7 @@
  *                 "leak 64 C_Encrypt"     calls lose 64 MiB
  *                 "sessions 3"            the token has 3 sessions, says so and refuses more
  *                 "flags 0x40000"         the token has these flags, too
+ *                 "flags 0x40 bad clock"  it has a clock, which tells the time as opencryptoki 3.8 does
  *                 "cut"                   every call answers CKR_DEVICE_ERROR; afterwards old sessions stay dead
  *                 "gcm written"           AES-GCM takes an IV of zeros only, and writes its own over it
  *                 "gcm appended 16"       AES-GCM takes no IV, and appends its own of 16 bytes
@@ -160,6 +161,8 @@ static void account(int at, word b) {
   /* ulMaxSessionCount lies behind four texts (96 bytes) and the flags. */
   if (at == AT_C_GetTokenInfo && limit) *(word *)(b + 96 + sizeof(word)) = limit;
   if (at == AT_C_GetTokenInfo && sscanf(order, "flags %li", (long *)&flags) == 1) *(word *)(b + 96) |= flags;
+  /* utcTime lies behind the texts, eleven numbers and two versions. */
+  if (at == AT_C_GetTokenInfo && strstr(order, "bad clock")) memcpy((char *)b + 96 + 11 * sizeof(word) + 4, "12:00:00        ", 16);
 }
 
 struct gcm { unsigned char *iv; word iv_len, iv_bits; void *aad; word aad_len, tag_bits; };

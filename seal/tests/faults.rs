@@ -211,6 +211,24 @@ fn a_locked_token_is_said_so_and_waited_for() {
 }
 
 #[test]
+fn a_bad_clock_does_not_hide_the_last_try() {
+    isolated("a_bad_clock_does_not_hide_the_last_try", |token| {
+        block_on(async {
+            token.order("flags 0x20040 bad clock");
+            let hsm = Hsm::start(token.chaos_config()).unwrap();
+            let health = settled(&hsm).await;
+            assert!(
+                health.to_string().contains("would lock the token"),
+                "{health}"
+            );
+            assert_eq!(token.calls("C_Login"), 0);
+            token.order("flags 0x40 bad clock");
+            until(&hsm, "a login elsewhere", is_ok).await;
+        });
+    });
+}
+
+#[test]
 fn somebody_elses_wrong_pin_holds_us_back() {
     isolated("somebody_elses_wrong_pin_holds_us_back", |token| {
         let failed = std::process::Command::new("pkcs11-tool")

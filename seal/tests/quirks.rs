@@ -192,7 +192,7 @@ fn a_module_that_does_not_start_gets_advice() {
         block_on(async {
             token.order("cut");
             let hsm = Hsm::start(token.chaos_config()).unwrap();
-            for (code, advice) in [("0x2", "PrivateIPC"), ("0x7", "x-init-reserved")] {
+            for (code, advice) in [("0x2", "PrivateIPC"), ("0x7", "module_parameters")] {
                 token.order(&format!("rv {code} C_Initialize"));
                 until(&hsm, advice, |h| h.to_string().contains(advice)).await;
             }

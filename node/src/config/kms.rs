@@ -49,6 +49,7 @@ fn library(
     let path = section
         .take_string("library", report)
         .filter(|path| path.value.contains('/'));
+    let module_parameters = section.take_string("module_parameters", report);
     let max_parallel = section.take_number("max_parallel", 1..=64, report);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let name = name
@@ -61,6 +62,7 @@ fn library(
         guards: data_dir.join(GUARDS).join(&name),
         name,
         path: path.value.into(),
+        module_parameters: module_parameters.map(|text| text.value),
         max_parallel: max_parallel
             .and_then(|most| most.try_into().ok())
             .unwrap_or(DEFAULT_MAX_PARALLEL),

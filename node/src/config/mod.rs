@@ -352,6 +352,8 @@ impl Seal {
 pub(crate) struct HsmSeal {
     /// The PKCS#11 module; its path holds a `/`.
     pub(crate) lib: PathBuf,
+    /// A text for C_Initialize.
+    pub(crate) module_parameters: Option<String>,
     /// Slot number. At least one of slot, token label and serial is set.
     pub(crate) slot: Option<u64>,
     /// Label of the token.

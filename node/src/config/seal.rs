@@ -174,6 +174,7 @@ fn pkcs11(
     };
     pkcs11_uri::expand(&mut reader);
     let lib = lib(&mut reader);
+    let module_parameters = reader.text("module_parameters", "MODULE_PARAMETERS");
     let slot_text = reader.text("slot", "SLOT");
     let slot = slot_text
         .as_ref()
@@ -234,6 +235,7 @@ fn pkcs11(
     section.finish(known::SEAL, report);
     Some(Seal::Pkcs11(Box::new(HsmSeal {
         lib: lib?,
+        module_parameters: module_parameters.map(|text| text.value),
         slot,
         token_label: token_label.map(|label| label.value),
         token_filter,

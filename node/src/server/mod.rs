@@ -269,6 +269,7 @@ fn seal(configured: &Seal, config: &Config) -> hsm::Seal {
 fn hsm_config(seal: &HsmSeal, config: &Config) -> HsmConfig {
     HsmConfig {
         lib: seal.lib.clone(),
+        module_parameters: seal.module_parameters.clone(),
         slot: seal.slot,
         token_label: seal.token_label.clone(),
         token_filter: seal.token_filter.clone(),

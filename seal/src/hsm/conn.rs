@@ -109,11 +109,10 @@ pub(super) fn to_error(fault: Fault) -> HsmError {
     }
 }
 
-/// Loads the PKCS#11 library.
-pub(super) fn load(lib: &Path) -> Result<Pkcs11, HsmError> {
-    let path = checked_path(lib)?;
+/// Loads the PKCS#11 library at a [`checked_path`].
+pub(super) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
     let shown = path.display();
-    Pkcs11::new(&path).map_err(|error| {
+    Pkcs11::new(path).map_err(|error| {
         misconfigured(match &error {
             Pkcs11Error::MissingSymbol(_) => {
                 format!("{shown} is a library, but no PKCS#11 module (it has no C_GetFunctionList)")
@@ -139,7 +138,7 @@ pub(super) fn load(lib: &Path) -> Result<Pkcs11, HsmError> {
 }
 
 /// A library runs with our rights, so its path must be a real one that not everybody may write to.
-fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
+pub(super) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
     if !lib.as_os_str().as_encoded_bytes().contains(&b'/') {
         return Err(misconfigured(format!(
             "the module path `{}` has no `/`; give the whole path",
@@ -164,8 +163,11 @@ fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
 }
 
 /// C_Initialize.
-pub(super) fn initialize(pkcs11: &Pkcs11) -> Result<Locking, HsmError> {
-    let init = |flags| pkcs11.initialize(CInitializeArgs::new(flags));
+pub(super) fn initialize(pkcs11: &Pkcs11, parameters: Option<&str>) -> Result<Locking, HsmError> {
+    let init = |flags| match parameters {
+        Some(parameters) => strongroom_seal_ffi::initialize_with(pkcs11, flags, parameters),
+        None => pkcs11.initialize(CInitializeArgs::new(flags)),
+    };
     match init(CInitializeFlags::OS_LOCKING_OK) {
         Ok(()) => Ok(Locking::Module),
         Err(Pkcs11Error::Pkcs11(RvError::CantLock, _)) => init(CInitializeFlags::empty())
@@ -180,8 +182,7 @@ fn not_initialized(error: &Pkcs11Error) -> HsmError {
     let code = brief(error);
     if matches!(error, Pkcs11Error::Pkcs11(RvError::ArgumentsBad, _)) {
         return misconfigured(format!(
-            "the module wants parameters of its own to start ({code}), as NSS does; load it through p11-kit-proxy, and give them \
-             there as x-init-reserved"
+            "the module wants other parameters to start ({code}); NSS needs module_parameters, most others refuse them"
         ));
     }
     unavailable(format!(
@@ -191,18 +192,15 @@ fn not_initialized(error: &Pkcs11Error) -> HsmError {
 }
 
 /// What the guard knows a token by.
-fn token_name(slot: Slot, info: Option<&TokenInfo>) -> String {
-    match info {
-        Some(info) => format!("{}\n{}", info.serial_number(), token::trimmed(info.label())),
-        None => format!("slot {}", slot.id()),
-    }
+fn token_name(info: &TokenInfo) -> String {
+    format!("{}\n{}", info.serial_number(), token::trimmed(info.label()))
 }
 
 /// Opens the session that carries the login and logs in, if `guard` allows it.
 pub(super) fn log_in(
     pkcs11: &Pkcs11,
     slot: Slot,
-    info: Option<&TokenInfo>,
+    info: &TokenInfo,
     shared: &Shared,
     pin: &SecretString,
     guard: &mut PinGuard,
@@ -214,7 +212,7 @@ pub(super) fn log_in(
         other => other,
     }
     .map_err(|error| to_error(error.into()))?;
-    let token = token_name(slot, info);
+    let token = token_name(info);
     let flags = if shared.config.ignore_pin_flags {
         Flags::Good
     } else {
@@ -238,11 +236,6 @@ pub(super) fn log_in(
         None => guard.begin(&token, pin, flags)?,
         Some(client) => guard.begin_for_client(&token, pin, flags, client.is_new)?,
     };
-    if flags == Flags::Unread {
-        tracing::warn!(
-            "what the token says about wrong PINs cannot be read: a wrong PIN in the configuration is tried once, even if that is the last try"
-        );
-    }
     shared.login_pending(true);
     let answer = match client {
         // It counts as a try here, so that the seal's PIN cannot be guessed, and not at the token.

@@ -10,6 +10,7 @@
 
 use std::{
     collections::VecDeque,
+    path::PathBuf,
     sync::{Arc, Mutex, PoisonError, atomic::Ordering},
     time::{Duration, Instant},
 };
@@ -54,6 +55,8 @@ pub(super) struct Connector {
     shared: Arc<Shared>,
     sender: async_channel::WeakSender<Job>,
     module: Option<Pkcs11>,
+    /// Where it was loaded from: the configured path may be a link, and lead elsewhere by now.
+    lib: PathBuf,
     initialized: bool,
     /// Carries the login of the context.
     login: Option<Session>,
@@ -99,6 +102,7 @@ impl Connector {
             shared,
             sender,
             module: None,
+            lib: PathBuf::new(),
             initialized: false,
             login: None,
             pinned,
@@ -247,13 +251,14 @@ impl Connector {
             Some(module) => module.clone(),
             None => {
                 self.enter();
-                let module = conn::load(&self.shared.config.lib)?;
+                self.lib = conn::checked_path(&self.shared.config.lib)?;
+                let module = conn::load(&self.lib)?;
                 self.module = Some(module.clone());
                 module
             }
         };
         self.enter();
-        self.locking = conn::initialize(&module)?;
+        self.locking = conn::initialize(&module, self.shared.config.module_parameters.as_deref())?;
         self.initialized = true;
         self.epoch += 1;
         let token = self.log_in(&module)?;
@@ -263,7 +268,7 @@ impl Connector {
     /// Finds the token and logs in; the login lasts as long as its session.
     fn log_in(&mut self, module: &Pkcs11) -> Result<Token, HsmError> {
         self.enter();
-        let (slot, info) = token::find(module, &self.shared.config)?;
+        let (slot, info) = token::find(module, &self.lib, &self.shared.config)?;
         self.enter();
         let session = {
             let pin = self
@@ -272,19 +277,12 @@ impl Connector {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
             let pin = pin.as_ref().ok_or_else(stopping)?;
-            conn::log_in(
-                module,
-                slot,
-                info.as_ref(),
-                &self.shared,
-                pin,
-                &mut self.guard,
-            )?
+            conn::log_in(module, slot, &info, &self.shared, pin, &mut self.guard)?
         };
         self.login = Some(session);
         Ok(Token {
             slot,
-            few_sessions: info.is_some_and(|info| self.has_few_sessions(&info)),
+            few_sessions: self.has_few_sessions(&info),
         })
     }
 

@@ -56,8 +56,6 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
 /// What the token says about its user PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Flags {
-    /// Nothing that can be read.
-    Unread,
     /// No wrong PIN since the last good login.
     Good,
     /// A wrong PIN was entered since.
@@ -68,13 +66,15 @@ pub(super) enum Flags {
 }
 
 impl Flags {
-    pub(super) fn of(info: Option<&TokenInfo>) -> Self {
-        match info {
-            None => Self::Unread,
-            Some(info) if info.user_pin_locked() => Self::Locked,
-            Some(info) if info.user_pin_final_try() => Self::FinalTry,
-            Some(info) if info.user_pin_count_low() => Self::CountLow,
-            Some(_) => Self::Good,
+    pub(super) fn of(info: &TokenInfo) -> Self {
+        if info.user_pin_locked() {
+            Self::Locked
+        } else if info.user_pin_final_try() {
+            Self::FinalTry
+        } else if info.user_pin_count_low() {
+            Self::CountLow
+        } else {
+            Self::Good
         }
     }
 }
@@ -118,13 +118,10 @@ fn verdict(record: Record, flags: Flags) -> Result<(), Objection> {
         (_, Flags::Locked) => Err(Objection::Locked),
         (Record::UnsettledAgain, _) => Err(Objection::Unclear),
         (_, Flags::FinalTry) => Err(Objection::LastTry),
-        (Record::Unsettled, Flags::CountLow | Flags::Unread) => Err(Objection::Unclear),
+        (Record::Unsettled, Flags::CountLow) => Err(Objection::Unclear),
         (Record::Clean, Flags::CountLow) => Err(Objection::OthersWrongPin),
-        (Record::Unsettled, Flags::Good)
-        | (Record::Clean, Flags::Good | Flags::Unread)
-        | (Record::OthersRefused | Record::Reset, Flags::Good | Flags::Unread | Flags::CountLow) => {
-            Ok(())
-        }
+        (Record::Unsettled | Record::Clean, Flags::Good)
+        | (Record::OthersRefused | Record::Reset, Flags::Good | Flags::CountLow) => Ok(()),
     }
 }
 
@@ -637,24 +634,18 @@ mod tests {
     #[test]
     fn verdicts() {
         use Objection as O;
-        let flags = [
-            Flags::Unread,
-            Flags::Good,
-            Flags::CountLow,
-            Flags::FinalTry,
-            Flags::Locked,
-        ];
+        let flags = [Flags::Good, Flags::CountLow, Flags::FinalTry, Flags::Locked];
         let (last, locked, unclear) = (Err(O::LastTry), Err(O::Locked), Err(O::Unclear));
         let ok = Ok(());
         #[rustfmt::skip]
         let table = [
-            // by flags:               unread   good     count low                final try  locked
-            (Record::Clean,          [ok,      ok,      Err(O::OthersWrongPin), last,      locked]),
-            (Record::OthersRefused,  [ok,      ok,      ok,                     last,      locked]),
-            (Record::Reset,          [ok,      ok,      ok,                     last,      locked]),
-            (Record::Unsettled,      [unclear, ok,      unclear,                last,      locked]),
-            (Record::UnsettledAgain, [unclear, unclear, unclear,                unclear,   locked]),
-            (Record::Refused,        [Err(O::Refused); 5]),
+            // by flags:               good     count low                final try  locked
+            (Record::Clean,          [ok,      Err(O::OthersWrongPin), last,      locked]),
+            (Record::OthersRefused,  [ok,      ok,                     last,      locked]),
+            (Record::Reset,          [ok,      ok,                     last,      locked]),
+            (Record::Unsettled,      [ok,      unclear,                last,      locked]),
+            (Record::UnsettledAgain, [unclear, unclear,                unclear,   locked]),
+            (Record::Refused,        [Err(O::Refused); 4]),
         ];
         for (record, row) in table {
             for (flags, want) in flags.into_iter().zip(row) {

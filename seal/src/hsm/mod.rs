@@ -87,6 +87,8 @@ const MAX_THREADS: usize = 64;
 pub struct HsmConfig {
     /// Path of the PKCS#11 module; must contain a `/`.
     pub lib: PathBuf,
+    /// A text for C_Initialize, which NSS needs.
+    pub module_parameters: Option<String>,
     /// Slot number. Numbers move with some modules: prefer the label.
     pub slot: Option<u64>,
     /// Label of the token.

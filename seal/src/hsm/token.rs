@@ -4,6 +4,8 @@
 //! - Everything that the configuration says of the token must fit, and fit one only: the PIN must not reach another.
 //! - A token that fails to describe itself is in trouble, not nameless: the PIN guard would not know it again.
 
+use std::path::Path;
+
 use cryptoki::{
     context::Pkcs11,
     error::Error as Pkcs11Error,
@@ -27,11 +29,12 @@ pub struct TokenFilter {
     pub model: Option<String>,
 }
 
-/// The configured slot, with what the token says about itself if it can be read.
+/// The configured slot, with what the token says about itself. `lib`: where the module was loaded from.
 pub(super) fn find(
     pkcs11: &Pkcs11,
+    lib: &Path,
     config: &HsmConfig,
-) -> Result<(Slot, Option<TokenInfo>), HsmError> {
+) -> Result<(Slot, TokenInfo), HsmError> {
     let slots = pkcs11.get_slots_with_token();
     let slots = slots.map_err(|error| to_error(error.into()))?;
     if slots.is_empty() {
@@ -41,7 +44,7 @@ pub(super) fn find(
         ));
     }
     let Some(number) = config.slot else {
-        return search(pkcs11, &slots, config).map(|(slot, info)| (slot, Some(info)));
+        return search(pkcs11, lib, &slots, config);
     };
     let Some(&slot) = slots.iter().find(|slot| slot.id() == number) else {
         let there: Vec<String> = slots.iter().map(|slot| slot.id().to_string()).collect();
@@ -50,30 +53,35 @@ pub(super) fn find(
             there.join(", ")
         )));
     };
-    match pkcs11.get_token_info(slot) {
-        Ok(info) if fits(config, &info) => Ok((slot, Some(info))),
+    match token_info(pkcs11, lib, slot) {
+        Ok(info) if fits(config, &info) => Ok((slot, info)),
         Ok(info) => Err(misconfigured(format!(
             "the token in slot {number} is {}, not the one {}; correct slot, or leave it out",
             described(&info),
             wanted(config)
         ))),
-        Err(error @ Pkcs11Error::Pkcs11(..)) => Err(to_error(error.into())),
-        // The clock of an old opencryptoki does not parse, and the wrapper gives all or nothing.
-        Err(_) if config.token_filter == TokenFilter::default() => Ok((slot, None)),
-        Err(_) => Err(misconfigured(format!(
-            "what the token in slot {number} says of itself cannot be read; select it by slot alone"
-        ))),
+        Err(error) => Err(to_error(error.into())),
+    }
+}
+
+fn token_info(pkcs11: &Pkcs11, lib: &Path, slot: Slot) -> Result<TokenInfo, Pkcs11Error> {
+    match pkcs11.get_token_info(slot) {
+        Err(Pkcs11Error::ParseInt(_) | Pkcs11Error::Utf8(_)) => {
+            strongroom_seal_ffi::token_info_without_clock(lib, slot)
+        }
+        answer => answer,
     }
 }
 
 fn search(
     pkcs11: &Pkcs11,
+    lib: &Path,
     slots: &[Slot],
     config: &HsmConfig,
 ) -> Result<(Slot, TokenInfo), HsmError> {
     let (mut found, mut others) = (Vec::new(), Vec::new());
     for slot in slots {
-        match pkcs11.get_token_info(*slot) {
+        match token_info(pkcs11, lib, *slot) {
             Ok(info) if fits(config, &info) => found.push((*slot, info)),
             Ok(info) => others.push(described(&info)),
             Err(_) => others.push(format!("not readable in slot {}", slot.id())),

@@ -195,6 +195,7 @@ impl Token {
             slot: None,
             token_label: Some(TOKEN.to_owned()),
             token_filter: TokenFilter::default(),
+            module_parameters: None,
             pin: PIN.into(),
             key_label: "seal".to_owned(),
             key_id: None,

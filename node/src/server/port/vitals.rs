@@ -24,6 +24,12 @@ pub(crate) fn vitals(shared: &Shared) -> Vitals {
         .as_ref()
         .and_then(|running| running.unseal_trial.load_full());
     let obstacle = trial.as_ref().and_then(|trial| trial.why.clone());
+    let obstacle = obstacle.or_else(|| {
+        shared
+            .config
+            .break_glass
+            .then(|| "break_glass is set: operators unseal this node".to_owned())
+    });
     let seals = trial.iter().flat_map(|trial| &trial.seals);
     let away = seals.filter(|seal| seal.why.is_some());
     let health = if shared.config.seal.is_opened_by_hand() {

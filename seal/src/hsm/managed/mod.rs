@@ -59,6 +59,8 @@ pub struct Library {
     pub name: String,
     /// Path of the module.
     pub path: PathBuf,
+    /// See [`HsmConfig::module_parameters`].
+    pub module_parameters: Option<String>,
     /// Calls at a time for each login.
     pub max_parallel: usize,
     /// The folder of its PIN guards; made when needed.
@@ -99,14 +101,14 @@ pub(super) struct SealToken {
 
 impl ClientPin {
     /// Whether it is known to be wrong without asking the token.
-    pub(super) fn is_wrong_for(&self, slot: Slot, info: Option<&TokenInfo>) -> bool {
+    pub(super) fn is_wrong_for(&self, slot: Slot, info: &TokenInfo) -> bool {
         self.seals
             .iter()
             .any(|seal| !seal.has_pin && seal.is(slot, info))
     }
 
     /// The seal that has this token and this PIN, if the token is going to be asked.
-    pub(super) fn seal_at(&self, slot: Slot, info: Option<&TokenInfo>) -> Option<&SealToken> {
+    pub(super) fn seal_at(&self, slot: Slot, info: &TokenInfo) -> Option<&SealToken> {
         let found = self.seals.iter().find(|seal| seal.is(slot, info));
         found.filter(|_| !self.is_wrong_for(slot, info))
     }
@@ -114,11 +116,11 @@ impl ClientPin {
 
 impl SealToken {
     /// The module is not compared: a proxy shows the same token.
-    fn is(&self, slot: Slot, info: Option<&TokenInfo>) -> bool {
-        match (info, &self.serial, &self.label) {
-            (Some(info), Some(serial), _) => serial == trimmed(info.serial_number()),
-            (Some(info), None, Some(label)) => label == trimmed(info.label()),
-            (None, ..) | (_, None, None) => self.slot.is_none_or(|id| id == slot.id()),
+    fn is(&self, slot: Slot, info: &TokenInfo) -> bool {
+        match (&self.serial, &self.label) {
+            (Some(serial), _) => serial == trimmed(info.serial_number()),
+            (None, Some(label)) => label == trimmed(info.label()),
+            (None, None) => self.slot.is_none_or(|id| id == slot.id()),
         }
     }
 }
@@ -356,6 +358,7 @@ impl ManagedKeys {
             .collect();
         let config = HsmConfig {
             lib: library.path.clone(),
+            module_parameters: library.module_parameters.clone(),
             slot: token.slot,
             token_label: token.label.clone(),
             token_filter: TokenFilter::default(),
