@@ -23,7 +23,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     api::{Api, Asked, Method, Said, at},
-    ask::{self, Outcome, Pairs, Query, api_of},
+    ask::{self, Outcome, Pairs, Query, Stop, api_of},
     page::{self, Area},
     session::{self, PLAIN, SECURE, open, salt, seal},
     text::with_query,
@@ -136,6 +136,9 @@ async fn authorize(user: User, name: &str, query: &Pairs) -> Outcome {
     let path = format!("identity/oidc/provider/{name}/authorize");
     let said = user.get_with(&path, &asked).await;
     let text = |name| at(&said.body, name).as_str().unwrap_or_default();
+    if text("error") == "max_age_violation" {
+        return Err(Stop::LogIn(afterwards(&user.uri)));
+    }
     if !text("error_description").is_empty() {
         let (why, program) = (text("error_description"), query.get("client_id"));
         let content = html! {
@@ -154,6 +157,10 @@ async fn authorize(user: User, name: &str, query: &Pairs) -> Outcome {
     }
     let said = user.expect(said)?;
     let text = |name| at(&said.body, name).as_str().unwrap_or_default();
+    // Only a code says that the address was checked: `help=1` is answered without.
+    if text("code").is_empty() {
+        return Err(user.refused(&Said::refused(400, "this is no request to log in")));
+    }
     let back = query.get("redirect_uri");
     let mut answer = vec![("code", text("code"))];
     answer.extend(query.given("state").map(|state| ("state", state)));

@@ -6,11 +6,15 @@ use axum::response::{IntoResponse as _, Response};
 use maud::html;
 use serde_json::{Map, Value, json};
 
-use crate::{api::at, ask::Pairs, page};
+use crate::{
+    api::{Api, at},
+    ask::Pairs,
+    namespace, page,
+};
 
 /// The page that asks for what `auth` says is missing; `None`: nothing is. Any one method of each requirement will do: the first that is
 /// answered by a code is asked for.
-pub(crate) fn asked(auth: &Value, given: &Pairs) -> Option<Response> {
+pub(crate) fn asked(api: &dyn Api, auth: &Value, given: &Pairs) -> Option<Response> {
     let missing = at(auth, "mfa_requirement");
     let request = at(missing, "mfa_request_id").as_str()?;
     let requirements = at(missing, "mfa_constraints").as_object()?;
@@ -39,7 +43,7 @@ pub(crate) fn asked(auth: &Value, given: &Pairs) -> Option<Response> {
             }
         }
     };
-    Some(page::open("One more step", "", &content).into_response())
+    Some(page::open("One more step", "", &namespace::mark_forms(api, content)).into_response())
 }
 
 /// What that page's form asks the API.

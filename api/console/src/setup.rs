@@ -121,7 +121,7 @@ pub(crate) async fn go_on(parts: Parts, Form(form): Form) -> Outcome {
             "This share is covered for good. Go on where you were, in the page that came last.";
         return Ok(page::plain("This step is over", text).into_response());
     }
-    if form.get("do") == "admin" {
+    if form.get("do") == "admin" && progress.done >= progress.shares.len() {
         return admin(&*api, &parts, &progress, &form).await;
     }
     let share = progress

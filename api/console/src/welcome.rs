@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::{
     api::{Api, Method, Said, SharedApi, at, texts},
-    ask::{self, Form, Outcome, Pairs, Query, Stop, api_of},
+    ask::{self, Form, Outcome, Pairs, Query, api_of},
     elsewhere, factor, namespace,
     page::{self, Mood},
     session::{self, Kind, Session},
@@ -62,8 +62,9 @@ pub(crate) async fn shown(api: &dyn Api, given: &Pairs, refused: Option<&str>) -
                 } @else {
                     h1 { "Log in" @if !cluster.is_empty() { " to " (cluster) } }
                     @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not logged in. " } (why) })) }
+                    @if given.get("to").contains("max_age=") { p { "The program that sent you here wants a recent login. An older token will not do." } }
                     p.after { a href=(with_query("/ui/namespace", &[("to", given.get("to"))])) { (namespace::label(api)) } }
-                    (ways(api, given).await)
+                    (namespace::mark_forms(api, ways(api, given).await))
                     p.after { a href="/ui/once" { "Open something that was shared with you once" } }
                 }
             }
@@ -260,10 +261,12 @@ async fn ways(api: &dyn Api, given: &Pairs) -> Markup {
                         @for field in way.fields { (input(way, field, given)) }
                         @if !way.path.is_empty() {
                             @let path = is_shown(way).map_or(way.path, |(path, _)| path);
-                            details.field {
+                            @let other = given.given("path").filter(|other| way.kind == chosen && *other != path);
+                            // A link must not send a password elsewhere unseen.
+                            details.field open[other.is_some()] {
                                 summary.small { "Enabled at another path" }
                                 label for={ (way.kind) "-path" } { "Path of the auth method" }
-                                input.path id={ (way.kind) "-path" } name="path" value=(given.given("path").filter(|_| way.kind == chosen).unwrap_or(path)) autocapitalize="none" spellcheck="false";
+                                input.path id={ (way.kind) "-path" } name="path" value=(other.unwrap_or(path)) autocapitalize="none" spellcheck="false";
                             }
                         }
                         div.actions { button.button.main { (way.button) } }
@@ -412,7 +415,7 @@ async fn attempt(api: &dyn Api, given: &Pairs) -> Result<Next, String> {
 /// What the answer to a login comes to: a session, or the question for a second factor.
 pub(crate) async fn logged_in(api: &dyn Api, given: &Pairs, said: &Said) -> Result<Next, String> {
     let auth = at(&said.body, "auth");
-    if let Some(page) = factor::asked(auth, given) {
+    if let Some(page) = factor::asked(api, auth, given) {
         return Ok(Next::First(page));
     }
     let token = at(auth, "client_token").as_str().unwrap_or_default();
@@ -487,35 +490,39 @@ async fn lend(api: &dyn Api, token: &str) -> Result<Session, String> {
     Ok(session)
 }
 
-/// Ends the session, for every copy of its cookie.
+/// Ends the session, for every copy of its cookie. If that fails, this browser is logged out all the same, and told what is left.
 pub(crate) async fn log_out(parts: Parts) -> Outcome {
     let api = ask::root_api_of(&parts)?;
-    let said = match Session::of(&*api, &parts.headers) {
+    let text = match Session::of(&*api, &parts.headers) {
         Some(session) if session.kind == Kind::Unmarked => {
-            let text = "This token cannot end a session early: a copy of the cookie, should somebody have one, works for up to an hour, or until the token ends.";
-            let cookie = session::no_cookie(&parts.headers).map(|cookie| (SET_COOKIE, cookie));
-            return Ok((
-                AppendHeaders(cookie),
-                page::plain("This browser is logged out", text),
-            )
-                .into_response());
+            "This token cannot end a session early: a copy of the cookie, should somebody have one, works for up to an hour, or until the token ends."
         }
-        Some(session) => end(&api, &session).await,
-        None => None,
+        Some(session) if end(&api, &session).await => return Ok(gone(&parts.headers)),
+        // A sealed node opens no cookie.
+        None if api.cookie_key(&[0; 16]).is_some() => return Ok(gone(&parts.headers)),
+        Some(_) | None => {
+            "The server could not end the session: a copy of the cookie, should somebody have one, works for up to twelve hours, or until the token is revoked."
+        }
     };
-    if let Some(said) = said.filter(|said| !matches!(said.status, 403 | 404) && !said.is_ok()) {
-        return Err(Stop::with(page::trouble(&said)));
-    }
-    Ok(gone(&parts.headers))
+    let cookie = session::no_cookie(&parts.headers).map(|cookie| (SET_COOKIE, cookie));
+    let page = page::plain("This browser is logged out", text);
+    Ok((AppendHeaders(cookie), page).into_response())
 }
 
-async fn end(api: &SharedApi, session: &Session) -> Option<Said> {
-    let token = Some(session.token.as_str());
-    Some(match session.kind {
-        Kind::Own => ask::ask(&**api, token, Method::Post, REVOKE).await,
-        Kind::Lent => ask::ask(&**api, token, Method::Delete, &session.mark()).await,
-        Kind::Unmarked => return None,
-    })
+/// Whether it is over now.
+async fn end(api: &SharedApi, session: &Session) -> bool {
+    let (token, mark) = (Some(session.token.as_str()), session.mark());
+    let (method, path, proof) = match session.kind {
+        Kind::Own => (Method::Post, REVOKE, "sys/internal/ui/mounts"),
+        Kind::Lent => (Method::Delete, mark.as_str(), mark.as_str()),
+        Kind::Unmarked => return false,
+    };
+    // A refusal may mean that it was over before, or that a policy is in the way.
+    ask::ask(&**api, token, method, path).await.is_ok()
+        || matches!(
+            ask::ask(&**api, token, Method::Get, proof).await.status,
+            403 | 404
+        )
 }
 
 fn gone(headers: &HeaderMap) -> Response {

@@ -89,6 +89,33 @@ def test_no_script_sees_the_token(browser):
     assert cookie["httpOnly"] and cookie["sameSite"] == "Lax" and browser.server.token not in cookie["value"]
 
 
+def test_no_page_shows_the_sessions_token(admin, server):
+    assert "policies" in admin.go("/ui/at/auth/token/lookup-self").text.lower() and server.token not in admin.source
+    page = server.form("/ui/at/auth/token/lookup-self", {"do": "post"}, cookies=admin.cookies).text
+    assert "accessor" in page and server.token not in page
+
+
+def test_a_link_fills_in_nothing_unseen(admin):
+    assert "planted" not in admin.go("/ui/at/auth/token/roles/r?do=post&field.allowed_policies=planted").source
+    assert admin.all('[name="field.allowed_policies"]')
+    assert admin.log_out().go("/ui/login?way=ldap&path=other").all("#ldap-path")[0].is_displayed()
+
+
+def test_a_provider_leads_to_no_unchecked_address(admin, server):
+    link = "/ui/vault/identity/oidc/provider/x/authorize?help=1&redirect_uri=https://evil.example"
+    answer = server.http("GET", link, cookies=admin.cookies)
+    assert answer.status_code == 400 and "Refresh" not in answer.headers
+
+
+def test_a_password_goes_to_no_other_namespace(server):
+    assert server.form("/ui/login", {"way": "ldap", "path": "ldap", "shown-in-namespace": "other"}).status_code == 409
+
+
+def test_a_logout_that_fails_says_so(browser, server):
+    token = server.token_for("sticky", {"cubbyhole/console/*": "create read"})
+    assert "could not end the session" in browser.log_in(token).log_out().text and not browser.cookies
+
+
 def test_a_link_makes_and_shows_no_secret_of_an_engine(admin, server):
     server.write("secret/data/target", data={"a": "mine-alone"})
     assert "mine-alone" not in admin.go("/ui/at/secret/data/target").source

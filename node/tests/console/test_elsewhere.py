@@ -62,6 +62,15 @@ def test_a_program_that_is_not_known(admin, provider):
     assert "Refresh" not in provider.http("GET", admin.path, cookies=admin.cookies).headers
 
 
+def test_a_program_that_wants_a_recent_login(browser, provider):
+    client = provider.read("identity/oidc/client/console")
+    token = provider.ask("POST", "auth/colleagues/login/ada", {"password": "lovelace"})["auth"]["client_token"]
+    browser.log_in(token)
+    time.sleep(2)
+    asked = f"client_id={client['client_id']}&redirect_uri={client['redirect_uris'][0]}&scope=openid&response_type=code&state=s&max_age=1"
+    assert "wants a recent login" in browser.go(f"/ui/vault/identity/oidc/provider/people/authorize?{asked}").text
+
+
 @pytest.mark.scripts
 def test_a_second_factor(browser, server):
     server.ask("POST", "sys/auth/strict", {"type": "userpass"})

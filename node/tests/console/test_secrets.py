@@ -153,7 +153,8 @@ def test_a_store_without_versions(admin, server):
     server.ask("POST", "sys/mounts/old", {"type": "kv"})
     admin.go("/ui/secrets/old/").press("New secret")
     admin.field("secret", "one").field("name", "a").field("text", "b").press("Save")
-    admin.press("Read it")
+    assert "b" not in [code.text for code in admin.press("Read it").all("code")]
+    admin.press("Show")
     assert "b" in [code.text for code in admin.all("code")]
     admin.press("Edit").field("value", "c").press("Save")
     assert server.ask("GET", "old/one")["data"] == {"a": "c"}
@@ -227,3 +228,17 @@ def test_a_form_that_the_balancer_sends_twice_counts_once(admin, server, secret)
     for node in server.nodes[:2]:
         assert node.form(f"/ui/secrets/secret/{secret}", {"do": "json", "json": '{"a": 1}'}, same, cookies=admin.cookies).status_code == 303
     assert server.read(f"secret/metadata/{secret}")["current_version"] == 3
+
+
+def test_a_version_that_nobody_has_seen_is_not_deleted(admin, server):
+    server.write("secret/data/raced", data={"a": "1"})
+    admin.go("/ui/secrets/secret/raced")
+    server.write("secret/data/raced", data={"a": "2"})
+    assert "written meanwhile" in admin.press("Delete").text
+    assert server.read("secret/data/raced")["data"] == {"a": "2"}
+
+
+def test_an_engine_shows_what_the_policy_allows(browser, server):
+    server.write("sys/mounts/few", type="transit")
+    browser.log_in(server.token_for("few", {"few/keys/": "list"})).go("/ui/at/few/")
+    assert "keys/" in browser.text and "wrapping_key" not in browser.text

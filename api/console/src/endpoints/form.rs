@@ -142,7 +142,10 @@ pub(super) async fn show(
         ),
         false => (place.above(), place.last()),
     };
-    let input = |field: &Field| input(field, known.get(&field.name), given);
+    // Only what the user has typed comes back: a link could hide a value among the folded fields.
+    let nothing = Pairs::default();
+    let typed = if refused.is_some() { given } else { &nothing };
+    let input = |field: &Field| input(field, known.get(&field.name), typed);
     let content = html! {
         div.head { div {
             (page::breadcrumb(&above, heading))
@@ -289,7 +292,7 @@ pub(super) async fn send(user: &User, place: &Place, spec: &Spec, given: &Pairs)
     }
     let content = html! {
         div.head { div { (page::breadcrumb(&place.above(), place.last())) p { "Done. Keep what you need: it may not be shown again." } } }
-        (answer(&said))
+        (answer(user, &said))
         p.after { a href=(place.address()) { "Back" } }
     };
     user.page(place.last(), place.area(), &content)

@@ -160,11 +160,11 @@ pub(crate) async fn show(user: User, At(path): At<String>, Query(query): Query) 
         return form::show(&user, &place, &spec, method, &query, None).await;
     }
     if place.inner.is_empty() {
-        return overview(&user, &place, &spec);
+        return overview(&user, &place, &spec).await;
     }
     let Some(path) = spec.find(&place.inner) else {
         // A folder that nothing lists: what is below it.
-        return overview(&user, &place, &spec);
+        return overview(&user, &place, &spec).await;
     };
     if path.lists() {
         return listing(&user, &place, &spec, path).await;
@@ -179,12 +179,40 @@ pub(crate) async fn change(user: User, At(path): At<String>, Form(given): Form) 
     form::send(&user, &place, &spec, &given).await
 }
 
-/// All that an engine can do.
-fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
+/// Those of `paths` that the user may use, and those where that depends on a name yet to be given. `whole`: where one is.
+async fn allowed<'s>(
+    user: &User,
+    mut paths: Vec<&'s Path>,
+    whole: impl Fn(&Path) -> String,
+) -> Vec<&'s Path> {
+    if paths.is_empty() {
+        return paths;
+    }
+    let asked: Vec<_> = paths.iter().map(|path| whole(path)).collect();
+    let asked: Vec<_> = asked.iter().map(String::as_str).collect();
+    let rights = user.rights_at(&asked).await;
+    paths.retain(|path| {
+        let path = whole(path);
+        path.contains('{') || rights.any(&[&path]) || rights.may("delete", &path)
+    });
+    paths
+}
+
+/// All that an engine can do for this user.
+async fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
+    let inside = spec
+        .paths
+        .iter()
+        .filter(|path| path.pattern.starts_with(&place.inner))
+        .collect();
+    let inside = allowed(user, inside, |path| {
+        format!("{}{}", place.mount, path.pattern)
+    })
+    .await;
     let paths = || {
-        spec.paths
+        inside
             .iter()
-            .filter(|path| path.pattern.starts_with(&place.inner))
+            .copied()
             // A protocol for programs.
             .filter(|path| !path.pattern.starts_with("acme/") || path.pattern.ends_with("eab"))
     };
@@ -365,6 +393,8 @@ async fn one(user: &User, place: &Place, spec: &Spec, path: &Path, query: &Pairs
         .below(path)
         .filter(|below| below.pattern.trim_end_matches('/').split('/').count() <= words + 2)
         .collect();
+    let whole = |below: &Path| below.pattern.replacen(&path.pattern, &here, 1);
+    let below = allowed(user, below, whole).await;
     let content = html! {
         div.head {
             div {
@@ -389,7 +419,7 @@ async fn one(user: &User, place: &Place, spec: &Spec, path: &Path, query: &Pairs
                 } }
             }
         }
-        @if let Some(said) = &said { section { h2 { "As it is now" } @if said.is_ok() { (answer(said)) } @else { p { "There is nothing here yet." } } } }
+        @if let Some(said) = &said { section { h2 { "As it is now" } @if said.is_ok() { (answer(user, said)) } @else { p { "There is nothing here yet." } } } }
         @if !below.is_empty() {
             section {
                 h2 { "More about it" }
@@ -425,14 +455,17 @@ fn more(place: &Place, path: &Path, below: &Path) -> Markup {
     }
 }
 
-/// What the API answered, whatever it is.
-fn answer(said: &Said) -> Markup {
+/// What the API answered, whatever it is, but for the session's own token: that would outlive the session.
+fn answer(user: &User, said: &Said) -> Markup {
     let nothing = Map::new();
     let body = said.body.as_object().unwrap_or(&nothing);
     let parts = ["data", "auth", "wrap_info"]
         .into_iter()
         .filter_map(|name| body.get(name)?.as_object());
-    let parts: Vec<_> = parts.collect();
+    let mut parts: Vec<_> = parts.cloned().collect();
+    for part in &mut parts {
+        part.retain(|_, value| *value != *user.session.token);
+    }
     let lease = text_at(&said.body, "lease_id");
     let ttl = at(&said.body, "lease_duration")
         .as_u64()
@@ -440,7 +473,7 @@ fn answer(said: &Said) -> Markup {
     html! {
         (page::warnings(&said.body))
         @if parts.is_empty() { (facts(body)) }
-        @for part in parts { (facts(part)) }
+        @for part in parts { (facts(&part)) }
         @if !lease.is_empty() { p.soft.after { "Valid for " (text::seconds(ttl)) ", by the lease " span.path { (lease) } "." } }
     }
 }

@@ -313,7 +313,7 @@ fn unread(place: &Place<'_>, may: &May, version: u64) -> Markup {
     html! {
         @if may.read {
             p { "Names and values of this secret come together. Reading it is recorded in the audit log." }
-            p.after { a.button href=(with_query(&place.address(), &[("show", ALL), ("version", &version.to_string())])) { "Read it" } }
+            p.after { a.button href=(with_query(&place.address(), &[("show", ""), ("version", &version.to_string())])) { "Read it" } }
         } @else { p { "Your policies do not let you read its values." } }
     }
 }

@@ -28,7 +28,7 @@ pub(super) async fn change(
     headers: &HeaderMap,
     form: &Pairs,
 ) -> Outcome {
-    let version = || [form.get("version").parse::<u64>().unwrap_or_default()];
+    let version = form.get("version").parse::<u64>().unwrap_or_default();
     let (said, done) = match form.get("do") {
         "create" => return create(user, place, form).await,
         "more-new" => return edit::new(user, place, &more(form), None).await,
@@ -37,13 +37,13 @@ pub(super) async fn change(
         "json" => return json(user, place, form).await,
         "about" => return about(user, place, form).await,
         "share" => return share(user, place, headers, form).await,
-        "delete" => (user.delete(&place.api("data")).await, "deleted"),
+        "delete" => (delete(user, place, version).await, "deleted"),
         "undelete" => {
-            let body = json!({ "versions": version() });
+            let body = json!({ "versions": [version] });
             (user.post(&place.api("undelete"), &body).await, "restored")
         }
         "destroy" => {
-            let body = json!({ "versions": version() });
+            let body = json!({ "versions": [version] });
             (user.post(&place.api("destroy"), &body).await, "destroyed")
         }
         "remove" => {
@@ -62,6 +62,23 @@ pub(super) async fn change(
     };
     user.expect(said)?;
     Ok(back(place, done))
+}
+
+/// Deletes the version that was shown (0: the page did not know), not one that was written since.
+async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
+    let newest = match shown {
+        // Asking could read the secret, and there is nothing to compare.
+        0 => Ok(None),
+        _ => read::current(user, place).await,
+    };
+    match newest {
+        Ok(Some(newest)) if newest != shown => Said::refused(
+            409,
+            "another version was written meanwhile; nothing was deleted",
+        ),
+        Ok(_) => user.delete(&place.api("data")).await,
+        Err(said) => said,
+    }
 }
 
 fn back(place: &Place<'_>, done: &str) -> axum::response::Response {
