@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Who signs is said by the role, or by the path: never by a field, which no policy looks at. (`sign-verbatim` without a role has none.)
-//! - A certificate costs one write at most, whatever there is already.
+//! - A certificate costs one write at most, and its lease if it has one, whatever there is already.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
@@ -17,6 +17,7 @@ use crate::{
     certs,
     config::urls_of,
     keys::{Kind, PrivateKey},
+    revocation,
     role::{self, Role},
     template::{self, Template, Wanted},
     x509::{self, Csr},
@@ -432,6 +433,7 @@ pub(crate) async fn sign_verbatim(cx: Cx<'_>, ask: Verbatim) -> Result<Answer, F
         role.ttl = named.ttl;
         role.max_ttl = named.max_ttl;
         role.no_store = named.no_store;
+        role.generate_lease = named.generate_lease;
         role.issuer_ref = named.issuer_ref;
         role.not_before_duration = named.not_before_duration;
     }
@@ -564,6 +566,10 @@ impl Made<'_> {
             serial_number,
         };
         let mut answer = Answer::of(&issued)?;
+        if self.role.generate_lease {
+            let lease = revocation::lease(cx, issued.serial_number, issued.expiration)?;
+            answer = answer.leased(lease);
+        }
         answer.warnings = self.template.warnings;
         Ok(answer)
     }

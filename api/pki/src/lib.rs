@@ -68,6 +68,8 @@ pub fn endpoints() -> Endpoints {
         .chain(config_rows())
         .chain(acme::rows());
     Endpoints::new("pki", about, rows)
+        .revokes_by(revocation::end_lease)
+        .regularly(tidy::POLL, tidy::automatically)
 }
 
 #[rustfmt::skip]

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Raw, store::nothing};
+use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Lease, Raw, store::nothing};
 
 use crate::{
     asn1,
@@ -321,6 +321,44 @@ pub(crate) fn forget(cx: Cx<'_>, serial: &str, known: &Revocation) {
     cx.store.write(name, None, false);
 }
 
+/// What the lease of a certificate keeps.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct Leased {
+    serial_number: String,
+}
+
+/// A lease until `not_after`, seconds since the Unix epoch. A certificate cannot be given more time, so neither can its lease.
+pub(crate) fn lease(cx: Cx<'_>, serial_number: String, not_after: i64) -> Result<Lease, Failure> {
+    let left = not_after.saturating_sub(time::seconds(cx.request.now_ms));
+    // 0 would be the mount's default.
+    let ttl = u64::try_from(left).unwrap_or(0).max(1);
+    Ok(Lease {
+        renewable: false,
+        ..Lease::new(&Leased { serial_number })?.lasting(ttl, ttl)
+    })
+}
+
+/// Revokes the certificate of a lease that has ended, unless it has expired with it.
+pub(crate) async fn end_lease(cx: Cx<'_>, leased: Leased) -> Result<(), Failure> {
+    let Some(der) = certs::find(cx, &leased.serial_number).await? else {
+        return Ok(());
+    };
+    if has_expired(cx, &der)? {
+        return Ok(());
+    }
+    match revoke(cx, &leased.serial_number, &der).await {
+        // Its issuer was deleted: there is no list to put it in, however often this is tried.
+        Ok(_) | Err(Failure::BadRequest(_)) => Ok(()),
+        Err(other) => Err(other),
+    }
+}
+
+/// Or will have before anybody reads a list.
+fn has_expired(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
+    let end = x509::certificate(der)?.validity().not_after.timestamp();
+    Ok(end < time::seconds(cx.request.now_ms) + 2)
+}
+
 /// `revoke`.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -380,9 +418,7 @@ async fn meant(cx: Cx<'_>, serial: &str, pem: &str) -> Result<(String, Vec<u8>),
 }
 
 async fn finish(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer, Failure> {
-    let end = x509::certificate(&der)?.validity().not_after.timestamp();
-    let has_ended = end < time::seconds(cx.request.now_ms) + 2;
-    if has_ended
+    if has_expired(cx, &der)?
         && cx.store.get::<Revocation>(&serial).await?.is_none()
         && !CrlSettings::load(cx).await?.allow_expired_cert_revocation
     {

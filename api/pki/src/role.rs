@@ -66,7 +66,7 @@ pub(crate) struct Role {
     pub(crate) ext_key_usage: Vec<String>,
     /// The same by identifier.
     pub(crate) ext_key_usage_oids: Vec<String>,
-    /// Whether certificates have leases. Not supported: must be false.
+    /// Whether certificates have leases: who revokes the lease, or the token that asked, revokes the certificate.
     pub(crate) generate_lease: bool,
     /// Who signs.
     pub(crate) issuer_ref: String,
@@ -214,11 +214,6 @@ impl Role {
         if self.max_ttl.0 > 0 && self.ttl > self.max_ttl {
             return refuse("\"ttl\" value must be less than \"max_ttl\" value");
         }
-        if self.generate_lease {
-            return refuse(
-                "generate_lease is not supported: revoke certificates by their serial numbers",
-            );
-        }
         match self.key_type.as_str() {
             "any" => {}
             name => self.key_bits = Kind::of(name, self.key_bits)?.bits(),
@@ -355,9 +350,14 @@ pub(crate) async fn alter(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Fa
 
 async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure> {
     role.settle()?;
+    // What is not stored cannot be found when its lease ends.
+    let is_overruled = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;
     let register = Register::load(cx).await?;
     let mut answer = Answer::of(&role)?;
+    if is_overruled {
+        answer = answer.warn("mutually exclusive values no_store=true and generate_lease=true were both specified; no_store=true takes priority");
+    }
     if register.issuer(&role.issuer_ref).is_err() {
         answer = answer.warn(if role.issuer_ref == DEFAULT {
             "Issuing Certificate was set to default, but no default issuing certificate (configurable at /config/issuers) is currently set".to_owned()

@@ -4,7 +4,7 @@ use std::{path::PathBuf, process::Command, time::Duration};
 
 use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
 use serde_json::{Value, json};
-use strongroom_kit::{Operation, remote::Trust, testing::TestMount};
+use strongroom_kit::{Fields, Operation, remote::Trust, testing::TestMount};
 use tempfile::TempDir;
 
 use super::endpoints;
@@ -56,6 +56,11 @@ fn read(mount: &TestMount<'_>, path: &str) -> Value {
 fn raw(mount: &TestMount<'_>, path: &str) -> Vec<u8> {
     let answer = mount.ask(Operation::Read, path, "{}").unwrap();
     answer.data.unwrap().to_vec()
+}
+
+fn block_on<T>(work: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_all().build().unwrap().block_on(work)
 }
 
 fn text<'v>(value: &'v Value, field: &str) -> &'v str {
@@ -224,6 +229,82 @@ fn what_is_revoked_is_in_the_list_and_known_to_ocsp() {
     for part in ["Response verify OK", "good.pem: good", "bad.pem: revoked"] {
         assert!(said.contains(part), "{part} is not in {said}");
     }
+}
+
+#[test]
+fn only_its_own_key_revokes_a_certificate() {
+    let table = endpoints();
+    let mount = mount_of(&table);
+    root(&mount);
+    let role = json!({ "allow_any_name": true, "key_type": "ec", "ttl": "1h" });
+    write(&mount, "roles/any", role);
+    let [own, other] =
+        ["own", "other"].map(|name| write(&mount, "issue/any", json!({ "common_name": name })));
+    let serial = text(&own, "serial_number");
+    for (key, revokes) in [
+        ("", false),
+        (text(&own, "certificate"), false),
+        (text(&other, "private_key"), false),
+        (text(&own, "private_key"), true),
+    ] {
+        let body = json!({ "serial_number": serial, "private_key": key });
+        let outcome = mount.ask(Operation::Write, "revoke-with-key", body);
+        assert_eq!(outcome.is_ok(), revokes, "{outcome:?}");
+        let shown = read(&mount, &format!("cert/{serial}"));
+        assert_eq!(shown["revocation_time"] != 0, revokes);
+    }
+}
+
+#[test]
+fn the_end_of_a_lease_revokes_a_certificate_that_is_still_valid() {
+    let table = endpoints();
+    let mut mount = mount_of(&table);
+    root(&mount);
+    let mut role =
+        json!({ "allow_any_name": true, "key_type": "ec", "ttl": "1h", "generate_lease": true });
+    write(&mount, "roles/leased", role.clone());
+    role["no_store"] = true.into();
+    assert_eq!(write(&mount, "roles/not", role)["generate_lease"], false);
+    for (passed, is_revoked) in [(3_000, true), (3_600, false)] {
+        let wanted = json!({ "common_name": "a" });
+        let answer = mount.ask(Operation::Write, "issue/leased", wanted);
+        let lease = answer.unwrap().lease.unwrap();
+        assert_eq!((lease.ttl, lease.renewable), (3_600, false));
+        let kept: serde_json::Map<_, _> = serde_json::from_slice(&lease.internal).unwrap();
+        let path = format!("cert/{}", kept["serial_number"].as_str().unwrap());
+        let kept = Fields::from(kept);
+        mount.now_ms += passed * 1000;
+        for _ in 0..2 {
+            block_on(mount.within(&kept, async |cx| table.revoke(cx, &kept).await)).unwrap();
+        }
+        assert_eq!(read(&mount, &path)["revocation_time"] != 0, is_revoked);
+    }
+}
+
+#[test]
+fn tidying_removes_what_has_expired_when_it_is_due() {
+    let table = endpoints();
+    let mut mount = mount_of(&table);
+    root(&mount);
+    let role = json!({ "allow_any_name": true, "key_type": "ec" });
+    write(&mount, "roles/any", role);
+    for ttl in ["1h", "5h", "100h"] {
+        write(
+            &mount,
+            "issue/any",
+            json!({ "common_name": "a", "ttl": ttl }),
+        );
+    }
+    // The root is among them.
+    for (hours, enabled, left) in [(3, false, 4), (0, true, 3), (9, true, 3), (1, true, 2)] {
+        let auto = json!({ "enabled": enabled, "interval_duration": "10h", "tidy_cert_store": true, "safety_buffer": "1h" });
+        write(&mount, "config/auto-tidy", auto);
+        mount.now_ms += hours * 3_600_000;
+        block_on(mount.within(&Fields::default(), async |cx| table.work(cx).await)).unwrap();
+        let listed = mount.data(Operation::List, "certs", "{}").unwrap();
+        assert_eq!(listed["keys"].as_array().unwrap().len(), left, "{hours}");
+    }
+    assert_eq!(read(&mount, "tidy-status")["cert_store_deleted_count"], 1);
 }
 
 #[test]

@@ -2,6 +2,8 @@
 //!
 //! A request clears away so much at a time; what is left is for the next one. Nothing that is still valid is ever removed.
 
+use std::time::Duration;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Seconds};
@@ -15,6 +17,9 @@ use crate::{
 
 /// Certificates that one request removes at most: all of it is one command.
 const MOST: usize = 2_000;
+
+/// How often the leader checks whether automatic tidying is due.
+pub(crate) const POLL: Duration = Duration::from_secs(60);
 
 /// What shall be cleared away.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -176,27 +181,26 @@ async fn run(cx: Cx<'_>, ask: &Tidy) -> Result<Status, Failure> {
         } else {
             ask.safety_buffer
         };
-        if !is_over(end, buffer) {
+        let is_wanted = if is_revoked {
+            // Without the certificate, the end of its revocation could not be told any more.
+            ask.tidy_revoked_certs || ask.tidy_revocation_list
+        } else {
+            ask.tidy_cert_store
+        };
+        if !is_wanted || !is_over(end, buffer) {
             continue;
         }
         if is_full(removed, forgotten) {
             left += 1;
             continue;
         }
-        if is_revoked && (ask.tidy_revoked_certs || ask.tidy_revocation_list) {
-            if let Some(known) = cx.store.get::<Revocation>(&serial).await? {
-                revocation::forget(cx, &serial, &known);
-                forgotten += 1;
-                lists.push(known.crl);
-            }
-        } else if is_revoked {
-            // Its end could not be told any more.
-            continue;
+        if is_revoked && let Some(known) = cx.store.get::<Revocation>(&serial).await? {
+            revocation::forget(cx, &serial, &known);
+            forgotten += 1;
+            lists.push(known.crl);
         }
-        if ask.tidy_cert_store || is_revoked {
-            certs::forget(cx, &serial);
-            removed += 1;
-        }
+        certs::forget(cx, &serial);
+        removed += 1;
     }
     lists.sort_unstable();
     lists.dedup();
@@ -356,4 +360,31 @@ pub(crate) async fn set_auto(cx: Cx<'_>, change: Change<Auto>) -> Result<Data<Au
     }
     cx.store.put("", &auto)?;
     Ok(Data(auto))
+}
+
+/// When automatic tidying last left nothing to do, milliseconds since the Unix epoch.
+#[derive(Serialize, Deserialize)]
+struct LastAuto(u64);
+
+impl Kept for LastAuto {
+    const FOLDER: &str = "auto-tidy";
+}
+
+/// Tidies as `config/auto-tidy` says, if it is due. What one round leaves is done by the next, [`POLL`] later.
+pub(crate) async fn automatically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    let auto = cx.store.get::<Auto>("").await?;
+    let Some(auto) = auto.filter(|auto| auto.enabled) else {
+        return Ok(());
+    };
+    let now_ms = cx.request.now_ms;
+    let last = cx.store.get::<LastAuto>("").await?;
+    // In both directions: a clock that was ahead must not stop it for as long.
+    if last.is_some_and(|last| last.0.abs_diff(now_ms) / 1000 < auto.interval_duration.0) {
+        return Ok(());
+    }
+    let status = run(cx, &auto.tidy()).await?;
+    if status.message.is_none() {
+        cx.store.put("", &LastAuto(now_ms))?;
+    }
+    cx.store.put("", &status)
 }
