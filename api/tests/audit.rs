@@ -85,3 +85,30 @@ async fn a_login_that_ends_in_a_refusal_is_written_down_as_one() {
     let error = refused["error"].as_str().unwrap_or_default();
     assert!(error.contains("permission denied"), "{refused}");
 }
+
+#[tokio::test]
+async fn only_the_headers_that_were_asked_for_are_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("audit.log");
+    let lab = Lab::new(1).await;
+    let device = json!({ "type": "file", "options": { "file_path": file } });
+    lab.set("sys/audit/file", device).await;
+    for (name, hmac) in [("X-Plain", false), ("X-Hashed", true)] {
+        let path = format!("sys/config/auditing/request-headers/{name}");
+        lab.set(&path, json!({ "hmac": hmac })).await;
+    }
+    let hashed = lab
+        .set("sys/audit-hash/file", json!({ "input": "v" }))
+        .await;
+    let mut asked = request("GET", "kv/a", &lab.root, "");
+    for name in ["x-plain", "x-hashed", "x-other"] {
+        asked.headers_mut().insert(name, "v".parse().unwrap());
+    }
+    assert_eq!(lab.nodes[0].send(asked).await.code(), 200);
+    let text = std::fs::read_to_string(&file).unwrap();
+    let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+    assert_eq!(
+        last["request"]["headers"],
+        json!({ "x-plain": ["v"], "x-hashed": [hashed["hash"]] })
+    );
+}

@@ -250,6 +250,22 @@ async fn a_lease_is_shown_renewed_and_revoked() {
     things.has_no_traces();
 }
 
+#[tokio::test]
+async fn the_older_paths_renew_and_revoke_and_tidying_spares_what_lives() {
+    let things = Things::new(1).await;
+    let (lab, token) = (&things.lab, things.token(json!({})).await);
+    let lease = things.lease(&token).await;
+    for path in ["sys/leases/tidy", "auth/token/tidy"] {
+        assert!(lab.set(path, Value::Null).await["warnings"].is_array());
+    }
+    things.pass(90).await;
+    let renewed = lab.set(&format!("sys/renew/{lease}"), Value::Null).await;
+    assert_eq!(renewed["lease_duration"], 200);
+    assert_eq!(things.there(), 1);
+    lab.set("sys/revoke", json!({ "lease_id": lease })).await;
+    assert_eq!(things.there(), 0);
+}
+
 /// As when its request was slow, or the clock was behind between two sweeps.
 #[tokio::test]
 async fn a_lease_whose_time_has_been_swept_already_still_ends() {

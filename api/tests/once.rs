@@ -117,6 +117,23 @@ async fn a_wrapped_answer_is_given_out_once() {
 }
 
 #[tokio::test]
+async fn a_rewrapped_answer_is_behind_the_new_token_alone() {
+    let lab = Lab::new(1).await;
+    let old = json!({ "token": lab.wrapped(0, READ, &lab.root).await.unwrap() });
+    let again = lab.set("sys/wrapping/rewrap", old.clone()).await;
+    let again = &again["wrap_info"];
+    assert_eq!(
+        (&again["creation_path"], &again["ttl"]),
+        (&json!("kv/a"), &json!(60))
+    );
+    let new = json!({ "token": again["token"] });
+    let unwrap = |token| lab.ask(0, "POST sys/wrapping/unwrap", &lab.root, token);
+    assert_eq!(unwrap(old).await.code(), 400);
+    assert_eq!(unwrap(new.clone()).await.json()["data"], json!({ "v": 1 }));
+    assert_eq!(unwrap(new).await.code(), 400);
+}
+
+#[tokio::test]
 async fn what_is_wrapped_is_as_new_as_what_is_not() {
     let lab = Lab::new(2).await;
     let other = lab.token(json!({ "policies": "all" })).await;

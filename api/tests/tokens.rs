@@ -397,3 +397,17 @@ async fn a_new_leader_does_not_look_at_every_moment_since_the_first() {
     lab.sweep().await;
     assert!(walks() - before < 1000, "{}", walks() - before);
 }
+
+#[tokio::test]
+async fn a_token_that_is_bound_to_addresses_works_from_no_other() {
+    let lab = Lab::new(3).await;
+    for (network, code) in [("127.0.0.0/8", 200), ("10.0.0.0/8", 403)] {
+        let role = json!({ "token_bound_cidrs": network, "allowed_policies": "kv" });
+        lab.set("auth/token/roles/bound", role).await;
+        for kind in ["service", "batch"] {
+            let wanted = json!({ "policies": "kv", "type": kind });
+            let token = token_in(&lab.set("auth/token/create/bound", wanted).await);
+            assert_eq!(lab.codes(READ, &token).await, [code; 3], "{network} {kind}");
+        }
+    }
+}

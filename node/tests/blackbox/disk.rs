@@ -271,8 +271,8 @@ int fsync(int fd) { return disturbed() ? -1 : (int)syscall(SYS_fsync, fd); }
 int fdatasync(int fd) { return disturbed() ? -1 : (int)syscall(SYS_fdatasync, fd); }
 "#;
 
-/// Has these nodes sync as the file says whose path this gives; `None`: there is no C compiler.
-fn order_syncs(cluster: &mut Cluster, nodes: &[usize]) -> Option<PathBuf> {
+/// Has these nodes sync as the file says whose path this gives.
+fn order_syncs(cluster: &mut Cluster, nodes: &[usize]) -> PathBuf {
     let (source, library) = (
         cluster.dir().join("syncs.c"),
         cluster.dir().join("syncs.so"),
@@ -283,10 +283,7 @@ fn order_syncs(cluster: &mut Cluster, nodes: &[usize]) -> Option<PathBuf> {
         .args(["-shared", "-fPIC", "-o"])
         .arg(&library)
         .arg(&source);
-    if !compile.status().is_ok_and(|status| status.success()) {
-        eprintln!("NOT TESTED: there is no C compiler");
-        return None;
-    }
+    assert!(compile.status().unwrap().success());
     let order = cluster.dir().join("syncs");
     for number in nodes {
         cluster.configure(*number, |node| {
@@ -296,7 +293,7 @@ fn order_syncs(cluster: &mut Cluster, nodes: &[usize]) -> Option<PathBuf> {
             node.environment.push(("SYNCS".to_owned(), value(&order)));
         });
     }
-    Some(order)
+    order
 }
 
 /// It has no seal data file, as after an init that was cut off after its last step, and its disk hangs while it looks.
@@ -307,9 +304,7 @@ fn who_does_not_know_whether_there_is_a_cluster_keeps_others_from_founding_one()
         nodes: 2,
         key_made_before: true,
     });
-    let Some(order) = order_syncs(&mut cluster, &[1]) else {
-        return;
-    };
+    let order = order_syncs(&mut cluster, &[1]);
     cluster.start_node(1);
     cluster.init();
     cluster.wait_unsealed(1);
@@ -340,9 +335,7 @@ fn a_disk_that_hangs() {
         nodes: 3,
         key_made_before: true,
     });
-    let Some(order) = order_syncs(&mut cluster, &[1]) else {
-        return;
-    };
+    let order = order_syncs(&mut cluster, &[1]);
     for number in 1..=3 {
         cluster.start_node(number);
     }
@@ -406,9 +399,7 @@ fn power_fails_everywhere_at_once() {
         nodes: 3,
         key_made_before: true,
     });
-    let Some(order) = order_syncs(&mut cluster, &[1, 2, 3]) else {
-        return;
-    };
+    let order = order_syncs(&mut cluster, &[1, 2, 3]);
     for number in 1..=3 {
         cluster.start_node(number);
     }
@@ -461,9 +452,7 @@ fn a_slow_disk_and_one_that_fails() {
         nodes: 3,
         key_made_before: true,
     });
-    let Some(order) = order_syncs(&mut cluster, &[1]) else {
-        return;
-    };
+    let order = order_syncs(&mut cluster, &[1]);
     for number in 1..=3 {
         cluster.start_node(number);
     }

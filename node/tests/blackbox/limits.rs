@@ -63,6 +63,29 @@ fn no_body_takes_much_more_memory_than_its_size() {
 }
 
 #[test]
+fn no_body_takes_much_memory_before_init() {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes: 1,
+        key_made_before: true,
+    });
+    cluster.start_node(1);
+    let bomb = format!("{{\"a\":[{}0]}}", "[0],".repeat((8 << 20) - 10));
+    let (stranger, before) = (cluster.anonymous(1), peak_memory(cluster.pid(1)));
+    for path in ["/v1/x", "/v1/sys/init", "/v1/sys/storage/raft/join"] {
+        if let Ok(answer) = stranger.request_bytes("PUT", path.as_bytes(), bomb.as_bytes()) {
+            assert!(
+                matches!(answer.status, 400 | 413 | 503),
+                "{path}: {answer:?}"
+            );
+        }
+    }
+    let grown = peak_memory(cluster.pid(1)) - before;
+    assert!(grown < 300, "{grown} MiB for 32 MiB");
+    assert_eq!(cluster.health(1), 501);
+}
+
+#[test]
 fn every_node_shows_its_own_figures() {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),

@@ -112,7 +112,7 @@ fn use_rows() -> impl IntoIterator<Item = Endpoint> {
 
 /// What a client sent in base64. Vault's text says where it is wrong; line breaks are allowed, as there.
 fn bytes(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let decoded = if text.contains(['\r', '\n']) {
+    let decoded = if text.contains('\n') || text.contains('\r') {
         let joined = Zeroizing::new(text.replace(['\r', '\n'], ""));
         BASE64_STANDARD.decode(&*joined)
     } else {

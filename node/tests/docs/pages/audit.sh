@@ -12,3 +12,15 @@ done
 enter verify
 sed -i 2d audit.log.2
 fails "$COMMAND" missing
+
+# Syslog, with a /dev of this machine's own.
+mount -t tmpfs none /dev
+mknod -m 666 /dev/null c 1 3
+background syslog python3 -uc 'import socket
+log = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+log.bind("/dev/log")
+while True: print(log.recv(1 << 20).decode())'
+wait_for test -S /dev/log
+strongroom audit enable syslog tag=secrets facility=LOCAL0
+strongroom token lookup
+wait_for grep -q '^<134>secrets\[[0-9]*\]: {.*auth/token/lookup-self' /run/logs/syslog

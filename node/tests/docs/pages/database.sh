@@ -5,11 +5,11 @@ install -m 600 -o postgres /run/tls/server-key.pem /run/postgresql/
 PATH=$(printf '%s:' /usr/lib/postgresql/*/bin)$PATH
 export PGDATA=/run/postgresql/data PGUSER=postgres
 setpriv --reuid postgres initdb --no-sync --auth-local=trust --auth-host=scram-sha-256 >/run/logs/initdb
-background postgresql setpriv --reuid postgres postgres --ssl=on --ssl_cert_file=/run/tls/server.pem --ssl_key_file=../server-key.pem
+background postgresql setpriv --reuid postgres postgres --log_statement=ddl --ssl=on --ssl_cert_file=/run/tls/server.pem --ssl_key_file=../server-key.pem
 install -d -o mysql /run/mysqld
 MARIADB=(--no-defaults --user=mysql --datadir=/run/mysqld/data --innodb-log-file-size=4M --skip-name-resolve)
 mariadb-install-db "${MARIADB[@]}" --skip-test-db >/run/logs/mariadb-install
-background mariadb mariadbd "${MARIADB[@]}"
+background mariadb mariadbd "${MARIADB[@]}" --ssl-cert=/run/tls/server.pem --ssl-key=/run/tls/server-key.pem
 background redis redis-server --port 0 --tls-port 6379 --tls-cert-file /run/tls/server.pem --tls-key-file /run/tls/server-key.pem \
   --tls-auth-clients no --user strongroom on '>first' '~*' +@all
 dev_server
@@ -45,3 +45,24 @@ fails 'connect verify-ca' UnknownIssuer
 fails 'connect verify-ca tls_ca=@stranger.pem' UnknownIssuer
 connect verify-ca tls_ca=@/run/tls/ca.pem
 fails 'connect verify-full tls_ca=@/run/tls/ca.pem' 'not valid for name'
+
+# The same for MySQL, as a user who gets in by TLS only.
+mariadb -e "CREATE USER careful IDENTIFIED BY 'careful' REQUIRE SSL"
+connect() { strongroom write "database/config/mysql-$1$#" plugin_name=mysql-database-plugin "connection_url=careful:careful@tcp(127.0.0.1)/?tls=$1" "${@:2}"; }
+fails 'connect false' 'Access denied'
+connect skip-verify
+fails 'connect true' UnknownIssuer
+fails 'connect true tls_ca=@stranger.pem' UnknownIssuer
+fails 'connect true tls_ca=@/run/tls/ca.pem' 'not valid for name'
+connect true tls_ca=@/run/tls/ca.pem tls_server_name=db.example.com
+
+# A password by a policy, of which the database's log sees only a hash.
+strongroom write sys/policies/password/letters policy=- <<<'length = 31
+rule "charset" { charset = "xyz" }'
+strongroom write database/config/app-db password_policy=letters password_authentication=scram-sha-256
+succeeds 'strongroom read database/creds/readonly'
+PASSWORD=$(value password)
+[[ $PASSWORD =~ ^[xyz]{31}$ ]] || die 'the password does not follow the policy'
+succeeds "$(postgresql 'TABLE orders')"
+grep -qF 'SCRAM-SHA-256$' /run/logs/postgresql
+if grep -qF "$PASSWORD" /run/logs/postgresql; then die 'the database has seen the password'; fi

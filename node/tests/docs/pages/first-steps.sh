@@ -7,3 +7,8 @@ refused password=mine 'permission denied'
 enter unwrap
 fails "$COMMAND" 'not valid'
 enter tail; prints hmac-sha256:
+
+# The same ways in by OpenBao's command line.
+strongroom auth enable -path=people userpass
+strongroom write auth/people/users/ada password=lovelace
+succeeds 'vault login -no-store -method=userpass -path=people username=ada password=lovelace'; prints token_meta_username

@@ -7,3 +7,8 @@ certificates
 openssl req -new -key /run/tls/server-key.pem -subj /CN=releases -out template.csr
 enter releases/csr
 openssl x509 -req -CA /run/tls/ca.pem -CAkey /run/tls/ca-key.pem -extfile <(echo basicConstraints=CA:FALSE) <<<"$OUT" | cat - /run/tls/ca.pem >chain.pem
+enter soft-delete
+ENCRYPT='strongroom write transit/encrypt/orders plaintext=YQ=='
+fails "$ENCRYPT" soft-deleted
+rest
+succeeds "$ENCRYPT"
