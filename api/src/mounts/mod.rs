@@ -57,12 +57,17 @@ pub struct LeaseLimits {
 }
 
 /// Vault's: 32 days.
+impl LeaseLimits {
+    /// Vault's: 768 hours.
+    pub const DEFAULT: Self = Self {
+        default: 2_764_800,
+        longest: 2_764_800,
+    };
+}
+
 impl Default for LeaseLimits {
     fn default() -> Self {
-        Self {
-            default: 2_764_800,
-            longest: 2_764_800,
-        }
+        Self::DEFAULT
     }
 }
 

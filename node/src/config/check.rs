@@ -15,13 +15,44 @@ use super::{
     report::{Origin, Report},
     seals::{self, Seals},
     section::{Located, Section},
+    setting::{Setting, settings},
     storage,
     syntax::Entry,
     telemetry,
-    values::parse_bool,
 };
 
-const DEFAULT_API_PORT: u16 = 8200;
+settings! {
+    table:
+    /// URL at which clients reach this node; other nodes send it in redirects
+    API_ADDR = Setting::described("api_addr", "the first listener's address").env("API_ADDR");
+    /// the cache of stored values, in entries of 512 bytes: Vault's 131072 are 64 MiB. Memory is taken as values are read
+    CACHE_SIZE = Setting::described("cache_size", "a twentieth of the machine's memory, or of the cgroup's limit");
+    /// URL or `host:port` at which other nodes reach this node
+    CLUSTER_ADDR = Setting::described("cluster_addr", "`api_addr`, one port above").env("CLUSTER_ADDR");
+    /// shown in `status`
+    CLUSTER_NAME = Setting::described("cluster_name", "made from the cluster's id").env("CLUSTER_NAME");
+    /// do not lock memory. Leave it off unless the machine has no swap, or only encrypted swap
+    DISABLE_MLOCK: bool = Setting::new("disable_mlock", false).env("DISABLE_MLOCK");
+    /// allows [several seals at once](seal.md#several-seals-at-once); each stanza then needs a `priority` (the lowest is asked first),
+    /// and a `name` if its kind is there already. The variables of a seal with a name end with `_NAME`
+    ENABLE_MULTISEAL: bool = Setting::new("enable_multiseal", false);
+    /// mounts [write without seal wrap](seal.md#turning-seal-wrap-on-or-off-later); the same on all nodes
+    DISABLE_SEALWRAP: bool = Setting::new("disable_sealwrap", false);
+    /// the seal is lost: the node waits for [break-glass shares](seal.md#break-glass)
+    BREAK_GLASS: bool = Setting::new("break_glass", false);
+    /// `trace`, `debug`, `info`, `warn`, `error`
+    LOG_LEVEL: LogLevel = Setting::new("log_level", LogLevel::Info).env("LOG_LEVEL");
+    /// `standard` or `json`; the log goes to standard error
+    LOG_FORMAT: LogFormat = Setting::new("log_format", LogFormat::Standard).env("LOG_FORMAT");
+    /// how long tokens and other leases are valid, where their mount does not say; the same on all nodes
+    DEFAULT_LEASE_TTL: Duration = Setting::new("default_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.default));
+    /// how long they are valid at most, where their mount does not say; the same on all nodes
+    MAX_LEASE_TTL: Duration = Setting::new("max_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.longest));
+    /// written at start
+    PID_FILE = Setting::described("pid_file", "none");
+    /// whether browsers get the [console](console.md) at `/ui`
+    UI: bool = Setting::new("ui", false).env("UI");
+}
 
 /// Checks everything. `None` only together with problems.
 pub(super) fn check(
@@ -29,12 +60,12 @@ pub(super) fn check(
     environment: &Environment,
     report: &mut Report,
 ) -> Option<Config> {
-    let mut top = Section::new("", Origin::Whole, entries);
+    let mut top = Section::top(entries, environment);
     let listeners = listener::check_all(&mut top, report);
-    let storage = storage::check(&mut top, environment, report);
+    let storage = storage::check(&mut top, report);
     let data_dir = storage.as_ref().map(|storage| storage.path.clone());
-    let seals = seals::check(&mut top, environment, data_dir.as_deref(), report);
-    let disable_sealwrap = top.take_bool("disable_sealwrap", report).unwrap_or(false);
+    let seals = seals::check(&mut top, data_dir.as_deref(), report);
+    let disable_sealwrap = top.take_flag(DISABLE_SEALWRAP, report);
     refuse_ha_storage(&mut top, report);
     let all_seals = || seals.iter().flat_map(Seals::all);
     if let Some(storage) = &storage
@@ -47,14 +78,8 @@ pub(super) fn check(
         );
     }
 
-    let api_addr = addr_setting(&mut top, "api_addr", "API_ADDR", environment, report);
-    let cluster_addr = addr_setting(
-        &mut top,
-        "cluster_addr",
-        "CLUSTER_ADDR",
-        environment,
-        report,
-    );
+    let api_addr = top.take_string(API_ADDR, report);
+    let cluster_addr = top.take_string(CLUSTER_ADDR, report);
     let api_url = api_url(api_addr, &listeners, report);
     let cluster_url = cluster_url(cluster_addr, api_url.as_ref(), report);
 
@@ -68,38 +93,16 @@ pub(super) fn check(
         report.problem(&Origin::Whole, what);
     }
 
-    let cluster_name = from_env("CLUSTER_NAME", environment)
-        .or_else(|| top.take_string("cluster_name", report))
-        .map(|name| name.value);
+    let cluster_name = top.take_string(CLUSTER_NAME, report).map(|name| name.value);
     let cache_size = top
-        .take_number("cache_size", 0..=1 << 32, report)
+        .take_number(CACHE_SIZE, 0..=1 << 32, report)
         .filter(|entries| *entries > 0);
-    let log_level = choice(
-        &mut top,
-        "log_level",
-        "LOG_LEVEL",
-        environment,
-        report,
-        LogLevel::parse,
-    )
-    .unwrap_or(LogLevel::Info);
-    let log_format = choice(
-        &mut top,
-        "log_format",
-        "LOG_FORMAT",
-        environment,
-        report,
-        LogFormat::parse,
-    )
-    .unwrap_or(LogFormat::Standard);
-    let disable_mlock = flag(
-        &mut top,
-        "disable_mlock",
-        "DISABLE_MLOCK",
-        environment,
-        report,
-    );
-    let ui = flag(&mut top, "ui", "UI", environment, report);
+    let levels = "trace, debug, info, warn or error";
+    let log_level = choice(&mut top, LOG_LEVEL, levels, LogLevel::parse, report);
+    let formats = "standard or json";
+    let log_format = choice(&mut top, LOG_FORMAT, formats, LogFormat::parse, report);
+    let disable_mlock = top.take_flag(DISABLE_MLOCK, report);
+    let ui = top.take_flag(UI, report);
     let has_hsm = seals.is_none() || all_seals().any(|seal| seal.hsm().is_some());
     let augments_entropy = entropy::check(&mut top, has_hsm, report);
     let lasting = storage.as_ref().filter(|storage| !storage.temporary);
@@ -111,7 +114,7 @@ pub(super) fn check(
     let lease_limits = leases(&mut top, report);
     let telemetry = telemetry::check(&mut top, report);
     let pid_file = top
-        .take_string("pid_file", report)
+        .take_string(PID_FILE, report)
         .map(|path| PathBuf::from(path.value));
     top.finish(known::TOP, report);
 
@@ -152,86 +155,48 @@ fn refuse_ha_storage(top: &mut Section, report: &mut Report) {
     }
 }
 
-/// A variable of the environment and its origin.
-pub(super) fn from_env(suffix: &str, environment: &Environment) -> Option<Located<String>> {
-    environment
-        .find(suffix)
-        .map(|(name, value)| Located::new(value, Origin::Env(name)))
-}
-
-/// The environment before the file; both are looked at, so that neither hides a mistake.
-fn addr_setting(
+/// One of the words that `wanted` lists, or the default.
+fn choice<T: Copy>(
     top: &mut Section,
-    key: &'static str,
-    suffix: &str,
-    environment: &Environment,
-    report: &mut Report,
-) -> Option<Located<String>> {
-    let in_file = top.take_string(key, report);
-    from_env(suffix, environment).or(in_file)
-}
-
-fn choice<T>(
-    top: &mut Section,
-    key: &'static str,
-    suffix: &str,
-    environment: &Environment,
-    report: &mut Report,
+    setting: Setting<T>,
+    wanted: &str,
     parse: fn(&str) -> Option<T>,
-) -> Option<T> {
-    let found = addr_setting(top, key, suffix, environment, report)?;
-    let parsed = parse(&found.value);
-    if parsed.is_none() {
-        let wanted = match key {
-            "log_level" => "trace, debug, info, warn or error",
-            _ => "standard or json",
-        };
-        report.problem(&found.at, format!("{key} must be {wanted}"));
-    }
-    parsed
-}
-
-/// True or false, and false unless somebody says otherwise.
-fn flag(
-    top: &mut Section,
-    key: &'static str,
-    variable: &str,
-    environment: &Environment,
     report: &mut Report,
-) -> bool {
-    let in_file = top.take_bool(key, report).unwrap_or(false);
-    let Some(found) = from_env(variable, environment) else {
-        return in_file;
+) -> T {
+    let Some(found) = top.take_string(setting, report) else {
+        return setting.default;
     };
-    parse_bool(&found.value).unwrap_or_else(|| {
-        report.problem(&found.at, "must be true or false");
-        in_file
+    parse(&found.value).unwrap_or_else(|| {
+        report.problem(&found.at, format!("{} must be {wanted}", setting.key));
+        setting.default
     })
 }
 
 /// How long things are valid that are given out, where their mount does not say.
 fn leases(top: &mut Section, report: &mut Report) -> LeaseLimits {
-    let default = top.take_duration("default_lease_ttl", report);
-    let max = top.take_duration("max_lease_ttl", report);
+    let default = top.take_duration(DEFAULT_LEASE_TTL, report);
+    let max = top.take_duration(MAX_LEASE_TTL, report);
     let nonzero = |found: &Option<Located<Duration>>| {
         found
             .as_ref()
             .map(|ttl| ttl.value)
             .filter(|ttl| !ttl.is_zero())
     };
-    let usual = LeaseLimits::default();
-    let longest = nonzero(&max).unwrap_or(Duration::from_secs(usual.longest));
+    let longest = nonzero(&max).unwrap_or(MAX_LEASE_TTL.default);
+    let usual = DEFAULT_LEASE_TTL.default.min(longest);
     let limits = LeaseLimits {
-        default: nonzero(&default)
-            .map_or(usual.default.min(longest.as_secs()), |ttl| ttl.as_secs()),
+        default: nonzero(&default).unwrap_or(usual).as_secs(),
         longest: longest.as_secs(),
     };
     if nonzero(&default).is_some_and(|default| default > longest)
         && let Some(place) = default.or(max)
     {
+        let hours = MAX_LEASE_TTL.default.as_secs() / 3600;
         report.problem(
             &place.at,
-            "default_lease_ttl must not be longer than max_lease_ttl (768h unless set)",
+            format!(
+                "default_lease_ttl must not be longer than max_lease_ttl ({hours}h unless set)"
+            ),
         );
     }
     limits
@@ -256,10 +221,7 @@ fn api_url(
         Some(listener) if listener.tls.is_none() => "http",
         _ => "https",
     };
-    let address = first.map_or_else(
-        || SocketAddr::from(([127, 0, 0, 1], DEFAULT_API_PORT)),
-        |listener| listener.address,
-    );
+    let address = first.map_or(listener::ADDRESS.default, |listener| listener.address);
     if !address.ip().is_unspecified() {
         return Some(NodeUrl::of(scheme, address));
     }

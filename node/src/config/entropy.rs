@@ -2,7 +2,17 @@
 //!
 //! Invariant: it is never pretended. Without an HSM the stanza is a mistake.
 
-use super::{report::Report, section::Section};
+use super::{
+    report::Report,
+    section::Section,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// `augmentation`; there is no other
+    MODE = Setting::described("mode", "required");
+}
 
 /// Whether entropy is to be augmented.
 pub(super) fn check(top: &mut Section, has_hsm: bool, report: &mut Report) -> bool {
@@ -10,8 +20,8 @@ pub(super) fn check(top: &mut Section, has_hsm: bool, report: &mut Report) -> bo
     let is_wanted = !blocks.is_empty();
     for block in blocks {
         let title = format!("entropy {:?}", block.label);
-        let mut section = Section::new(title, block.at, block.entries);
-        let mode = section.take_string("mode", report);
+        let mut section = top.inner(title, block.at, block.entries);
+        let mode = section.take_string(MODE, report);
         if block.label != "seal" || mode.is_none_or(|mode| mode.value != "augmentation") {
             report.problem(
                 &section.at,

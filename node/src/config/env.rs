@@ -1,20 +1,23 @@
 //! Environment variables, under our name first, then Vault's, then OpenBao's.
 
+use std::sync::Arc;
+
 /// Looks up one variable.
 type Lookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 
 /// The environment; a function, so that tests need not change the process's own.
-pub(crate) struct Environment(Box<Lookup>);
+#[derive(Clone)]
+pub(crate) struct Environment(Arc<Lookup>);
 
 impl Environment {
     /// The process's own. What is not Unicode counts as unset.
     pub(crate) fn process() -> Self {
-        Self(Box::new(|name| std::env::var(name).ok()))
+        Self(Arc::new(|name| std::env::var(name).ok()))
     }
 
     /// No variables: for a server that those of the process are not about.
     pub(crate) fn empty() -> Self {
-        Self(Box::new(|_| None))
+        Self(Arc::new(|_| None))
     }
 
     /// Fixed variables.
@@ -24,7 +27,7 @@ impl Environment {
             .iter()
             .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
             .collect();
-        Self(Box::new(move |name| variables.get(name).cloned()))
+        Self(Arc::new(move |name| variables.get(name).cloned()))
     }
 
     /// A variable by its whole name; the empty one counts as unset.

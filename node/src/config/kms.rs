@@ -6,11 +6,26 @@ use std::path::Path;
 
 use strongroom_seal::hsm::managed::Library;
 
-use super::{report::Report, section::Section};
+use super::{
+    report::Report,
+    section::Section,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// what the API calls it: letters, digits, `-` and `_`, in any case; the same on every node
+    NAME = Setting::described("name", "required");
+    /// whole path of the module
+    LIBRARY = Setting::described("library", "required");
+    /// as for the seal
+    MODULE_PARAMETERS = Setting::described("module_parameters", "none");
+    /// signatures at a time for each token, up to 64
+    MAX_PARALLEL: usize = Setting::new("max_parallel", 4);
+}
 
 /// In the data directory. If it changes, refused PINs are forgotten.
 const GUARDS: &str = "kms-pin-guards";
-const DEFAULT_MAX_PARALLEL: usize = 4;
 
 /// All libraries. `data_dir`: `None` if there is none that lasts.
 pub(super) fn check(
@@ -21,7 +36,7 @@ pub(super) fn check(
     let mut libraries: Vec<Library> = Vec::new();
     for block in top.take_labelled("kms_library", report) {
         let title = format!("kms_library {:?}", block.label);
-        let mut section = Section::new(title, block.at, block.entries);
+        let mut section = top.inner(title, block.at, block.entries);
         let checked = match library(&mut section, data_dir, report) {
             _ if block.label != "pkcs11" => Err("the only kind of kms_library is \"pkcs11\""),
             Ok(new) if libraries.iter().any(|known| known.name == new.name) => {
@@ -44,13 +59,13 @@ fn library(
     report: &mut Report,
 ) -> Result<Library, &'static str> {
     let name = section
-        .take_string("name", report)
+        .take_string(NAME, report)
         .map(|name| name.value.to_ascii_lowercase());
     let path = section
-        .take_string("library", report)
+        .take_string(LIBRARY, report)
         .filter(|path| path.value.contains('/'));
-    let module_parameters = section.take_string("module_parameters", report);
-    let max_parallel = section.take_number("max_parallel", 1..=64, report);
+    let module_parameters = section.take_string(MODULE_PARAMETERS, report);
+    let max_parallel = section.take_number(MAX_PARALLEL, 1..=64, report);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let name = name
         .filter(|name| name.chars().all(is_plain))
@@ -65,6 +80,6 @@ fn library(
         module_parameters: module_parameters.map(|text| text.value),
         max_parallel: max_parallel
             .and_then(|most| most.try_into().ok())
-            .unwrap_or(DEFAULT_MAX_PARALLEL),
+            .unwrap_or(MAX_PARALLEL.default),
     })
 }

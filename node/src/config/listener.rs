@@ -1,7 +1,7 @@
 //! `listener "tcp"`.
 
 use std::{
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
@@ -16,13 +16,68 @@ use super::{
     known, pem,
     report::{Origin, Report},
     section::{Labelled, Located, Section},
+    setting::{Setting, settings},
 };
 
-const DEFAULT_ADDRESS: ([u8; 4], u16) = ([127, 0, 0, 1], 8200);
-/// 32 MiB.
-const MAX_REQUEST_SIZE: usize = 32 << 20;
-const MAX_REQUEST_DURATION: Duration = Duration::from_secs(90);
-const READ_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+settings! {
+    table:
+    /// where clients connect; `:8200` is every address
+    ADDRESS: SocketAddr = Setting::new("address", SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8200));
+    /// where other nodes connect
+    CLUSTER_ADDRESS = Setting::described("cluster_address", "`address`, one port above");
+    /// PEM; read again on SIGHUP
+    TLS_CERT_FILE = Setting::described("tls_cert_file", "required");
+    /// PEM; read again on SIGHUP
+    TLS_KEY_FILE = Setting::described("tls_key_file", "required");
+    /// plain HTTP. Only behind something that encrypts
+    TLS_DISABLE: bool = Setting::new("tls_disable", false);
+    /// `tls12` or `tls13`
+    TLS_MIN_VERSION: TlsVersion = Setting::new("tls_min_version", TlsVersion::Tls12);
+    /// `tls12` or `tls13`
+    TLS_MAX_VERSION: TlsVersion = Setting::new("tls_max_version", TlsVersion::Tls13);
+    /// PEM; certificates that clients show are checked against it
+    TLS_CLIENT_CA_FILE = Setting::described("tls_client_ca_file", "none");
+    /// no certificate, no connection
+    TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
+    /// do not ask clients for one. As a rule they are asked and need not have one;
+    /// [logging in with it](logins.md#clients-with-a-certificate) is up to each mount
+    TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
+    /// bytes; negative is no limit
+    MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);
+    /// longest a request may take, waiting for a leader included
+    MAX_REQUEST_DURATION: Duration = Setting::new("max_request_duration", Duration::from_secs(90));
+    /// for the request's head
+    HTTP_READ_HEADER_TIMEOUT: Duration = Setting::new("http_read_header_timeout", Duration::from_secs(10));
+    /// no effect, with a warning: set `max_request_duration` and `http_read_header_timeout`
+    HTTP_READ_TIMEOUT = Setting::described("http_read_timeout", "none");
+    /// the same
+    HTTP_WRITE_TIMEOUT = Setting::described("http_write_timeout", "none");
+    /// the same
+    HTTP_IDLE_TIMEOUT = Setting::described("http_idle_timeout", "none");
+    /// whether recovery shares need a valid token with them to make a new root token ([operations.md](operations.md#a-new-root-token))
+    DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS =
+        Setting::described("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
+    /// the same for [new recovery shares](operations.md#new-recovery-shares)
+    DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::described("disable_unauthed_rekey_endpoints", "the same");
+    /// load balancers whose `X-Forwarded-For` is believed: addresses and networks, as a list or with commas. Turns the header on
+    X_FORWARDED_FOR_AUTHORIZED_ADDRS = Setting::described("x_forwarded_for_authorized_addrs", "none");
+    /// addresses to pass over, from the end: load balancers behind the first one
+    X_FORWARDED_FOR_HOP_SKIPS: usize = Setting::new("x_forwarded_for_hop_skips", 0);
+    /// 400 for the header from anybody else, instead of passing it over
+    X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED: bool = Setting::new("x_forwarded_for_reject_not_authorized", false);
+    /// 400 for requests without the header, health checks among them
+    X_FORWARDED_FOR_REJECT_NOT_PRESENT: bool = Setting::new("x_forwarded_for_reject_not_present", false);
+    /// the header in which these load balancers hand on the certificates of their clients; they must remove it from what clients send
+    X_FORWARDED_FOR_CLIENT_CERT_HEADER = Setting::described("x_forwarded_for_client_cert_header", "none");
+    /// no effect: how the header is written shows
+    X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS = Setting::described("x_forwarded_for_client_cert_header_decoders", "none");
+    /// PROXY protocol, version 1 or 2: `use_always` believes everybody, `allow_authorized` those in the next setting,
+    /// `deny_unauthorized` too, and lets nobody else connect. A connection without it is a client's own
+    PROXY_PROTOCOL_BEHAVIOR = Setting::described("proxy_protocol_behavior", "none");
+    /// load balancers that may speak it; required unless `use_always`
+    PROXY_PROTOCOL_AUTHORIZED_ADDRS = Setting::described("proxy_protocol_authorized_addrs", "none");
+}
+
 /// Load balancers in a row; more is a mistake.
 const MAX_HOPS: u64 = 100;
 
@@ -35,7 +90,7 @@ pub(super) fn check_all(top: &mut Section, report: &mut Report) -> Vec<Listener>
     let mut listeners: Vec<Listener> = Vec::new();
     for block in blocks {
         let at = block.at.clone();
-        let Some(listener) = check(block, report) else {
+        let Some(listener) = check(top, block, report) else {
             continue;
         };
         for earlier in &listeners {
@@ -62,7 +117,7 @@ pub(super) fn check_all(top: &mut Section, report: &mut Report) -> Vec<Listener>
     listeners
 }
 
-fn check(block: Labelled, report: &mut Report) -> Option<Listener> {
+fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener> {
     if block.label != "tcp" {
         report.problem(
             &block.at,
@@ -73,36 +128,35 @@ fn check(block: Labelled, report: &mut Report) -> Option<Listener> {
         );
         return None;
     }
-    let mut section = Section::new("listener \"tcp\"", block.at, block.entries);
-    let address = address(&mut section, "address", report);
-    let given_cluster = address_setting(&mut section, "cluster_address", report);
+    let mut section = top.inner("listener \"tcp\"", block.at, block.entries);
+    let address = address(&mut section, report);
+    let given_cluster = address_setting(&mut section, CLUSTER_ADDRESS, report);
     let tls = tls(&mut section, report);
     let max_request_size = request_size(&mut section, report);
-    let mut time = |key, default| {
+    let mut time = |setting: Setting<Duration>| {
         section
-            .take_duration(key, report)
+            .take_duration(setting, report)
             .map(|found| found.value)
             .filter(|duration| !duration.is_zero())
-            .unwrap_or(default)
+            .unwrap_or(setting.default)
     };
-    let max_request_duration = time("max_request_duration", MAX_REQUEST_DURATION);
-    let http_read_header_timeout = time("http_read_header_timeout", READ_HEADER_TIMEOUT);
-    section.without_effect(
-        &[
-            "http_read_timeout",
-            "http_write_timeout",
-            "http_idle_timeout",
-        ],
-        "set max_request_duration and http_read_header_timeout",
-        |section, key, report| section.take_duration(key, report).map(|found| found.at),
-        report,
-    );
+    let max_request_duration = time(MAX_REQUEST_DURATION);
+    let http_read_header_timeout = time(HTTP_READ_HEADER_TIMEOUT);
+    for setting in [HTTP_READ_TIMEOUT, HTTP_WRITE_TIMEOUT, HTTP_IDLE_TIMEOUT] {
+        if let Some(found) = section.take_duration(setting, report) {
+            let what = "has no effect: set max_request_duration and http_read_header_timeout";
+            report.warn(
+                &found.at,
+                format!("{}: {} {what}", section.title, setting.key),
+            );
+        }
+    }
     let forwarded_for = forwarded_for(&mut section, report);
     let proxies = proxies(&mut section, report);
     let metrics = super::telemetry::listener(&mut section, report);
     let closed = [
-        "disable_unauthed_generate_root_endpoints",
-        "disable_unauthed_rekey_endpoints",
+        DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS,
+        DISABLE_UNAUTHED_REKEY_ENDPOINTS,
     ]
     .map(|option| section.take_bool(option, report));
     let at = section.at.clone();
@@ -145,10 +199,11 @@ enum Given<T> {
 
 fn address_setting(
     section: &mut Section,
-    key: &'static str,
+    setting: Setting<impl Copy>,
     report: &mut Report,
 ) -> Given<SocketAddr> {
-    let Some(text) = section.take_string(key, report) else {
+    let key = setting.key;
+    let Some(text) = section.take_string(setting, report) else {
         return Given::Absent;
     };
     match bind_address(&text.value) {
@@ -160,10 +215,10 @@ fn address_setting(
     }
 }
 
-fn address(section: &mut Section, key: &'static str, report: &mut Report) -> Option<SocketAddr> {
-    match address_setting(section, key, report) {
+fn address(section: &mut Section, report: &mut Report) -> Option<SocketAddr> {
+    match address_setting(section, ADDRESS, report) {
         Given::Value(address) => Some(address),
-        Given::Absent => Some(SocketAddr::from(DEFAULT_ADDRESS)),
+        Given::Absent => Some(ADDRESS.default),
         Given::Wrong => None,
     }
 }
@@ -181,11 +236,11 @@ fn next_port(address: SocketAddr, at: &Origin, report: &mut Report) -> Option<So
 
 /// Zero is the default, a negative number is no limit: as in Vault.
 fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
-    let Some(text) = section.take_string("max_request_size", report) else {
-        return Some(MAX_REQUEST_SIZE);
+    let Some(text) = section.take_string(MAX_REQUEST_SIZE, report) else {
+        return Some(MAX_REQUEST_SIZE.default);
     };
     match text.value.trim().parse::<i64>() {
-        Ok(0) => Some(MAX_REQUEST_SIZE),
+        Ok(0) => Some(MAX_REQUEST_SIZE.default),
         Ok(size) if size < 0 => None,
         Ok(size) => Some(usize::try_from(size).unwrap_or(usize::MAX)),
         Err(_) => {
@@ -196,23 +251,23 @@ fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
                     section.title
                 ),
             );
-            Some(MAX_REQUEST_SIZE)
+            Some(MAX_REQUEST_SIZE.default)
         }
     }
 }
 
 /// Addresses and networks, as `10.0.0.1` or `10.0.0.0/8`.
-fn networks(section: &mut Section, key: &'static str, report: &mut Report) -> Vec<IpNet> {
+fn networks(section: &mut Section, setting: Setting, report: &mut Report) -> Vec<IpNet> {
     let mut networks = Vec::new();
-    for text in section.take_list(key, report) {
+    for text in section.take_list(setting, report) {
         let address = text.value.parse::<IpAddr>().map(IpNet::from);
         match address.or_else(|_| text.value.parse()) {
             Ok(network) => networks.push(network),
             Err(_) => report.problem(
                 &text.at,
                 format!(
-                    "{}: {key}: {:?} is no IP address and no network such as 10.0.0.0/8",
-                    section.title, text.value
+                    "{}: {}: {:?} is no IP address and no network such as 10.0.0.0/8",
+                    section.title, setting.key, text.value
                 ),
             ),
         }
@@ -222,15 +277,18 @@ fn networks(section: &mut Section, key: &'static str, report: &mut Report) -> Ve
 
 /// The header in which load balancers hand certificates on. How they write them shows, so that decoders need not be named.
 fn client_cert_header(section: &mut Section, report: &mut Report) -> Option<HeaderName> {
-    let key = "x_forwarded_for_client_cert_header_decoders";
-    if let Some(decoders) = section.take_string(key, report) {
+    let setting = X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS;
+    if let Some(decoders) = section.take_string(setting, report) {
         let mut names = decoders.value.split(',').map(str::trim);
         if !names.all(|name| ["", "BASE64", "DER", "URL"].contains(&name)) {
-            let what = format!("{}: {key}: expected BASE64, DER, URL", section.title);
+            let what = format!(
+                "{}: {}: expected BASE64, DER, URL",
+                section.title, setting.key
+            );
             report.problem(&decoders.at, what);
         }
     }
-    let name = section.take_string("x_forwarded_for_client_cert_header", report)?;
+    let name = section.take_string(X_FORWARDED_FOR_CLIENT_CERT_HEADER, report)?;
     let header = HeaderName::from_bytes(name.value.as_bytes());
     if header.is_err() {
         let what = format!(
@@ -246,17 +304,13 @@ fn client_cert_header(section: &mut Section, report: &mut Report) -> Option<Head
 /// otherwise).
 fn forwarded_for(section: &mut Section, report: &mut Report) -> ForwardedFor {
     let settings = ForwardedFor {
-        authorized_addrs: networks(section, "x_forwarded_for_authorized_addrs", report),
+        authorized_addrs: networks(section, X_FORWARDED_FOR_AUTHORIZED_ADDRS, report),
         hop_skips: section
-            .take_number("x_forwarded_for_hop_skips", 0..=MAX_HOPS, report)
+            .take_number(X_FORWARDED_FOR_HOP_SKIPS, 0..=MAX_HOPS, report)
             .and_then(|skips| usize::try_from(skips).ok())
-            .unwrap_or(0),
-        reject_not_authorized: section
-            .take_bool("x_forwarded_for_reject_not_authorized", report)
-            .unwrap_or(false),
-        reject_not_present: section
-            .take_bool("x_forwarded_for_reject_not_present", report)
-            .unwrap_or(false),
+            .unwrap_or(X_FORWARDED_FOR_HOP_SKIPS.default),
+        reject_not_authorized: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED, report),
+        reject_not_present: section.take_flag(X_FORWARDED_FOR_REJECT_NOT_PRESENT, report),
         client_cert_header: client_cert_header(section, report),
     };
     if settings.authorized_addrs.is_empty() && settings != ForwardedFor::default() {
@@ -273,8 +327,8 @@ fn forwarded_for(section: &mut Section, report: &mut Report) -> ForwardedFor {
 
 /// Who may speak the PROXY protocol.
 fn proxies(section: &mut Section, report: &mut Report) -> Option<Proxies> {
-    let addresses = networks(section, "proxy_protocol_authorized_addrs", report);
-    let Some(behavior) = section.take_string("proxy_protocol_behavior", report) else {
+    let addresses = networks(section, PROXY_PROTOCOL_AUTHORIZED_ADDRS, report);
+    let Some(behavior) = section.take_string(PROXY_PROTOCOL_BEHAVIOR, report) else {
         if !addresses.is_empty() {
             report.warn(
                 &section.at,
@@ -317,18 +371,20 @@ fn proxies(section: &mut Section, report: &mut Report) -> Option<Proxies> {
 #[expect(clippy::option_option, reason = "wrong, off and on are three things")]
 fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>> {
     let problems_before = report.problems.len();
-    let disabled = section.take_bool("tls_disable", report).unwrap_or(false);
+    let disabled = section.take_flag(TLS_DISABLE, report);
     let unclear = report.problems.len() > problems_before;
-    let cert_file = file(section, "tls_cert_file", report);
-    let key_file = file(section, "tls_key_file", report);
-    let min = version(section, "tls_min_version", report);
-    let max = version(section, "tls_max_version", report);
+    let cert_file = file(section, TLS_CERT_FILE, report);
+    let key_file = file(section, TLS_KEY_FILE, report);
+    let min = version(section, TLS_MIN_VERSION, report);
+    let max = version(section, TLS_MAX_VERSION, report);
     let client_auth = client_auth(section, disabled, report);
     if disabled {
         return (report.problems.len() == problems_before).then_some(None);
     }
-    let max_version = max.as_ref().map_or(TlsVersion::Tls13, |max| max.value);
-    let min_version = min.map_or(TlsVersion::Tls12, |min| min.value);
+    let max_version = max
+        .as_ref()
+        .map_or(TLS_MAX_VERSION.default, |max| max.value);
+    let min_version = min.map_or(TLS_MIN_VERSION.default, |min| min.value);
     if let Some(max) = max
         && max.value < min_version
     {
@@ -340,7 +396,10 @@ fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>
             ),
         );
     }
-    for (name, given) in [("tls_cert_file", &cert_file), ("tls_key_file", &key_file)] {
+    for (name, given) in [
+        (TLS_CERT_FILE.key, &cert_file),
+        (TLS_KEY_FILE.key, &key_file),
+    ] {
         if given.is_none() && !unclear {
             report.problem(
                 &section.at,
@@ -369,18 +428,19 @@ fn tls(section: &mut Section, report: &mut Report) -> Option<Option<ListenerTls>
     (report.problems.len() == problems_before).then_some(Some(tls))
 }
 
-fn file(section: &mut Section, key: &'static str, report: &mut Report) -> Option<Located<PathBuf>> {
+fn file(section: &mut Section, setting: Setting, report: &mut Report) -> Option<Located<PathBuf>> {
     section
-        .take_string(key, report)
+        .take_string(setting, report)
         .map(|path| Located::new(PathBuf::from(path.value), path.at))
 }
 
 fn version(
     section: &mut Section,
-    key: &'static str,
+    setting: Setting<TlsVersion>,
     report: &mut Report,
 ) -> Option<Located<TlsVersion>> {
-    let text = section.take_string(key, report)?;
+    let key = setting.key;
+    let text = section.take_string(setting, report)?;
     let version = match text.value.as_str() {
         "tls12" => TlsVersion::Tls12,
         "tls13" => TlsVersion::Tls13,
@@ -406,13 +466,9 @@ fn version(
 }
 
 fn client_auth(section: &mut Section, tls_disabled: bool, report: &mut Report) -> ClientAuth {
-    let required = section
-        .take_bool("tls_require_and_verify_client_cert", report)
-        .unwrap_or(false);
-    let off = section
-        .take_bool("tls_disable_client_certs", report)
-        .unwrap_or(false);
-    let ca = file(section, "tls_client_ca_file", report);
+    let required = section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report);
+    let off = section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
+    let ca = file(section, TLS_CLIENT_CA_FILE, report);
     if tls_disabled {
         return ClientAuth::Off;
     }

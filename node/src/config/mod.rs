@@ -25,6 +25,7 @@ mod report;
 mod seal;
 mod seals;
 mod section;
+mod setting;
 mod static_seal;
 mod storage;
 mod syntax;
@@ -32,6 +33,8 @@ mod telemetry;
 mod transit_seal;
 mod values;
 
+#[cfg(test)]
+mod reference;
 #[cfg(test)]
 mod tests;
 

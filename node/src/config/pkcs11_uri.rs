@@ -9,26 +9,29 @@
 use percent_encoding::percent_decode_str;
 use zeroize::Zeroizing;
 
-use super::seal::Reader;
+use super::{
+    seal::{self, Reader},
+    setting::Setting,
+};
 
-type Setting = (&'static str, Zeroizing<String>);
+type Assignment = (Setting, Zeroizing<String>);
 
 /// Puts the settings that `uri` stands for into the stanza; one that is there already is then set twice.
 pub(super) fn expand(reader: &mut Reader<'_>) {
-    let Some(uri) = reader.secret("uri", "URI") else {
+    let Some(uri) = reader.secret(seal::URI) else {
         return;
     };
     match parse(&uri.value) {
         Ok(settings) => {
-            for (key, text) in settings {
-                reader.section.add_text(key, text, &uri.at);
+            for (setting, text) in settings {
+                reader.section.add_text(setting.key, text, &uri.at);
             }
         }
         Err(why) => reader.problem(&uri.at, format!("uri {why}")),
     }
 }
 
-fn parse(uri: &str) -> Result<Vec<Setting>, &'static str> {
+fn parse(uri: &str) -> Result<Vec<Assignment>, &'static str> {
     let parts = uri
         .split_once(':')
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("pkcs11"));
@@ -45,7 +48,7 @@ fn parse(uri: &str) -> Result<Vec<Setting>, &'static str> {
         .collect()
 }
 
-fn setting(attribute: &str) -> Result<Option<Setting>, &'static str> {
+fn setting(attribute: &str) -> Result<Option<Assignment>, &'static str> {
     let (name, value) = attribute
         .split_once('=')
         .ok_or("has an attribute without =")?;
@@ -55,19 +58,19 @@ fn setting(attribute: &str) -> Result<Option<Setting>, &'static str> {
     }
     let bytes: Zeroizing<Vec<u8>> = Zeroizing::new(percent_decode_str(value).collect());
     if name == "id" {
-        return Ok(Some(("key_id", hex::encode(&*bytes).into())));
+        return Ok(Some((seal::KEY_ID, hex::encode(&*bytes).into())));
     }
     let text = std::str::from_utf8(&bytes).map_err(|_| "has a value that is not UTF-8")?;
-    let (key, prefix, text) = match name {
-        "token" => ("token_label", "", text),
-        "serial" => ("serial", "", text),
-        "manufacturer" => ("token_manufacturer", "", text),
-        "model" => ("token_model", "", text),
-        "slot-id" => ("slot", "", text),
-        "object" => ("key_label", "", text),
-        "module-path" => ("lib", "", text),
-        "pin-value" => ("pin", "string://", text),
-        "pin-source" => ("pin", "file://", pin_path(text)?),
+    let (setting, prefix, text) = match name {
+        "token" => (seal::TOKEN_LABEL, "", text),
+        "serial" => (seal::SERIAL, "", text),
+        "manufacturer" => (seal::TOKEN_MANUFACTURER, "", text),
+        "model" => (seal::TOKEN_MODEL, "", text),
+        "slot-id" => (seal::SLOT, "", text),
+        "object" => (seal::KEY_LABEL, "", text),
+        "module-path" => (seal::LIB, "", text),
+        "pin-value" => (seal::PIN, "string://", text),
+        "pin-source" => (seal::PIN, "file://", pin_path(text)?),
         // Keys of two kinds under one label are refused in any case.
         "type" if matches!(text, "secret-key" | "private" | "public") => return Ok(None),
         _ => {
@@ -77,7 +80,7 @@ fn setting(attribute: &str) -> Result<Option<Setting>, &'static str> {
             );
         }
     };
-    Ok(Some((key, [prefix, text].concat().into())))
+    Ok(Some((setting, [prefix, text].concat().into())))
 }
 
 fn pin_path(source: &str) -> Result<&str, &'static str> {

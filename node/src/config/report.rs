@@ -82,12 +82,6 @@ impl std::error::Error for ConfigError {}
 pub(super) struct Report {
     pub(super) problems: Vec<Finding>,
     pub(super) warnings: Vec<Finding>,
-    /// The settings that were looked for.
-    #[cfg(test)]
-    pub(super) asked: Vec<&'static str>,
-    /// Those that are known and have no effect.
-    #[cfg(test)]
-    pub(super) without_effect: Vec<&'static str>,
 }
 
 impl Report {

@@ -13,52 +13,83 @@ use strongroom_seal::hsm::TokenFilter;
 use zeroize::Zeroizing;
 
 use super::{
-    HsmSeal, Mechanism, OaepHash, Seal,
-    env::Environment,
-    known, pkcs11_uri,
+    HsmSeal, Mechanism, OaepHash, Seal, known, pkcs11_uri,
     report::{Origin, Report},
     section::{Located, Section},
+    setting::{Setting, settings},
     static_seal, transit_seal,
     values::{parse_bool, parse_duration, parse_hex, parse_number},
 };
 
+settings! {
+    table:
+    /// path of the PKCS#11 module, with at least one `/`
+    LIB = Setting::described("lib", "required").env("HSM_LIB");
+    /// which token. One of `token_label`, `serial` and `slot` is required; all that are set must fit
+    TOKEN_LABEL = Setting::described("token_label", "none").env("HSM_TOKEN_LABEL");
+    /// the token's serial number
+    SERIAL = Setting::described("serial", "none").env("HSM_SERIAL");
+    /// the number of its slot. Slot numbers move
+    SLOT = Setting::described("slot", "none").env("HSM_SLOT");
+    /// must fit, too
+    TOKEN_MANUFACTURER = Setting::described("token_manufacturer", "any").env("HSM_TOKEN_MANUFACTURER");
+    /// must fit, too
+    TOKEN_MODEL = Setting::described("token_model", "any").env("HSM_TOKEN_MODEL");
+    /// some of these settings as a PKCS#11 URI, see below
+    URI = Setting::described("uri", "none").env("HSM_URI");
+    /// the user PIN, or `file://PATH`, `env://NAME`, `string://PIN`; a line break at the end of the file is not part of it
+    PIN = Setting::described("pin", "required").env("HSM_PIN");
+    /// label of the key
+    KEY_LABEL = Setting::described("key_label", "required").env("HSM_KEY_LABEL");
+    /// its `CKA_ID`, hexadecimal, where the label is not enough
+    KEY_ID = Setting::described("key_id", "none").env("HSM_KEY_ID");
+    /// label of the HMAC key; needed with AES-CBC, wanted with RSA-OAEP
+    HMAC_KEY_LABEL = Setting::described("hmac_key_label", "`key_label` and `-hmac`").env("HSM_HMAC_KEY_LABEL");
+    /// its `CKA_ID`
+    HMAC_KEY_ID = Setting::described("hmac_key_id", "none").env("HSM_HMAC_KEY_ID");
+    /// name or number: `CKM_AES_GCM` (0x1087), `CKM_AES_CBC_PAD` (0x1085, with HMAC), `CKM_RSA_PKCS_OAEP` (0x0009)
+    MECHANISM = Setting::described("mechanism", "the best that works").env("HSM_MECHANISM");
+    /// nothing else is accepted
+    HMAC_MECHANISM = Setting::described("hmac_mechanism", "0x0251").env("HSM_HMAC_MECHANISM");
+    /// `sha1`, `sha224`, `sha256`, `sha384`, `sha512`
+    RSA_OAEP_HASH: OaepHash = Setting::new("rsa_oaep_hash", OaepHash::Sha256).env("HSM_RSA_OAEP_HASH");
+    /// RSA encrypts in the server, by the public key; not with `sha224`
+    RSA_ENCRYPT_LOCAL = Setting::described("rsa_encrypt_local", "if the HSM cannot").env("HSM_RSA_ENCRYPT_LOCAL");
+    /// OpenBao's name for the opposite of `rsa_encrypt_local`
+    DISABLE_SOFTWARE_ENCRYPTION = Setting::described("disable_software_encryption", "none").env("HSM_DISABLE_SOFTWARE_ENCRYPTION");
+    /// `operator init` may make the key if there is none under the label. Nothing else makes one
+    GENERATE_KEY: bool = Setting::new("generate_key", false).env("HSM_GENERATE_KEY");
+    /// for modules that need read-write sessions
+    FORCE_RW_SESSION: bool = Setting::new("force_rw_session", false).env("HSM_FORCE_RW_SESSION");
+    /// calls at one time, 1 to 64
+    MAX_PARALLEL: u64 = Setting::new("max_parallel", 4).env("HSM_MAX_PARALLEL");
+    /// a call that takes longer is given up, 1s to 5m
+    CALL_DEADLINE: Duration = Setting::new("call_deadline", Duration::from_secs(10)).env("HSM_CALL_DEADLINE");
+    /// `process`: the module runs in a [helper process](hsm.md#a-process-of-its-own-for-the-module)
+    ISOLATION: &str = Setting::new("isolation", "none").env("HSM_ISOLATION");
+    /// MiB beyond which that helper is replaced, 128 to 65536
+    HELPER_MAX_MEMORY_MB: u64 = Setting::new("helper_max_memory_mb", 512).env("HSM_HELPER_MAX_MEMORY_MB");
+    /// a text for `C_Initialize`. Only for a module that expects one, as [NSS](seal/software.md#nss-and-p11-kit) does
+    MODULE_PARAMETERS = Setting::described("module_parameters", "none").env("HSM_MODULE_PARAMETERS");
+    /// log in whatever the token says about wrong PINs; see [hsm.md](hsm.md)
+    IGNORE_PIN_FLAGS: bool = Setting::new("ignore_pin_flags", false).env("HSM_IGNORE_PIN_FLAGS");
+}
+
 const PIN_GUARD_FILE: &str = "hsm-pin-guard";
-const DEFAULT_MAX_PARALLEL: u64 = 4;
-const DEFAULT_CALL_DEADLINE: Duration = Duration::from_secs(10);
-const DEFAULT_HELPER_MIB: u64 = 512;
 const MAX_SECRET_FILE: u64 = 4096;
 
-/// The seal of one stanza. `name`: if it is not `label`. `data_dir` is where the PIN guard lives.
+/// The seal of one stanza. `data_dir` is where the PIN guard lives.
 pub(super) fn of_kind(
     label: &str,
-    name: Option<&str>,
     section: Section,
-    environment: &Environment,
     data_dir: Option<&Path>,
     report: &mut Report,
 ) -> Option<Seal> {
     match label {
-        "pkcs11" => pkcs11(name, section, environment, data_dir, report),
-        "static" => {
-            let reader = Reader {
-                section,
-                environment,
-                variables: "STATIC_SEAL",
-                name,
-                report,
-            };
-            static_seal::check(reader).map(Seal::Static)
-        }
-        "transit" => {
-            let reader = Reader {
-                section,
-                environment,
-                variables: "TRANSIT_SEAL",
-                name,
-                report,
-            };
-            transit_seal::check(reader).map(|seal| Seal::Transit(Arc::new(seal)))
-        }
+        "pkcs11" => pkcs11(Reader { section, report }, data_dir),
+        "static" => static_seal::check(Reader { section, report }).map(Seal::Static),
+        "transit" => transit_seal::check(Reader { section, report })
+            .map(|seal| Seal::Transit(Arc::new(seal))),
         "shamir" => {
             section.finish(&[], report);
             Some(Seal::Shamir)
@@ -74,75 +105,60 @@ pub(super) fn of_kind(
 
 /// As in Vault, the environment alone can configure the seal; if it does not either, operators unseal the nodes.
 pub(super) fn without_stanza(
-    environment: &Environment,
+    top: &Section,
     data_dir: Option<&Path>,
     report: &mut Report,
 ) -> Option<Seal> {
-    let kind = environment.find("SEAL_TYPE").map(|(_, kind)| kind);
+    let kind = top.environment.find("SEAL_TYPE").map(|(_, kind)| kind);
     let label = match kind.as_deref() {
         Some(kind) => kind,
-        None if environment.find("HSM_LIB").is_some() => "pkcs11",
+        None if top.variable(LIB).is_some() => "pkcs11",
         None => "shamir",
     };
-    let section = Section::new(format!("seal {label:?}"), Origin::Whole, Vec::new());
-    of_kind(label, None, section, environment, data_dir, report)
+    let section = top.inner(format!("seal {label:?}"), Origin::Whole, Vec::new());
+    of_kind(label, section, data_dir, report)
 }
 
-/// Reads settings, the environment first.
+/// Reads the settings of a seal. An empty text counts as absent, and only the value that counts is parsed.
 pub(super) struct Reader<'a> {
     pub(super) section: Section,
-    pub(super) environment: &'a Environment,
-    /// What the names of its variables begin with. Empty: they are those that every client knows, and the file goes first.
-    pub(super) variables: &'static str,
-    /// The seal's own name, which those of its variables end with: one HSM's PIN must never reach another.
-    pub(super) name: Option<&'a str>,
     pub(super) report: &'a mut Report,
 }
 
 impl Reader<'_> {
-    pub(super) fn secret(
-        &mut self,
-        key: &'static str,
-        suffix: &str,
-    ) -> Option<Located<Zeroizing<String>>> {
-        let in_file = self.section.take_text(key, self.report);
-        let find = |name: &str| {
-            let found = self.environment.find(&with_name(name, self.name));
-            found.map(|(name, value)| Located::new(Zeroizing::new(value), Origin::Env(name)))
-        };
-        let found = match self.variables {
-            // Every client's variables: they may be there for somebody who works at this machine.
-            "" => in_file.or_else(|| find(suffix)),
-            variables => find(&format!("{variables}_{suffix}")).or(in_file),
-        };
+    pub(super) fn secret(&mut self, setting: Setting) -> Option<Located<Zeroizing<String>>> {
+        let found = self.section.take_text(setting, self.report);
         found.filter(|text| !text.value.is_empty())
     }
 
-    pub(super) fn text(&mut self, key: &'static str, suffix: &str) -> Option<Located<String>> {
-        self.secret(key, suffix)
-            .map(|text| Located::new((*text.value).clone(), text.at))
+    pub(super) fn text(&mut self, setting: Setting<impl Copy>) -> Option<Located<String>> {
+        self.section.take_string(setting, self.report)
     }
 
-    pub(super) fn parsed<T>(
+    fn parsed<T>(
         &mut self,
-        key: &'static str,
-        suffix: &str,
+        setting: Setting<impl Copy>,
         wanted: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Option<T> {
-        let text = self.text(key, suffix)?;
+        let text = self.text(setting)?;
         let parsed = parse(&text.value);
         if parsed.is_none() {
-            self.problem(&text.at, format!("{key} must be {wanted}"));
+            self.problem(&text.at, format!("{} must be {wanted}", setting.key));
         }
         parsed
     }
 
-    pub(super) fn required(&mut self, key: &'static str, suffix: &str) -> Option<Located<String>> {
-        let found = self.text(key, suffix);
+    pub(super) fn flag(&mut self, setting: Setting<bool>) -> bool {
+        self.parsed(setting, "true or false", parse_bool)
+            .unwrap_or(setting.default)
+    }
+
+    pub(super) fn required(&mut self, setting: Setting) -> Option<Located<String>> {
+        let found = self.text(setting);
         if found.is_none() {
             let at = self.section.at.clone();
-            self.problem(&at, format!("{key} must be set"));
+            self.problem(&at, format!("{} must be set", setting.key));
         }
         found
     }
@@ -158,28 +174,15 @@ impl Reader<'_> {
     }
 }
 
-fn pkcs11(
-    name: Option<&str>,
-    section: Section,
-    environment: &Environment,
-    data_dir: Option<&Path>,
-    report: &mut Report,
-) -> Option<Seal> {
-    let mut reader = Reader {
-        section,
-        environment,
-        variables: "HSM",
-        name,
-        report,
-    };
+fn pkcs11(mut reader: Reader<'_>, data_dir: Option<&Path>) -> Option<Seal> {
     pkcs11_uri::expand(&mut reader);
     let lib = lib(&mut reader);
-    let module_parameters = reader.text("module_parameters", "MODULE_PARAMETERS");
-    let slot_text = reader.text("slot", "SLOT");
+    let module_parameters = reader.text(MODULE_PARAMETERS);
+    let slot_text = reader.text(SLOT);
     let slot = slot_text
         .as_ref()
         .and_then(|text| parse_number(&text.value));
-    let token_label = reader.text("token_label", "TOKEN_LABEL");
+    let token_label = reader.text(TOKEN_LABEL);
     let token_filter = token_filter(&mut reader);
     match &slot_text {
         Some(text) if slot.is_none() => reader.problem(&text.at, "slot must be a slot number"),
@@ -190,11 +193,11 @@ fn pkcs11(
         Some(_) | None => {}
     }
     let pin = pin(&mut reader);
-    let key_label = reader.required("key_label", "KEY_LABEL");
+    let key_label = reader.required(KEY_LABEL);
     let hex = "hexadecimal, such as 0x0a1b";
-    let key_id = reader.parsed("key_id", "KEY_ID", hex, parse_hex);
-    let hmac_key_label = reader.text("hmac_key_label", "HMAC_KEY_LABEL");
-    let hmac_key_id = reader.parsed("hmac_key_id", "HMAC_KEY_ID", hex, parse_hex);
+    let key_id = reader.parsed(KEY_ID, hex, parse_hex);
+    let hmac_key_label = reader.text(HMAC_KEY_LABEL);
+    let hmac_key_id = reader.parsed(HMAC_KEY_ID, hex, parse_hex);
     let mechanism = mechanism(&mut reader);
     hmac_mechanism(&mut reader);
     if mechanism == Some(Mechanism::AesCbcPadHmac) && hmac_key_label.is_none() {
@@ -206,33 +209,23 @@ fn pkcs11(
     }
     let rsa_oaep_hash = oaep_hash(&mut reader);
     let rsa_encrypt_local = rsa_encrypt_local(&mut reader);
-    let generate_key = boolean(&mut reader, "generate_key", "GENERATE_KEY");
-    let force_rw_session = boolean(&mut reader, "force_rw_session", "FORCE_RW_SESSION");
-    let ignore_pin_flags = boolean(&mut reader, "ignore_pin_flags", "IGNORE_PIN_FLAGS");
+    let generate_key = reader.flag(GENERATE_KEY);
+    let force_rw_session = reader.flag(FORCE_RW_SESSION);
+    let ignore_pin_flags = reader.flag(IGNORE_PIN_FLAGS);
     let helper_memory = helper_memory(&mut reader);
     let max_parallel = reader
-        .parsed(
-            "max_parallel",
-            "MAX_PARALLEL",
-            "a number from 1 to 64",
-            |text| parse_number(text).filter(|number| (1..=64).contains(number)),
-        )
-        .unwrap_or(DEFAULT_MAX_PARALLEL);
+        .parsed(MAX_PARALLEL, "a number from 1 to 64", |text| {
+            parse_number(text).filter(|number| (1..=64).contains(number))
+        })
+        .unwrap_or(MAX_PARALLEL.default);
     let call_deadline = reader
-        .parsed(
-            "call_deadline",
-            "CALL_DEADLINE",
-            "a duration from 1s to 5m",
-            |text| {
-                let range = Duration::from_secs(1)..=Duration::from_secs(300);
-                parse_duration(text).filter(|deadline| range.contains(deadline))
-            },
-        )
-        .unwrap_or(DEFAULT_CALL_DEADLINE);
-    let Reader {
-        section, report, ..
-    } = reader;
-    section.finish(known::SEAL, report);
+        .parsed(CALL_DEADLINE, "a duration from 1s to 5m", |text| {
+            let range = Duration::from_secs(1)..=Duration::from_secs(300);
+            parse_duration(text).filter(|deadline| range.contains(deadline))
+        })
+        .unwrap_or(CALL_DEADLINE.default);
+    let pin_guard = reader.section.with_seal_name(PIN_GUARD_FILE);
+    reader.section.finish(known::SEAL, reader.report);
     Some(Seal::Pkcs11(Box::new(HsmSeal {
         lib: lib?,
         module_parameters: module_parameters.map(|text| text.value),
@@ -253,24 +246,24 @@ fn pkcs11(
         call_deadline,
         ignore_pin_flags,
         helper_memory,
-        pin_guard: data_dir?.join(with_name(PIN_GUARD_FILE, name)),
+        pin_guard: data_dir?.join(pin_guard),
     })))
 }
 
 fn token_filter(reader: &mut Reader<'_>) -> TokenFilter {
-    let mut text = |key, suffix| reader.text(key, suffix).map(|text| text.value);
+    let mut text = |setting: Setting| reader.text(setting).map(|text| text.value);
     TokenFilter {
-        serial: text("serial", "SERIAL"),
-        manufacturer: text("token_manufacturer", "TOKEN_MANUFACTURER"),
-        model: text("token_model", "TOKEN_MODEL"),
+        serial: text(SERIAL),
+        manufacturer: text(TOKEN_MANUFACTURER),
+        model: text(TOKEN_MODEL),
     }
 }
 
 /// By Vault's name, or by OpenBao's for the opposite.
 fn rsa_encrypt_local(reader: &mut Reader<'_>) -> Option<bool> {
-    let mut flag = |key, suffix| reader.parsed(key, suffix, "true or false", parse_bool);
-    let local = flag("rsa_encrypt_local", "RSA_ENCRYPT_LOCAL");
-    let never = flag("disable_software_encryption", "DISABLE_SOFTWARE_ENCRYPTION");
+    let mut flag = |setting: Setting| reader.parsed(setting, "true or false", parse_bool);
+    let local = flag(RSA_ENCRYPT_LOCAL);
+    let never = flag(DISABLE_SOFTWARE_ENCRYPTION);
     if local.is_some() && local == never {
         let at = reader.section.at.clone();
         reader.problem(
@@ -283,31 +276,19 @@ fn rsa_encrypt_local(reader: &mut Reader<'_>) -> Option<bool> {
 
 /// `None`: the module is loaded by the node itself.
 fn helper_memory(reader: &mut Reader<'_>) -> Option<u64> {
-    let is_isolated = reader.parsed("isolation", "ISOLATION", "none or process", |text| {
-        matches!(text, "none" | "process").then_some(text == "process")
+    let isolation = reader.parsed(ISOLATION, "none or process", |text| {
+        ["none", "process"].into_iter().find(|kind| *kind == text)
     });
-    let mib = reader.parsed(
-        "helper_max_memory_mb",
-        "HELPER_MAX_MEMORY_MB",
-        "a number from 128 to 65536",
-        |text| parse_number(text).filter(|mib| (128..=65_536).contains(mib)),
-    );
-    is_isolated?.then(|| mib.unwrap_or(DEFAULT_HELPER_MIB) << 20)
-}
-
-fn with_name(text: &str, name: Option<&str>) -> String {
-    name.map_or_else(|| text.to_owned(), |name| format!("{text}_{name}"))
-}
-
-fn boolean(reader: &mut Reader<'_>, key: &'static str, suffix: &str) -> bool {
-    reader
-        .parsed(key, suffix, "true or false", parse_bool)
-        .unwrap_or(false)
+    let mib = reader.parsed(HELPER_MAX_MEMORY_MB, "a number from 128 to 65536", |text| {
+        parse_number(text).filter(|mib| (128..=65_536).contains(mib))
+    });
+    let is_isolated = isolation.unwrap_or(ISOLATION.default) == "process";
+    is_isolated.then(|| mib.unwrap_or(HELPER_MAX_MEMORY_MB.default) << 20)
 }
 
 /// A bare file name would be looked for along the loader's search path, where others may have put something.
 fn lib(reader: &mut Reader<'_>) -> Option<PathBuf> {
-    let found = reader.required("lib", "LIB")?;
+    let found = reader.required(LIB)?;
     if !found.value.contains('/') {
         reader.problem(&found.at, "lib must be a path, with at least one /");
         return None;
@@ -329,7 +310,7 @@ fn lib(reader: &mut Reader<'_>) -> Option<PathBuf> {
 
 /// The PIN itself, or what `env://`, `file://` or `string://` refer to.
 fn pin(reader: &mut Reader<'_>) -> Option<Zeroizing<String>> {
-    let Some(found) = reader.secret("pin", "PIN") else {
+    let Some(found) = reader.secret(PIN) else {
         let at = reader.section.at.clone();
         reader.problem(
             &at,
@@ -339,6 +320,7 @@ fn pin(reader: &mut Reader<'_>) -> Option<Zeroizing<String>> {
     };
     let resolved = if let Some(name) = found.value.strip_prefix("env://") {
         reader
+            .section
             .environment
             .get(name)
             .map(Zeroizing::new)
@@ -365,7 +347,7 @@ fn pin(reader: &mut Reader<'_>) -> Option<Zeroizing<String>> {
 
 /// A line break at the end is what an editor leaves, never part of a PIN; trying it would cost an attempt.
 fn pin_file(path: &Path) -> Result<Zeroizing<String>, String> {
-    let bytes = secret_file("pin", path)?;
+    let bytes = secret_file(PIN.key, path)?;
     let text = std::str::from_utf8(&bytes)
         .map_err(|_| format!("pin: {} is not UTF-8 text", path.display()))?;
     let trimmed = text.trim_end_matches(['\n', '\r']);
@@ -390,7 +372,7 @@ pub(super) fn secret_file(key: &str, path: &Path) -> Result<Zeroizing<Vec<u8>>, 
 
 /// By Vault's number or PKCS#11's name.
 fn mechanism(reader: &mut Reader<'_>) -> Option<Mechanism> {
-    let found = reader.text("mechanism", "MECHANISM")?;
+    let found = reader.text(MECHANISM)?;
     let name = found.value.trim().to_ascii_uppercase();
     let name = name.strip_prefix("CKM_").unwrap_or(&name);
     let mechanism = match (name, parse_number(&found.value)) {
@@ -418,7 +400,7 @@ fn mechanism(reader: &mut Reader<'_>) -> Option<Mechanism> {
 }
 
 fn hmac_mechanism(reader: &mut Reader<'_>) {
-    if let Some(found) = reader.text("hmac_mechanism", "HMAC_MECHANISM") {
+    if let Some(found) = reader.text(HMAC_MECHANISM) {
         let name = found.value.trim().to_ascii_uppercase();
         let right = name.trim_start_matches("CKM_") == "SHA256_HMAC"
             || parse_number(&found.value) == Some(0x251);
@@ -431,7 +413,7 @@ fn hmac_mechanism(reader: &mut Reader<'_>) {
 fn oaep_hash(reader: &mut Reader<'_>) -> OaepHash {
     let wanted = "sha1, sha224, sha256, sha384 or sha512";
     reader
-        .parsed("rsa_oaep_hash", "RSA_OAEP_HASH", wanted, |text| {
+        .parsed(RSA_OAEP_HASH, wanted, |text| {
             Some(match text.to_ascii_lowercase().as_str() {
                 "sha1" => OaepHash::Sha1,
                 "sha224" => OaepHash::Sha224,
@@ -441,5 +423,5 @@ fn oaep_hash(reader: &mut Reader<'_>) -> OaepHash {
                 _ => return None,
             })
         })
-        .unwrap_or(OaepHash::Sha256)
+        .unwrap_or(RSA_OAEP_HASH.default)
 }

@@ -8,11 +8,22 @@ use strongroom_seal::config::MAX_SEALS;
 
 use super::{
     HsmSeal, Seal,
-    env::Environment,
+    check::{BREAK_GLASS, ENABLE_MULTISEAL},
     report::{Origin, Report},
     seal::{of_kind, without_stanza},
     section::Section,
+    setting::{Setting, settings},
 };
+
+settings! {
+    table:
+    /// tells two seals of one kind apart: letters, digits, `-` and `_`
+    NAME = Setting::described("name", "its kind");
+    /// required of each of [several seals](seal.md#several-seals-at-once); the lowest is asked first
+    PRIORITY = Setting::described("priority", "none");
+    /// marks the seal that the cluster is to change from
+    DISABLED: bool = Setting::new("disabled", false);
+}
 
 /// Longest name of a seal, bytes.
 const MAX_NAME: usize = 64;
@@ -55,16 +66,15 @@ struct Stanza {
 /// `None`: a mistake was reported. `data_dir` is where PIN guards live.
 pub(super) fn check(
     top: &mut Section,
-    environment: &Environment,
     data_dir: Option<&Path>,
     report: &mut Report,
 ) -> Option<Seals> {
-    let multiseal = top.take_bool("enable_multiseal", report).unwrap_or(false);
-    let break_glass = top.take_bool("break_glass", report).unwrap_or(false);
+    let multiseal = top.take_flag(ENABLE_MULTISEAL, report);
+    let break_glass = top.take_flag(BREAK_GLASS, report);
     let mut stanzas = Vec::new();
     for block in top.take_labelled("seal", report) {
-        let section = Section::new(format!("seal {:?}", block.label), block.at, block.entries);
-        stanzas.push(stanza(&block.label, section, environment, data_dir, report));
+        let section = top.inner(format!("seal {:?}", block.label), block.at, block.entries);
+        stanzas.push(stanza(&block.label, section, data_dir, report));
     }
     let mut stanzas: Vec<_> = stanzas.into_iter().collect::<Option<_>>()?;
     stanzas.sort_by_key(|stanza| (stanza.named.disabled, stanza.priority));
@@ -83,7 +93,7 @@ pub(super) fn check(
         Some(first) => first,
         // The environment is about the disabled one then.
         None if named.peek().is_some() => unnamed(Seal::Shamir),
-        None => unnamed(without_stanza(environment, data_dir, report)?),
+        None => unnamed(without_stanza(top, data_dir, report)?),
     };
     if break_glass && first.seal.is_opened_by_hand() {
         report.problem(
@@ -109,15 +119,14 @@ fn unnamed(seal: Seal) -> NamedSeal {
 fn stanza(
     kind: &str,
     mut section: Section,
-    environment: &Environment,
     data_dir: Option<&Path>,
     report: &mut Report,
 ) -> Option<Stanza> {
     let at = section.at.clone();
-    let disabled = section.take_bool("disabled", report).unwrap_or(false);
-    let priority = section.take_number("priority", 1..=u64::MAX, report);
+    let disabled = section.take_flag(DISABLED, report);
+    let priority = section.take_number(PRIORITY, 1..=u64::MAX, report);
     let name = section
-        .take_string("name", report)
+        .take_string(NAME, report)
         .filter(|name| name.value != kind);
     if let Some(name) = &name {
         // It becomes part of the names of a file and of variables.
@@ -131,10 +140,11 @@ fn stanza(
             report.problem(&name.at, "seal \"shamir\" takes no name");
         }
     }
-    let name = name.as_ref().map(|name| name.value.as_str());
+    let name = name.map(|name| name.value);
+    section.seal_name.clone_from(&name);
     let named = NamedSeal {
-        seal: of_kind(kind, name, section, environment, data_dir, report)?,
-        name: name.unwrap_or(kind).to_owned(),
+        seal: of_kind(kind, section, data_dir, report)?,
+        name: name.unwrap_or_else(|| kind.to_owned()),
         disabled,
     };
     Some(Stanza {

@@ -1,4 +1,4 @@
-//! One block of settings, read key by key.
+//! One block of settings, each read by its declaration from the file and the environment.
 //!
 //! Every `take_*` reports what does not fit and gives `None`, so that a check runs to its end and all mistakes come
 //! out at once. [`Section::finish`] then judges what nobody asked for: known to Vault and not needed (warning) or
@@ -9,7 +9,9 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 use super::{
+    env::Environment,
     report::{Origin, Report},
+    setting::Setting,
     syntax::{Entry, Node, Value},
     values::{nearest, parse_bool, parse_duration, parse_number},
 };
@@ -32,6 +34,9 @@ pub(super) struct Section {
     /// For messages, e.g. `listener "tcp"`; empty for the top level.
     pub(super) title: String,
     pub(super) at: Origin,
+    pub(super) environment: Environment,
+    /// A seal's own name, which those of its variables end with: one HSM's PIN must never reach another.
+    pub(super) seal_name: Option<String>,
     entries: Vec<Entry>,
     asked: Vec<&'static str>,
 }
@@ -44,13 +49,31 @@ pub(super) struct Labelled {
 }
 
 impl Section {
-    pub(super) fn new(title: impl Into<String>, at: Origin, entries: Vec<Entry>) -> Self {
+    /// The top level.
+    pub(super) fn top(entries: Vec<Entry>, environment: &Environment) -> Self {
         Self {
-            title: title.into(),
-            at,
+            title: String::new(),
+            at: Origin::Whole,
+            environment: environment.clone(),
+            seal_name: None,
             entries,
             asked: Vec::new(),
         }
+    }
+
+    /// A block inside this one.
+    pub(super) fn inner(&self, title: impl Into<String>, at: Origin, entries: Vec<Entry>) -> Self {
+        Self {
+            title: title.into(),
+            at,
+            ..Self::top(entries, &self.environment)
+        }
+    }
+
+    /// `text`, with `_NAME` after it in a seal that has a name.
+    pub(super) fn with_seal_name(&self, text: &str) -> String {
+        let name = self.seal_name.as_ref();
+        name.map_or_else(|| text.to_owned(), |name| format!("{text}_{name}"))
     }
 
     /// `title.key`, for messages.
@@ -87,7 +110,7 @@ impl Section {
     }
 
     /// Removes the one entry called `key`; a second one is a mistake. `null` counts as absent.
-    pub(super) fn take(&mut self, key: &'static str, report: &mut Report) -> Option<Entry> {
+    fn take(&mut self, key: &'static str, report: &mut Report) -> Option<Entry> {
         let mut found = self.take_all(key).into_iter();
         let first = found.next();
         for again in found {
@@ -107,8 +130,19 @@ impl Section {
         );
     }
 
-    /// A text; numbers and booleans count as what was written.
-    pub(super) fn take_text(
+    /// What the setting's environment variable says.
+    pub(super) fn variable(
+        &self,
+        setting: Setting<impl Copy>,
+    ) -> Option<Located<Zeroizing<String>>> {
+        let (name, value) = self
+            .environment
+            .find(&self.with_seal_name(setting.variable?))?;
+        Some(Located::new(Zeroizing::new(value), Origin::Env(name)))
+    }
+
+    /// What the file says; numbers and booleans count as what was written.
+    fn take_written(
         &mut self,
         key: &'static str,
         report: &mut Report,
@@ -127,21 +161,33 @@ impl Section {
         }
     }
 
+    /// A text from the file or the environment. Both are looked at, so that neither hides a mistake.
+    pub(super) fn take_text(
+        &mut self,
+        setting: Setting<impl Copy>,
+        report: &mut Report,
+    ) -> Option<Located<Zeroizing<String>>> {
+        setting.choose(
+            self.take_written(setting.key, report),
+            self.variable(setting),
+        )
+    }
+
     /// A text that is no secret and, when given, not empty: the empty one counts as absent.
     pub(super) fn take_string(
         &mut self,
-        key: &'static str,
+        setting: Setting<impl Copy>,
         report: &mut Report,
     ) -> Option<Located<String>> {
-        self.take_text(key, report)
+        self.take_text(setting, report)
             .map(|text| Located::new((*text.value).clone(), text.at))
             .filter(|text| !text.value.is_empty())
     }
 
-    /// A list of texts, or one text with commas in it.
+    /// A list of texts, or one text with commas in it; from the file only.
     pub(super) fn take_list(
         &mut self,
-        key: &'static str,
+        Setting { key, .. }: Setting,
         report: &mut Report,
     ) -> Vec<Located<String>> {
         let mut found = Vec::new();
@@ -166,29 +212,45 @@ impl Section {
     /// Takes a scalar and parses its text.
     fn take_parsed<T>(
         &mut self,
-        key: &'static str,
+        setting: Setting<impl Copy>,
         wanted: &str,
         parse: impl Fn(&str) -> Option<T>,
         report: &mut Report,
     ) -> Option<Located<T>> {
-        let text = self.take_text(key, report)?;
-        let parsed = parse(&text.value);
-        if parsed.is_none() {
-            report.problem(&text.at, format!("{} must be {wanted}", self.name(key)));
-        }
-        Some(Located::new(parsed?, text.at))
+        let in_file = self.take_written(setting.key, report);
+        let mut parsed = |text: Located<Zeroizing<String>>, subject: &str| {
+            let parsed = parse(&text.value);
+            if parsed.is_none() {
+                report.problem(&text.at, format!("{subject}must be {wanted}"));
+            }
+            Some(Located::new(parsed?, text.at))
+        };
+        let subject = format!("{} ", self.name(setting.key));
+        let in_file = in_file.and_then(|text| parsed(text, &subject));
+        // The origin of a variable names it already.
+        let in_environment = self.variable(setting).and_then(|text| parsed(text, ""));
+        setting.choose(in_file, in_environment)
     }
 
     /// A boolean; also `"true"`, `1` and what else Go takes.
-    pub(super) fn take_bool(&mut self, key: &'static str, report: &mut Report) -> Option<bool> {
-        self.take_parsed(key, "true or false", parse_bool, report)
+    pub(super) fn take_bool(
+        &mut self,
+        setting: Setting<impl Copy>,
+        report: &mut Report,
+    ) -> Option<bool> {
+        self.take_parsed(setting, "true or false", parse_bool, report)
             .map(|found| found.value)
+    }
+
+    /// A boolean, or its default.
+    pub(super) fn take_flag(&mut self, setting: Setting<bool>, report: &mut Report) -> bool {
+        self.take_bool(setting, report).unwrap_or(setting.default)
     }
 
     /// A whole number within `range`.
     pub(super) fn take_number(
         &mut self,
-        key: &'static str,
+        setting: Setting<impl Copy>,
         range: std::ops::RangeInclusive<u64>,
         report: &mut Report,
     ) -> Option<u64> {
@@ -198,40 +260,22 @@ impl Section {
             format!("a whole number from {} to {}", range.start(), range.end())
         };
         let parse = |text: &str| parse_number(text).filter(|number| range.contains(number));
-        self.take_parsed(key, &wanted, parse, report)
+        self.take_parsed(setting, &wanted, parse, report)
             .map(|found| found.value)
     }
 
     /// A duration; a bare number is seconds.
     pub(super) fn take_duration(
         &mut self,
-        key: &'static str,
+        setting: Setting<impl Copy>,
         report: &mut Report,
     ) -> Option<Located<Duration>> {
         self.take_parsed(
-            key,
+            setting,
             "a duration such as \"30s\" or \"1h\"",
             parse_duration,
             report,
         )
-    }
-
-    /// Settings that are checked for form and then do nothing, each with a warning that says so.
-    pub(super) fn without_effect(
-        &mut self,
-        keys: &[&'static str],
-        why: &str,
-        read: fn(&mut Self, &'static str, &mut Report) -> Option<Origin>,
-        report: &mut Report,
-    ) {
-        #[cfg(test)]
-        report.without_effect.extend(keys);
-        for key in keys {
-            if let Some(at) = read(self, key, report) {
-                let name = self.name(key);
-                report.warn(&at, format!("{name} has no effect: {why}"));
-            }
-        }
     }
 
     /// Every block called `key` that has no label, as `retry_join { … }` or a JSON list of objects.
@@ -293,13 +337,6 @@ impl Section {
 
     /// Judges what nobody asked for.
     pub(super) fn finish(self, known: &[(&'static str, &str)], report: &mut Report) {
-        #[cfg(test)]
-        {
-            report.asked.extend(&self.asked);
-            report
-                .without_effect
-                .extend(known.iter().map(|(name, _)| *name));
-        }
         let mut candidates = self.asked.clone();
         candidates.extend(known.iter().map(|(name, _)| *name));
         for entry in &self.entries {

@@ -15,7 +15,22 @@ use base64::{
 use strongroom_seal::hsm::StaticKey;
 use zeroize::Zeroizing;
 
-use super::seal::{Reader, secret_file};
+use super::{
+    seal::{Reader, secret_file},
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// the key's name, for good
+    CURRENT_KEY_ID = Setting::described("current_key_id", "required").env("STATIC_SEAL_CURRENT_KEY_ID");
+    /// 32 bytes in hexadecimal or base64, or `file://PATH` or `env://NAME` of that; a file may hold the bytes as they are
+    CURRENT_KEY = Setting::described("current_key", "required").env("STATIC_SEAL_CURRENT_KEY");
+    /// the name of `previous_key`
+    PREVIOUS_KEY_ID = Setting::described("previous_key_id", "none").env("STATIC_SEAL_PREVIOUS_KEY_ID");
+    /// another key that the cluster may have been made with. See [seal.md](seal.md#a-key-in-a-file-static)
+    PREVIOUS_KEY = Setting::described("previous_key", "none").env("STATIC_SEAL_PREVIOUS_KEY");
+}
 
 /// Longest name of a key, bytes.
 const MAX_ID: usize = 255;
@@ -24,8 +39,8 @@ const MAX_ID: usize = 255;
 pub(super) fn check(mut reader: Reader<'_>) -> Option<Vec<Arc<StaticKey>>> {
     let at = reader.section.at.clone();
     let problems = reader.report.problems.len();
-    let current = key(&mut reader, ["current_key_id", "current_key"]);
-    let previous = key(&mut reader, ["previous_key_id", "previous_key"]);
+    let current = key(&mut reader, [CURRENT_KEY_ID, CURRENT_KEY]);
+    let previous = key(&mut reader, [PREVIOUS_KEY_ID, PREVIOUS_KEY]);
     if current.is_none() && reader.report.problems.len() == problems {
         reader.problem(&at, "current_key_id and current_key must be set");
     }
@@ -48,10 +63,9 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<Vec<Arc<StaticKey>>> {
 }
 
 /// A key and its id; they belong together.
-fn key(reader: &mut Reader<'_>, names: [&'static str; 2]) -> Option<StaticKey> {
-    let [id_name, key_name] = names;
-    let id = reader.text(id_name, &id_name.to_ascii_uppercase());
-    let text = reader.secret(key_name, &key_name.to_ascii_uppercase());
+fn key(reader: &mut Reader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
+    let (id_name, key_name) = (id.key, key.key);
+    let (id, text) = (reader.text(id), reader.secret(key));
     let (id, text) = match (id, text) {
         (Some(id), Some(text)) => (id, text),
         (None, None) => return None,
@@ -70,7 +84,7 @@ fn key(reader: &mut Reader<'_>, names: [&'static str; 2]) -> Option<StaticKey> {
         return None;
     }
     let bytes = if let Some(name) = text.value.strip_prefix("env://") {
-        let found = reader.environment.get(name);
+        let found = reader.section.environment.get(name);
         found
             .map(|value| Zeroizing::new(value.into_bytes()))
             .ok_or_else(|| format!("{key_name}: the environment variable {name} is not set"))

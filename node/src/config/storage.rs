@@ -12,13 +12,10 @@ use zeroize::Zeroizing;
 use super::{
     Peers, RaftStorage, RetryJoin,
     addresses::NodeUrl,
-    check::from_env,
-    env::Environment,
     known,
     report::{Origin, Report},
     section::{Labelled, Located, Section},
-    syntax::Entry,
-    values::parse_bool,
+    setting::{Setting, settings},
 };
 use crate::{
     client::{Pem, TlsParameters},
@@ -26,14 +23,73 @@ use crate::{
     errors::chain,
 };
 
+settings! {
+    table:
+    /// data directory; made if it is not there
+    PATH = Setting::described("path", "required").env("RAFT_PATH");
+    /// this node's name; different on every node
+    NODE_ID = Setting::described("node_id", "made up once, kept in `path`/node-id").env("RAFT_NODE_ID");
+    /// 1 to 10, stretches election time-outs; Vault starts at 5, which makes failover slow for no gain on a local network
+    PERFORMANCE_MULTIPLIER: u64 = Setting::new("performance_multiplier", 1);
+    /// largest entry of the log, bytes; at most 4194304
+    MAX_ENTRY_SIZE: u64 = Setting::new("max_entry_size", 1 << 20);
+    /// bytes to keep free; below it the node takes no writes ([operations.md](operations.md), "A full disk"). Our own
+    DISK_RESERVE = Setting::described("disk_reserve", "2 % of the disk, 64 MiB to 1 GiB");
+    /// join without a vote; later `operator raft promote` and `demote` decide
+    RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
+    /// do not lead while another voter can: never chosen at a hand-over, waits 10 election time-outs before it campaigns, gives
+    /// leadership away
+    LEADER_INELIGIBLE: bool = Setting::new("leader_ineligible", false);
+    /// leave the cluster at each orderly stop, join it anew at the next start; see [operations.md](operations.md)
+    LEAVE_ON_SHUTDOWN: bool = Setting::new("leave_on_shutdown", false);
+    /// a version such as `1.2.3` that this node counts as in automated upgrades
+    AUTOPILOT_UPGRADE_VERSION = Setting::described("autopilot_upgrade_version", "the program's");
+    /// of the nodes of one zone one votes, the others stand by
+    AUTOPILOT_REDUNDANCY_ZONE = Setting::described("autopilot_redundancy_zone", "none");
+    /// how often the leader looks at the others, at most `1h`
+    AUTOPILOT_UPDATE_INTERVAL = Setting::described("autopilot_update_interval", "0.2s");
+    /// least time between two changes by autopilot, at most `1h`
+    AUTOPILOT_RECONCILE_INTERVAL = Setting::described("autopilot_reconcile_interval", "0");
+    /// how often a node looks whether to take a snapshot of its state: after once to twice this long, at random; 5ms to 24h
+    SNAPSHOT_INTERVAL: Duration = Setting::new("snapshot_interval", SnapshotOptions::DEFAULT.interval);
+    /// entries since the last snapshot that make another one worth it. After 256 MiB of log there is one in any case
+    SNAPSHOT_THRESHOLD: u64 = Setting::new("snapshot_threshold", SnapshotOptions::DEFAULT.threshold);
+    /// entries kept in the log behind a snapshot. A node that was away for longer gets the snapshot instead. By default at most 128 MiB
+    /// are kept; a number given here is kept whatever it weighs
+    TRAILING_LOGS: u64 = Setting::new("trailing_logs", SnapshotOptions::DEFAULT.trailing_logs);
+}
+
+settings! {
+    retry_join_table:
+    /// URL of the other node's client port; it need not be the leader
+    LEADER_API_ADDR = Setting::described("leader_api_addr", "none");
+    /// instead of that: who knows the nodes, see below
+    AUTO_JOIN = Setting::described("auto_join", "none");
+    /// how the nodes that it finds are reached: `http` or `https`
+    AUTO_JOIN_SCHEME: &str = Setting::new("auto_join_scheme", "https");
+    /// their client port
+    AUTO_JOIN_PORT: u16 = Setting::new("auto_join_port", 8200);
+    /// PEM file: the CA of the other node's certificate
+    LEADER_CA_CERT_FILE = Setting::described("leader_ca_cert_file", "the system's CAs");
+    /// instead of that: PEM text
+    LEADER_CA_CERT = Setting::described("leader_ca_cert", "none");
+    /// PEM file: this node's certificate, if the other wants one
+    LEADER_CLIENT_CERT_FILE = Setting::described("leader_client_cert_file", "none");
+    /// instead of that: PEM text
+    LEADER_CLIENT_CERT = Setting::described("leader_client_cert", "none");
+    /// PEM file: the key of that certificate
+    LEADER_CLIENT_KEY_FILE = Setting::described("leader_client_key_file", "none");
+    /// instead of that: PEM text
+    LEADER_CLIENT_KEY = Setting::described("leader_client_key", "none");
+    /// name to expect in the other node's certificate
+    LEADER_TLS_SERVERNAME = Setting::described("leader_tls_servername", "the one in the URL");
+}
+
 /// Where a made-up name is kept, as in Vault.
 const NODE_ID_FILE: &str = "node-id";
 const MAX_NODE_ID: usize = 256;
 /// The storage that is gone when the server ends.
 const IN_MEMORY: &str = "inmem";
-const DEFAULT_PORT: u16 = 8200;
-const DEFAULT_MULTIPLIER: u64 = 1;
-const DEFAULT_MAX_ENTRY: u64 = 1 << 20;
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(5);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Autopilot that looks less often looks at nothing.
@@ -69,11 +125,7 @@ impl RaftStorage {
 }
 
 /// The one storage block.
-pub(super) fn check(
-    top: &mut Section,
-    environment: &Environment,
-    report: &mut Report,
-) -> Option<RaftStorage> {
+pub(super) fn check(top: &mut Section, report: &mut Report) -> Option<RaftStorage> {
     let mut blocks = top.take_labelled("storage", report).into_iter();
     let Some(block) = blocks.next() else {
         report.problem(&Origin::Whole, "no storage \"raft\" is configured");
@@ -106,46 +158,46 @@ pub(super) fn check(
         );
         return None;
     }
-    raft(block, environment, report)
+    raft(top, block, report)
 }
 
-fn raft(block: Labelled, environment: &Environment, report: &mut Report) -> Option<RaftStorage> {
+fn raft(top: &Section, block: Labelled, report: &mut Report) -> Option<RaftStorage> {
     let temporary = block.label == IN_MEMORY;
     let title = format!("storage {:?}", block.label);
-    let mut section = Section::new(title, block.at, block.entries);
+    let mut section = top.inner(title, block.at, block.entries);
     let path = if temporary {
         Some(PathBuf::new())
     } else {
-        data_path(&mut section, environment, report)
+        data_path(&mut section, report)
     };
     let kept_in = path.as_deref().filter(|_| !temporary);
-    let node_id = match node_id(&mut section, environment, kept_in, report) {
+    let node_id = match node_id(&mut section, kept_in, report) {
         None if temporary => Some((uuid::Uuid::new_v4().to_string(), false)),
         found => found,
     };
     let multiplier = section
-        .take_number("performance_multiplier", 0..=10, report)
+        .take_number(PERFORMANCE_MULTIPLIER, 0..=10, report)
         .filter(|multiplier| *multiplier != 0)
-        .unwrap_or(DEFAULT_MULTIPLIER);
+        .unwrap_or(PERFORMANCE_MULTIPLIER.default);
     let snapshots = snapshots(&mut section, report);
     let max_entry_size = section
-        .take_number("max_entry_size", 0..=LARGEST_ENTRY, report)
+        .take_number(MAX_ENTRY_SIZE, 0..=LARGEST_ENTRY, report)
         .filter(|size| *size != 0)
-        .unwrap_or(DEFAULT_MAX_ENTRY);
+        .unwrap_or(MAX_ENTRY_SIZE.default);
     let disk_reserve = section
-        .take_number("disk_reserve", 0..=u64::MAX, report)
+        .take_number(DISK_RESERVE, 0..=u64::MAX, report)
         .filter(|reserve| *reserve != 0);
-    let non_voter = non_voter(&mut section, environment, report);
-    let leader_ineligible = section.take_bool("leader_ineligible", report);
-    let leave_on_shutdown = section.take_bool("leave_on_shutdown", report);
+    let non_voter = section.take_flag(RETRY_JOIN_AS_NON_VOTER, report);
+    let leader_ineligible = section.take_flag(LEADER_INELIGIBLE, report);
+    let leave_on_shutdown = section.take_flag(LEAVE_ON_SHUTDOWN, report);
     let upgrade_version = upgrade_version(&mut section, report);
     let redundancy_zone = redundancy_zone(&mut section, report);
-    let update = interval(&mut section, "autopilot_update_interval", report);
-    let reconcile = interval(&mut section, "autopilot_reconcile_interval", report);
+    let update = interval(&mut section, AUTOPILOT_UPDATE_INTERVAL, report);
+    let reconcile = interval(&mut section, AUTOPILOT_RECONCILE_INTERVAL, report);
     let retry_join: Vec<RetryJoin> = section
         .take_blocks("retry_join", report)
         .into_iter()
-        .filter_map(|join| retry_join(join, report))
+        .filter_map(|join| retry_join(top.inner("retry_join", join.at, join.value), report))
         .collect();
     section.finish(known::STORAGE, report);
     let (node_id, node_id_is_new) = node_id?;
@@ -160,8 +212,8 @@ fn raft(block: Labelled, environment: &Environment, report: &mut Report) -> Opti
         snapshots,
         retry_join,
         retry_join_as_non_voter: non_voter,
-        leader_ineligible: leader_ineligible.unwrap_or(false),
-        leave_on_shutdown: leave_on_shutdown.unwrap_or(false),
+        leader_ineligible,
+        leave_on_shutdown,
         autopilot_upgrade_version: upgrade_version,
         autopilot_redundancy_zone: redundancy_zone,
         autopilot_update_interval: update,
@@ -171,15 +223,19 @@ fn raft(block: Labelled, environment: &Environment, report: &mut Report) -> Opti
 
 /// When to take snapshots and how much log to keep.
 fn snapshots(section: &mut Section, report: &mut Report) -> SnapshotOptions {
-    let mut options = SnapshotOptions::default();
-    let threshold = section.take_number("snapshot_threshold", 0..=u64::MAX, report);
-    options.threshold = threshold.unwrap_or(options.threshold);
-    if let Some(entries) = section.take_number("trailing_logs", 0..=u64::MAX, report) {
+    let mut options = SnapshotOptions {
+        interval: SNAPSHOT_INTERVAL.default,
+        trailing_logs: TRAILING_LOGS.default,
+        ..SnapshotOptions::DEFAULT
+    };
+    let threshold = section.take_number(SNAPSHOT_THRESHOLD, 0..=u64::MAX, report);
+    options.threshold = threshold.unwrap_or(SNAPSHOT_THRESHOLD.default);
+    if let Some(entries) = section.take_number(TRAILING_LOGS, 0..=u64::MAX, report) {
         options.trailing_logs = entries;
         // Who asks for a number of entries gets them, whatever they weigh.
         options.trailing_bytes = u64::MAX;
     }
-    if let Some(interval) = section.take_duration("snapshot_interval", report) {
+    if let Some(interval) = section.take_duration(SNAPSHOT_INTERVAL, report) {
         if (SHORTEST_INTERVAL..=LONGEST_INTERVAL).contains(&interval.value) {
             options.interval = interval.value;
         } else {
@@ -191,7 +247,7 @@ fn snapshots(section: &mut Section, report: &mut Report) -> SnapshotOptions {
 }
 
 fn upgrade_version(section: &mut Section, report: &mut Report) -> String {
-    let Some(found) = section.take_string("autopilot_upgrade_version", report) else {
+    let Some(found) = section.take_string(AUTOPILOT_UPGRADE_VERSION, report) else {
         return String::new();
     };
     if semver::Version::parse(&found.value).is_err() {
@@ -207,7 +263,7 @@ fn upgrade_version(section: &mut Section, report: &mut Report) -> String {
 }
 
 fn redundancy_zone(section: &mut Section, report: &mut Report) -> String {
-    let Some(found) = section.take_string("autopilot_redundancy_zone", report) else {
+    let Some(found) = section.take_string(AUTOPILOT_REDUNDANCY_ZONE, report) else {
         return String::new();
     };
     if let Err(why) = checked_name(&found.value) {
@@ -220,24 +276,19 @@ fn redundancy_zone(section: &mut Section, report: &mut Report) -> String {
 }
 
 /// 0 is as good as absent, as in Vault.
-fn interval(section: &mut Section, key: &'static str, report: &mut Report) -> Option<Duration> {
-    let found = section.take_duration(key, report)?;
+fn interval(section: &mut Section, setting: Setting, report: &mut Report) -> Option<Duration> {
+    let found = section.take_duration(setting, report)?;
     if found.value > LONGEST_LOOK {
         report.problem(
             &found.at,
-            format!("{}: {key} must be at most 1h", section.title),
+            format!("{}: {} must be at most 1h", section.title, setting.key),
         );
     }
     Some(found.value).filter(|interval| !interval.is_zero())
 }
 
-fn data_path(
-    section: &mut Section,
-    environment: &Environment,
-    report: &mut Report,
-) -> Option<PathBuf> {
-    let in_file = section.take_string("path", report);
-    let Some(found) = from_env("RAFT_PATH", environment).or(in_file) else {
+fn data_path(section: &mut Section, report: &mut Report) -> Option<PathBuf> {
+    let Some(found) = section.take_string(PATH, report) else {
         report.problem(
             &section.at,
             format!("{}: path must be set to the data directory", section.title),
@@ -258,12 +309,10 @@ fn data_path(
 /// The name and whether it was made up just now.
 fn node_id(
     section: &mut Section,
-    environment: &Environment,
     data_dir: Option<&Path>,
     report: &mut Report,
 ) -> Option<(String, bool)> {
-    let in_file = section.take_string("node_id", report);
-    if let Some(found) = from_env("RAFT_NODE_ID", environment).or(in_file) {
+    if let Some(found) = section.take_string(NODE_ID, report) {
         if let Err(why) = checked_name(&found.value) {
             report.problem(&found.at, format!("{}: node_id {why}", section.title));
             return None;
@@ -311,21 +360,7 @@ fn checked_name(name: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn non_voter(section: &mut Section, environment: &Environment, report: &mut Report) -> bool {
-    let in_file = section
-        .take_bool("retry_join_as_non_voter", report)
-        .unwrap_or(false);
-    let Some(found) = from_env("RAFT_RETRY_JOIN_AS_NON_VOTER", environment) else {
-        return in_file;
-    };
-    parse_bool(&found.value).unwrap_or_else(|| {
-        report.problem(&found.at, "must be true or false");
-        in_file
-    })
-}
-
-fn retry_join(block: Located<Vec<Entry>>, report: &mut Report) -> Option<RetryJoin> {
-    let mut section = Section::new("retry_join", block.at, block.value);
+fn retry_join(mut section: Section, report: &mut Report) -> Option<RetryJoin> {
     let before = report.problems.len();
     let peers = peers(&mut section, report);
     let mut tls = join_tls(&mut section, report);
@@ -342,9 +377,9 @@ fn retry_join(block: Located<Vec<Entry>>, report: &mut Report) -> Option<RetryJo
 }
 
 fn peers(section: &mut Section, report: &mut Report) -> Option<Peers> {
-    let address = section.take_string("leader_api_addr", report);
-    let auto_join = section.take_text("auto_join", report);
-    let scheme = section.take_string("auto_join_scheme", report);
+    let address = section.take_string(LEADER_API_ADDR, report);
+    let auto_join = section.take_text(AUTO_JOIN, report);
+    let scheme = section.take_string(AUTO_JOIN_SCHEME, report);
     if let Some(scheme) = &scheme
         && !["http", "https"].contains(&scheme.value.as_str())
     {
@@ -353,11 +388,11 @@ fn peers(section: &mut Section, report: &mut Report) -> Option<Peers> {
             "retry_join: auto_join_scheme must be http or https",
         );
     }
-    let scheme = scheme.map_or_else(|| "https".to_owned(), |found| found.value);
-    let port = section.take_number("auto_join_port", 1..=u16::MAX.into(), report);
+    let scheme = scheme.map_or_else(|| AUTO_JOIN_SCHEME.default.to_owned(), |found| found.value);
+    let port = section.take_number(AUTO_JOIN_PORT, 1..=u16::MAX.into(), report);
     let port = port
         .and_then(|port| port.try_into().ok())
-        .unwrap_or(DEFAULT_PORT);
+        .unwrap_or(AUTO_JOIN_PORT.default);
     let (at, why) = match (&address, &auto_join) {
         (Some(found), None) => match NodeUrl::parse(&found.value) {
             Ok(url) => return Some(Peers::Listed(url.to_string())),
@@ -385,21 +420,11 @@ fn peers(section: &mut Section, report: &mut Report) -> Option<Peers> {
 /// Files or PEM text for each of the three, not both.
 fn join_tls(section: &mut Section, report: &mut Report) -> TlsParameters {
     let server_name = section
-        .take_string("leader_tls_servername", report)
+        .take_string(LEADER_TLS_SERVERNAME, report)
         .map(|name| name.value);
-    let ca = pem_setting(section, "leader_ca_cert", "leader_ca_cert_file", report);
-    let cert = pem_setting(
-        section,
-        "leader_client_cert",
-        "leader_client_cert_file",
-        report,
-    );
-    let key = pem_setting(
-        section,
-        "leader_client_key",
-        "leader_client_key_file",
-        report,
-    );
+    let ca = pem_setting(section, LEADER_CA_CERT, LEADER_CA_CERT_FILE, report);
+    let cert = pem_setting(section, LEADER_CLIENT_CERT, LEADER_CLIENT_CERT_FILE, report);
+    let key = pem_setting(section, LEADER_CLIENT_KEY, LEADER_CLIENT_KEY_FILE, report);
     let mut tls = TlsParameters {
         server_name,
         ..TlsParameters::default()
@@ -430,14 +455,14 @@ fn report_pem(checked: Result<(), crate::client::TlsError>, at: &Origin, report:
 
 fn pem_setting(
     section: &mut Section,
-    inline_key: &'static str,
-    file_key: &'static str,
+    as_text: Setting,
+    as_file: Setting,
     report: &mut Report,
 ) -> Option<Located<Pem>> {
     let inline = section
-        .take_text(inline_key, report)
+        .take_text(as_text, report)
         .filter(|text| !text.value.is_empty());
-    let file = section.take_string(file_key, report);
+    let file = section.take_string(as_file, report);
     match (inline, file) {
         (Some(inline), None) => {
             let bytes = Zeroizing::new(inline.value.as_bytes().to_vec());
@@ -448,7 +473,10 @@ fn pem_setting(
         (Some(_), Some(file)) => {
             report.problem(
                 &file.at,
-                format!("retry_join: set {inline_key} or {file_key}, not both"),
+                format!(
+                    "retry_join: set {} or {}, not both",
+                    as_text.key, as_file.key
+                ),
             );
             None
         }

@@ -4,7 +4,32 @@ use std::time::Duration;
 
 use strongroom_api::MetricsAccess;
 
-use super::{known, report::Report, section::Section};
+use super::{
+    known,
+    report::Report,
+    section::Section,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// 0 turns Prometheus's format off; otherwise series stay as long as the process
+    PROMETHEUS_RETENTION_TIME: Duration = Setting::new("prometheus_retention_time", Duration::from_secs(24 * 3600));
+    /// first part of the names that are Vault's
+    METRICS_PREFIX: &str = Setting::new("metrics_prefix", "vault");
+    /// every series gets a label `host`
+    ENABLE_HOSTNAME_LABEL: bool = Setting::new("enable_hostname_label", false);
+    /// names never hold the host's name; `false` is a warning
+    DISABLE_HOSTNAME: bool = Setting::new("disable_hostname", true);
+}
+
+settings! {
+    listener_table:
+    /// everybody may read them
+    UNAUTHENTICATED_METRICS_ACCESS: bool = Setting::new("unauthenticated_metrics_access", false);
+    /// nobody may read them
+    DISALLOW_METRICS: bool = Setting::new("disallow_metrics", false);
+}
 
 /// `telemetry` at the top.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,9 +45,9 @@ pub(crate) struct Telemetry {
 impl Default for Telemetry {
     fn default() -> Self {
         Self {
-            prometheus: true,
-            metrics_prefix: "vault".to_owned(),
-            enable_hostname_label: false,
+            prometheus: !PROMETHEUS_RETENTION_TIME.default.is_zero(),
+            metrics_prefix: METRICS_PREFIX.default.to_owned(),
+            enable_hostname_label: ENABLE_HOSTNAME_LABEL.default,
         }
     }
 }
@@ -37,12 +62,12 @@ pub(super) fn check(top: &mut Section, report: &mut Report) -> Telemetry {
     for extra in blocks {
         report.problem(&extra.at, "telemetry is configured twice");
     }
-    let mut section = Section::new("telemetry", block.at, block.value);
-    if let Some(retention) = section.take_duration("prometheus_retention_time", report) {
+    let mut section = top.inner("telemetry", block.at, block.value);
+    if let Some(retention) = section.take_duration(PROMETHEUS_RETENTION_TIME, report) {
         // How long a series outlives its last change: here for as long as the process, so only "not at all" counts.
         telemetry.prometheus = retention.value > Duration::ZERO;
     }
-    if let Some(prefix) = section.take_string("metrics_prefix", report) {
+    if let Some(prefix) = section.take_string(METRICS_PREFIX, report) {
         let fits = |c: char| c.is_ascii_alphanumeric() || c == '_';
         if prefix.value.chars().all(fits) {
             telemetry.metrics_prefix = prefix.value;
@@ -53,11 +78,9 @@ pub(super) fn check(top: &mut Section, report: &mut Report) -> Telemetry {
             );
         }
     }
-    telemetry.enable_hostname_label = section
-        .take_bool("enable_hostname_label", report)
-        .unwrap_or(false);
+    telemetry.enable_hostname_label = section.take_flag(ENABLE_HOSTNAME_LABEL, report);
     let at = section.at.clone();
-    if section.take_bool("disable_hostname", report) == Some(false) {
+    if !section.take_flag(DISABLE_HOSTNAME, report) {
         report.warn(
             &at,
             "telemetry: disable_hostname = false has no effect: names never hold the machine's; set \
@@ -73,10 +96,10 @@ pub(super) fn listener(listener: &mut Section, report: &mut Report) -> MetricsAc
     let mut access = MetricsAccess::default();
     for block in listener.take_blocks("telemetry", report) {
         let title = format!("{}: telemetry", listener.title);
-        let mut section = Section::new(title, block.at, block.value);
-        let open = section.take_bool("unauthenticated_metrics_access", report);
-        let closed = section.take_bool("disallow_metrics", report);
-        if open == Some(true) && closed == Some(true) {
+        let mut section = listener.inner(title, block.at, block.value);
+        let open = section.take_flag(UNAUTHENTICATED_METRICS_ACCESS, report);
+        let closed = section.take_flag(DISALLOW_METRICS, report);
+        if open && closed {
             report.problem(
                 &section.at,
                 format!(
@@ -84,9 +107,9 @@ pub(super) fn listener(listener: &mut Section, report: &mut Report) -> MetricsAc
                     section.title
                 ),
             );
-        } else if closed == Some(true) {
+        } else if closed {
             access = MetricsAccess::Nobody;
-        } else if open == Some(true) {
+        } else if open {
             access = MetricsAccess::Everybody;
         }
         section.finish(&[], report);

@@ -13,9 +13,35 @@ use zeroize::Zeroizing;
 use super::{
     seal::{Reader, secret_file},
     section::Located,
-    values::parse_bool,
+    setting::{Setting, settings},
 };
 use crate::client::{Pem, TlsParameters};
+
+settings! {
+    table:
+    /// the other cluster, `https://host:port`
+    ADDRESS = Setting::described("address", "required").client_env("ADDR");
+    /// a token for it, or `file://PATH` or `env://NAME` of one. A file is read again for every request
+    TOKEN = Setting::described("token", "required").client_env("TOKEN");
+    /// name of the key
+    KEY_NAME = Setting::described("key_name", "required").env("TRANSIT_SEAL_KEY_NAME");
+    /// where its transit engine is
+    MOUNT_PATH = Setting::described("mount_path", "required").env("TRANSIT_SEAL_MOUNT_PATH");
+    /// the namespace of that engine
+    NAMESPACE = Setting::described("namespace", "the root namespace").client_env("NAMESPACE");
+    /// somebody else renews the token
+    DISABLE_RENEWAL: bool = Setting::new("disable_renewal", false).env("TRANSIT_SEAL_DISABLE_RENEWAL");
+    /// PEM file: the CA of the other cluster's certificate
+    TLS_CA_CERT = Setting::described("tls_ca_cert", "the system's CAs").client_env("CACERT");
+    /// PEM file: this node's certificate, if the other cluster wants one
+    TLS_CLIENT_CERT = Setting::described("tls_client_cert", "none").client_env("CLIENT_CERT");
+    /// PEM file: the key of that certificate
+    TLS_CLIENT_KEY = Setting::described("tls_client_key", "none").client_env("CLIENT_KEY");
+    /// name to expect in the other cluster's certificate
+    TLS_SERVER_NAME = Setting::described("tls_server_name", "the one in `address`").client_env("TLS_SERVER_NAME");
+    /// do not verify that certificate
+    TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).client_env("SKIP_VERIFY");
+}
 
 /// See the module's description.
 #[derive(Debug, PartialEq)]
@@ -57,7 +83,7 @@ impl Token {
         match self {
             Self::Given(token) => Ok(token.clone()),
             Self::File(path) => {
-                let bytes = secret_file("token", path)?;
+                let bytes = secret_file(TOKEN.key, path)?;
                 let text = std::str::from_utf8(&bytes).map(str::trim);
                 match text {
                     Ok(token) if !token.is_empty() => Ok(Zeroizing::new(token.to_owned())),
@@ -70,12 +96,10 @@ impl Token {
 
 pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
     let problems = reader.report.problems.len();
-    let key_name = reader.required("key_name", "KEY_NAME");
-    let mount_path = reader.required("mount_path", "MOUNT_PATH");
-    let disable_renewal = boolean(&mut reader, "disable_renewal", "DISABLE_RENEWAL");
-    // The others are those that every client knows.
-    reader.variables = "";
-    let address = reader.required("address", "ADDR");
+    let key_name = reader.required(KEY_NAME);
+    let mount_path = reader.required(MOUNT_PATH);
+    let disable_renewal = reader.flag(DISABLE_RENEWAL);
+    let address = reader.required(ADDRESS);
     let is_url = |text: &str| {
         let rest = text
             .strip_prefix("https://")
@@ -86,16 +110,13 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
         reader.problem(&address.at, "address must begin with https:// or http://");
     }
     let token = token(&mut reader);
-    let namespace = reader.text("namespace", "NAMESPACE");
-    let mut file = |key, variable| {
-        let path = reader.text(key, variable)?;
+    let namespace = reader.text(NAMESPACE);
+    let mut file = |setting: Setting| {
+        let path = reader.text(setting)?;
         Some(Located::new(Pem::File(path.value.into()), path.at))
     };
-    let ca = file("tls_ca_cert", "CACERT");
-    let client = (
-        file("tls_client_cert", "CLIENT_CERT"),
-        file("tls_client_key", "CLIENT_KEY"),
-    );
+    let ca = file(TLS_CA_CERT);
+    let client = (file(TLS_CLIENT_CERT), file(TLS_CLIENT_KEY));
     let at = reader.section.at.clone();
     let client = match client {
         (Some(cert), Some(key)) => Some((cert.value, key.value)),
@@ -109,10 +130,8 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
     let tls = TlsParameters {
         ca: ca.map(|ca| ca.value),
         client,
-        server_name: reader
-            .text("tls_server_name", "TLS_SERVER_NAME")
-            .map(|name| name.value),
-        skip_verify: boolean(&mut reader, "tls_skip_verify", "SKIP_VERIFY"),
+        server_name: reader.text(TLS_SERVER_NAME).map(|name| name.value),
+        skip_verify: reader.flag(TLS_SKIP_VERIFY),
         ..TlsParameters::default()
     };
     if let Err(error) = tls.check() {
@@ -138,14 +157,9 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
     (!failed).then_some(seal)
 }
 
-fn boolean(reader: &mut Reader<'_>, key: &'static str, suffix: &str) -> bool {
-    let given = reader.parsed(key, suffix, "true or false", parse_bool);
-    given.unwrap_or(false)
-}
-
 /// The token itself, or where it is.
 fn token(reader: &mut Reader<'_>) -> Option<Token> {
-    let Some(found) = reader.secret("token", "TOKEN") else {
+    let Some(found) = reader.secret(TOKEN) else {
         let at = reader.section.at.clone();
         reader.problem(
             &at,
@@ -164,7 +178,7 @@ fn token(reader: &mut Reader<'_>) -> Option<Token> {
     let Some(name) = found.value.strip_prefix("env://") else {
         return Some(Token::Given(found.value));
     };
-    match reader.environment.get(name) {
+    match reader.section.environment.get(name) {
         Some(token) => Some(Token::Given(Zeroizing::new(token))),
         None => {
             let what = format!("token: the environment variable {name} is not set");

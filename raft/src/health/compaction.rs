@@ -56,17 +56,21 @@ pub struct SnapshotOptions {
     pub log_bytes: u64,
 }
 
-impl Default for SnapshotOptions {
+impl SnapshotOptions {
     /// Vault's threshold and interval. More trailing log than Vault's 10,000 entries: at 20,000 writes a second those are
     /// gone in half a second, less than a restart takes.
+    pub const DEFAULT: Self = Self {
+        threshold: 8192,
+        interval: Duration::from_secs(120),
+        trailing_logs: 100_000,
+        trailing_bytes: 128 << 20,
+        log_bytes: 256 << 20,
+    };
+}
+
+impl Default for SnapshotOptions {
     fn default() -> Self {
-        Self {
-            threshold: 8192,
-            interval: Duration::from_secs(120),
-            trailing_logs: 100_000,
-            trailing_bytes: 128 << 20,
-            log_bytes: 256 << 20,
-        }
+        Self::DEFAULT
     }
 }
 

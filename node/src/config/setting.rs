@@ -1,0 +1,73 @@
+//! The declaration of a setting: key, default, environment variable and help text.
+//!
+//! The parser reads a setting through its declaration, and `reference.rs` makes the tables of `docs/configuration.md` from it.
+
+/// One setting whose default is a `T`.
+#[derive(Clone, Copy)]
+pub(super) struct Setting<T = Described> {
+    pub(super) key: &'static str,
+    pub(super) default: T,
+    /// Its environment variable, without the prefix.
+    pub(super) variable: Option<&'static str>,
+    /// Whether the file goes before that variable.
+    file_first: bool,
+}
+
+/// Words in place of a default that is not a fixed value, such as "required" or "none".
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Described(
+    #[cfg_attr(not(test), expect(dead_code, reason = "for the documentation"))]
+    pub(super)  &'static str,
+);
+
+impl Setting {
+    /// A setting without a fixed default; `default` tells the reader what holds if it is absent.
+    pub(super) const fn described(key: &'static str, default: &'static str) -> Self {
+        Self::new(key, Described(default))
+    }
+}
+
+impl<T: Copy> Setting<T> {
+    pub(super) const fn new(key: &'static str, default: T) -> Self {
+        Self {
+            key,
+            default,
+            variable: None,
+            file_first: false,
+        }
+    }
+
+    /// Adds a variable that goes before the file.
+    pub(super) const fn env(mut self, variable: &'static str) -> Self {
+        self.variable = Some(variable);
+        self
+    }
+
+    /// Adds a variable that clients read too. The file goes first: the variable may be meant for somebody who works at this machine.
+    pub(super) const fn client_env(mut self, variable: &'static str) -> Self {
+        self.file_first = true;
+        self.env(variable)
+    }
+
+    /// The one of the two values that counts.
+    pub(super) fn choose<V>(self, in_file: Option<V>, in_environment: Option<V>) -> Option<V> {
+        if self.file_first {
+            in_file.or(in_environment)
+        } else {
+            in_environment.or(in_file)
+        }
+    }
+}
+
+/// Declares a constant for each setting, and for tests a function `$table` that lists them. A setting's comment is its help text.
+macro_rules! settings {
+    ($table:ident: $($(#[doc = $help:literal])+ $name:ident $(: $type:ty)? = $setting:expr;)+) => {
+        $($(#[doc = $help])+ pub(super) const $name: Setting$(<$type>)? = $setting;)+
+
+        #[cfg(test)]
+        pub(super) fn $table() -> Vec<super::reference::Row> {
+            vec![$(super::reference::Row::new($name, concat!($($help),+))),+]
+        }
+    };
+}
+pub(super) use settings;
