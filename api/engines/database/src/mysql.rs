@@ -28,6 +28,18 @@ const DENIED: u16 = 1045;
 /// Too many connections, shutting down, read only for now.
 const BUSY: [u16; 4] = [1040, 1053, 1203, 1290];
 
+/// The driver wants a root even where it verifies nothing. This one's key was never kept.
+const NOBODY: &[u8] = b"-----BEGIN CERTIFICATE-----
+MIIBIzCB1qADAgECAgEBMAUGAytlcDARMQ8wDQYDVQQDDAZub2JvZHkwHhcNMjYx
+MjI1MTkwNTQ5WhcNMjYxMjI2MTkwNTQ5WjARMQ8wDQYDVQQDDAZub2JvZHkwKjAF
+BgMrZXADIQArOiaPgYd8jEDCFZGXtqtgBBmNtfnusY7A2JuHwbGJdqNTMFEwHQYD
+VR0OBBYEFHA6rIhaVeD1Aez9hHxk8ippm6/1MB8GA1UdIwQYMBaAFHA6rIhaVeD1
+Aez9hHxk8ippm6/1MA8GA1UdEwEB/wQFMAMBAf8wBQYDK2VwA0EAHPbCirXEZTzr
+xCOvhH3HOCu6g/nShqEUY++TEML5mcSz93SlDtCA2BrBlldtZF5fQRutzZsSz+Kh
+Jj+j54ICAw==
+-----END CERTIFICATE-----
+";
+
 /// A database.
 pub(crate) struct MySql {
     /// The same but for the password, which is perhaps the first.
@@ -227,7 +239,7 @@ fn tls(connection: &Connection, wanted: &str) -> Result<Option<SslOpts>, Failure
             crate::tls::certificates("tls_ca", pem.as_bytes())?;
             roots.push(pem.as_bytes().to_vec().into());
         }
-        None if any => {}
+        None if any => roots.push(NOBODY.into()),
         None => {
             let system = rustls_native_certs::load_native_certs().certs;
             roots.extend(system.into_iter().map(|one| one.as_ref().to_vec().into()));

@@ -48,13 +48,13 @@ fails 'connect verify-full tls_ca=@/run/tls/ca.pem' 'not valid for name'
 
 # The same for MySQL, as a user who gets in by TLS only.
 mariadb -e "CREATE USER careful IDENTIFIED BY 'careful' REQUIRE SSL"
-connect() { strongroom write "database/config/mysql-$1$#" plugin_name=mysql-database-plugin "connection_url=careful:careful@tcp(127.0.0.1)/?tls=$1" "${@:2}"; }
-fails 'connect false' 'Access denied'
-connect skip-verify
-fails 'connect true' UnknownIssuer
-fails 'connect true tls_ca=@stranger.pem' UnknownIssuer
-fails 'connect true tls_ca=@/run/tls/ca.pem' 'not valid for name'
-connect true tls_ca=@/run/tls/ca.pem tls_server_name=db.example.com
+connect_mysql() { strongroom write "database/config/mysql-$1$#" plugin_name=mysql-database-plugin "connection_url=careful:careful@tcp(127.0.0.1)/?tls=$1" "${@:2}"; }
+fails 'connect_mysql false' 'Access denied'
+connect_mysql skip-verify
+fails 'connect_mysql true' UnknownIssuer
+fails 'connect_mysql true tls_ca=@stranger.pem' UnknownIssuer
+fails 'connect_mysql true tls_ca=@/run/tls/ca.pem' 'not valid for name'
+connect_mysql true tls_ca=@/run/tls/ca.pem tls_server_name=db.example.com
 
 # A password by a policy, of which the database's log sees only a hash.
 strongroom write sys/policies/password/letters policy=- <<<'length = 31
