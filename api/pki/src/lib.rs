@@ -49,7 +49,7 @@ mod time;
 mod x509;
 
 use strongroom_kit::{
-    Endpoint, Endpoints, delete, list, names, patch, read, remove, show_or_default, write,
+    Endpoint, Endpoints, Where, delete, list, names, patch, read, remove, show_or_default, write,
 };
 
 use config::{Cluster, CrlSettings, Urls};
@@ -184,7 +184,7 @@ fn config_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("crl/rotate",                                 revocation::rotate,      "The same"),
         read  ("crl/rotate-delta",                           revocation::rotate_delta, "Taken for Vault's sake: deltas are always up to date"),
         write ("crl/rotate-delta",                           revocation::rotate_delta, "The same"),
-        write ("tidy",                                       tidy::tidy,              "Clears away what has ended"),
+        write ("tidy",                                       tidy::tidy,              "Clears away what has ended").runs(Where::Leader),
         write ("tidy-cancel",                                tidy::cancel,            "Taken for Vault's sake: tidy is done when it is answered"),
         read  ("tidy-status",                                tidy::status,            "What tidy has done last"),
     ]

@@ -328,10 +328,18 @@ pub(crate) struct Leased {
 }
 
 /// A lease until `not_after`, seconds since the Unix epoch. A certificate cannot be given more time, so neither can its lease.
+///
+/// # Errors
+/// If the mount allows no lease that long: its end would revoke the certificate early.
 pub(crate) fn lease(cx: Cx<'_>, serial_number: String, not_after: i64) -> Result<Lease, Failure> {
     let left = not_after.saturating_sub(time::seconds(cx.request.now_ms));
     // 0 would be the mount's default.
     let ttl = u64::try_from(left).unwrap_or(0).max(1);
+    if ttl > cx.request.mount.max_lease_ttl {
+        return Err(Failure::bad(
+            "with generate_lease a certificate cannot outlast the mount's max_lease_ttl: ask for a shorter one, or tune the mount",
+        ));
+    }
     Ok(Lease {
         renewable: false,
         ..Lease::new(&Leased { serial_number })?.lasting(ttl, ttl)

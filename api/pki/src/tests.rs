@@ -263,6 +263,11 @@ fn the_end_of_a_lease_revokes_a_certificate_that_is_still_valid() {
     let mut role =
         json!({ "allow_any_name": true, "key_type": "ec", "ttl": "1h", "generate_lease": true });
     write(&mount, "roles/leased", role.clone());
+    let long = json!({ "common_name": "a", "not_after": "2999-01-01T00:00:00Z" });
+    let permit = json!({ "leaf_not_after_behavior": "permit" });
+    write(&mount, "issuer/default", permit);
+    let refused = mount.ask(Operation::Write, "issue/leased", long);
+    assert!(refused.unwrap_err().to_string().contains("max_lease_ttl"));
     role["no_store"] = true.into();
     assert_eq!(write(&mount, "roles/not", role)["generate_lease"], false);
     for (passed, is_revoked) in [(3_000, true), (3_600, false)] {
@@ -288,7 +293,8 @@ fn tidying_removes_what_has_expired_when_it_is_due() {
     root(&mount);
     let role = json!({ "allow_any_name": true, "key_type": "ec" });
     write(&mount, "roles/any", role);
-    for ttl in ["1h", "5h", "100h"] {
+    // More than one step removes.
+    for ttl in ["1h"; 150].into_iter().chain(["5h", "100h"]) {
         write(
             &mount,
             "issue/any",
@@ -296,7 +302,7 @@ fn tidying_removes_what_has_expired_when_it_is_due() {
         );
     }
     // The root is among them.
-    for (hours, enabled, left) in [(3, false, 4), (0, true, 3), (9, true, 3), (1, true, 2)] {
+    for (hours, enabled, left) in [(3, false, 153), (0, true, 3), (9, true, 3), (1, true, 2)] {
         let auto = json!({ "enabled": enabled, "interval_duration": "10h", "tidy_cert_store": true, "safety_buffer": "1h" });
         write(&mount, "config/auto-tidy", auto);
         mount.now_ms += hours * 3_600_000;

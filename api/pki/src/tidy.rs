@@ -1,8 +1,8 @@
 //! `tidy`: removes expired records.
 //!
-//! A request clears away so much at a time; what is left is for the next one. Nothing that is still valid is ever removed.
+//! It works in steps, each a command of its own, so that what is done stays done. Nothing that is still valid is ever removed.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -15,8 +15,10 @@ use crate::{
     time, x509,
 };
 
-/// Certificates that one request removes at most: all of it is one command.
-const MOST: usize = 2_000;
+/// Certificates, and orders of ACME, that one request removes at most, so that it is answered in time.
+const MOST: u64 = 2_000;
+/// Certificates that one command removes: a revoked one takes about a kilobyte of it.
+const STEP: u64 = 100;
 
 /// How often the leader checks whether automatic tidying is due.
 pub(crate) const POLL: Duration = Duration::from_secs(60);
@@ -142,7 +144,7 @@ pub(crate) async fn tidy(cx: Cx<'_>, ask: Tidy) -> Result<Answer, Failure> {
         let why = format!("Manual tidy requested but {NOTHING}");
         return Ok(accepted().warn(why));
     }
-    let status = run(cx, &ask).await?;
+    let status = run(cx, &ask, MOST).await?;
     let answer = accepted().warn("Tidy operation finished; see tidy-status for what it has done.");
     cx.store.put("", &status)?;
     Ok(match status.message {
@@ -158,7 +160,7 @@ fn accepted() -> Answer {
     }
 }
 
-async fn run(cx: Cx<'_>, ask: &Tidy) -> Result<Status, Failure> {
+async fn run(cx: Cx<'_>, ask: &Tidy, most: u64) -> Result<Status, Failure> {
     let started = time::of_ms(cx.request.now_ms);
     let is_over = |end: i64, buffer: Seconds| {
         let buffer = i64::try_from(buffer.0).unwrap_or(i64::MAX);
@@ -166,10 +168,9 @@ async fn run(cx: Cx<'_>, ask: &Tidy) -> Result<Status, Failure> {
     };
     let of_revoked = ask.revoked_safety_buffer.unwrap_or(ask.safety_buffer);
     let (mut removed, mut forgotten, mut left) = (0_u64, 0_u64, 0_u64);
-    let mut lists = Vec::new();
+    let mut lists = BTreeSet::new();
     let revoked = cx.store.names::<Revocation>("").await?;
     let serials = certs::serials(cx).await?;
-    let is_full = |removed: u64, forgotten: u64| removed + forgotten >= MOST as u64;
     for serial in serials {
         let Some(der) = certs::glance(cx, &serial).await? else {
             continue;
@@ -190,28 +191,27 @@ async fn run(cx: Cx<'_>, ask: &Tidy) -> Result<Status, Failure> {
         if !is_wanted || !is_over(end, buffer) {
             continue;
         }
-        if is_full(removed, forgotten) {
+        if removed >= most {
             left += 1;
             continue;
         }
         if is_revoked && let Some(known) = cx.store.get::<Revocation>(&serial).await? {
             revocation::forget(cx, &serial, &known);
             forgotten += 1;
-            lists.push(known.crl);
+            lists.insert(known.crl);
         }
         certs::forget(cx, &serial);
         removed += 1;
+        if removed.is_multiple_of(STEP) {
+            commit(cx, &mut lists).await?;
+        }
     }
-    lists.sort_unstable();
-    lists.dedup();
-    for crl in lists {
-        revocation::renew(cx, &crl).await?;
-    }
+    commit(cx, &mut lists).await?;
     if ask.tidy_expired_issuers {
         expired_issuers(cx, |end| is_over(end, ask.issuer_safety_buffer)).await?;
     }
     let (orders, accounts) = if ask.tidy_acme {
-        crate::acme::tidy(cx, ask.acme_account_safety_buffer.0).await?
+        crate::acme::tidy(cx, ask.acme_account_safety_buffer.0, most).await?
     } else {
         (0, 0)
     };
@@ -238,6 +238,14 @@ async fn run(cx: Cx<'_>, ask: &Tidy) -> Result<Status, Failure> {
         page_size: Some(ask.page_size),
         ..Status::default()
     })
+}
+
+/// Commits a step, together with new numbers for the revocation `lists` that it has changed.
+async fn commit(cx: Cx<'_>, lists: &mut BTreeSet<String>) -> Result<(), Failure> {
+    for crl in std::mem::take(lists) {
+        revocation::renew(cx, &crl).await?;
+    }
+    cx.store.save().await
 }
 
 /// Removes issuers that have ended, but the default one.
@@ -362,7 +370,7 @@ pub(crate) async fn set_auto(cx: Cx<'_>, change: Change<Auto>) -> Result<Data<Au
     Ok(Data(auto))
 }
 
-/// When automatic tidying last left nothing to do, milliseconds since the Unix epoch.
+/// When automatic tidying last finished, milliseconds since the Unix epoch.
 #[derive(Serialize, Deserialize)]
 struct LastAuto(u64);
 
@@ -370,7 +378,7 @@ impl Kept for LastAuto {
     const FOLDER: &str = "auto-tidy";
 }
 
-/// Tidies as `config/auto-tidy` says, if it is due. What one round leaves is done by the next, [`POLL`] later.
+/// Tidies as `config/auto-tidy` says, if it is due. A round that is cut off goes on [`POLL`] later.
 pub(crate) async fn automatically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let auto = cx.store.get::<Auto>("").await?;
     let Some(auto) = auto.filter(|auto| auto.enabled) else {
@@ -382,9 +390,7 @@ pub(crate) async fn automatically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     if last.is_some_and(|last| last.0.abs_diff(now_ms) / 1000 < auto.interval_duration.0) {
         return Ok(());
     }
-    let status = run(cx, &auto.tidy()).await?;
-    if status.message.is_none() {
-        cx.store.put("", &LastAuto(now_ms))?;
-    }
+    let status = run(cx, &auto.tidy(), u64::MAX).await?;
+    cx.store.put("", &LastAuto(now_ms))?;
     cx.store.put("", &status)
 }

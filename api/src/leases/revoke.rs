@@ -248,13 +248,26 @@ async fn settle_these(
     places: Vec<String>,
     clock: Clock,
 ) -> Result<Vec<(String, Settled)>, ApiError> {
-    let work = places.into_iter().map(|place| async move {
+    let one = |place: String| async move {
         let settled = settle(core, &place, clock.now_ms(), clock.deadline()).await;
         (place, settled)
-    });
-    let mut work = pin!(stream::iter(work).buffer_unordered(TOGETHER));
-    let mut settled = Vec::new();
-    while let Some((place, outcome)) = work.next().await {
+    };
+    let work = stream::iter(places.into_iter().map(one));
+    let mut work = pin!(work.buffer_unordered(TOGETHER).fuse());
+    let (mut settled, mut overtaken) = (Vec::new(), Vec::new());
+    loop {
+        let (place, outcome) = match work.next().await {
+            // Those that write to the same place, as certificates to their list, go one by one at the end.
+            Some((place, Err(ApiError::Overtaken))) => {
+                overtaken.push(place);
+                continue;
+            }
+            Some(done) => done,
+            None => match overtaken.pop() {
+                Some(place) => one(place).await,
+                None => break,
+            },
+        };
         let outcome = outcome?;
         let is_away = matches!(outcome, Settled::Away(_));
         settled.push((place, outcome));

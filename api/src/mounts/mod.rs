@@ -56,7 +56,6 @@ pub struct LeaseLimits {
     pub longest: u64,
 }
 
-/// Vault's: 32 days.
 impl LeaseLimits {
     /// Vault's: 768 hours.
     pub const DEFAULT: Self = Self {

@@ -597,33 +597,33 @@ fn serial_of(der: &[u8]) -> Result<String, Failure> {
     Ok(x509::serial_of(&certificate))
 }
 
-/// Orders that are removed at a time.
-const CLEARED: usize = 500;
-
-/// Removes orders that have ended, and accounts that have none and are older than `buffer` seconds. Returns how many of each.
-pub(crate) async fn tidy(cx: Cx<'_>, buffer: u64) -> Result<(u64, u64), Failure> {
+/// Removes orders that have ended, and accounts that have none and are older than `buffer` seconds: up to `most` of each, and each by a
+/// command of its own. Returns how many.
+pub(crate) async fn tidy(cx: Cx<'_>, buffer: u64, most: u64) -> Result<(u64, u64), Failure> {
     let (mut orders, mut accounts) = (0, 0);
     for account in cx.store.names::<Account>("").await? {
         let mut left = 0;
         for id in cx.store.names::<Order>(&account).await? {
             let place = place(&account, &id);
-            let Some(order) = cx.store.get::<Order>(&place).await? else {
-                continue;
-            };
-            if order.expires >= now(cx) || orders >= CLEARED as u64 {
-                left += 1;
-                continue;
+            match cx.store.get::<Order>(&place).await? {
+                Some(order) if order.expires < now(cx) && orders < most => {
+                    for id in &order.authorizations {
+                        let place = self::place(&account, id);
+                        cx.store.remove::<Authorization>(&place);
+                    }
+                    cx.store.remove::<Order>(&place);
+                    orders += 1;
+                }
+                Some(_) => left += 1,
+                None => {}
             }
-            for id in &order.authorizations {
-                let place = self::place(&account, id);
-                cx.store.remove::<Authorization>(&place);
-            }
-            cx.store.remove::<Order>(&place);
-            orders += 1;
+            // Also if nothing is removed: the next command must not depend on all that was read before.
+            cx.store.save().await?;
         }
-        if left == 0 && super::accounts::forget(cx, &account, buffer).await? {
+        if left == 0 && accounts < most && super::accounts::forget(cx, &account, buffer).await? {
             accounts += 1;
         }
+        cx.store.save().await?;
     }
     Ok((orders, accounts))
 }
