@@ -13,6 +13,7 @@ import contextlib
 import http.client
 import json
 import os
+import re
 import secrets
 import shutil
 import signal
@@ -150,6 +151,18 @@ class Cluster:
             node.stop()
 
 
+def slow_hsm(args, directory):
+    """Puts the tests' fault module in front of each node's HSM, with 16 sessions; gives the variables that delay every call."""
+    module, order = directory / "chaos.so", directory / "chaos.ctl"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", module, args.repository / "seal/tests/chaos.c", "-ldl", "-lpthread"], check=True)
+    order.write_text(f"delay {args.hsm_delay} all")
+    for config in directory.glob("node-*/strongroom.hcl"):
+        text = config.read_text()
+        lib = re.search(r'lib += "(.*)"', text)
+        config.write_text(text.replace(lib[0], f'lib = "{module}"\n  max_parallel = 16'))
+    return {"CHAOS_MODULE": lib[1], "CHAOS_CTL": str(order)}
+
+
 def strongroom_cluster(args, work):
     """Made by deploy/try-it, then taken over, so that both clusters are started in the same way."""
     directory = work / "strongroom"
@@ -160,10 +173,11 @@ def strongroom_cluster(args, work):
         subprocess.run(try_it, check=True, env=environment, stdout=subprocess.DEVNULL)
     finally:
         subprocess.run([*try_it, "stop", "--keep"], check=True, env=environment, stdout=subprocess.DEVNULL)
+    slow = slow_hsm(args, directory) if args.hsm_delay else {}
     nodes = [
         Node(
             [str(args.binary), "server", f"-config={directory}/node-{n}/strongroom.hcl"],
-            {"SOFTHSM2_CONF": f"{directory}/hsm/node-{n}.conf"},
+            {"SOFTHSM2_CONF": f"{directory}/hsm/node-{n}.conf", **slow},
             f"https://127.0.0.1:{STRONGROOM_PORT + 10 * n}",
             directory / f"node-{n}" / "log",
         )
@@ -587,6 +601,7 @@ def main():
     parser.add_argument("--layers", action="store_true", help="measure only what policies, versions, audit, engines and logins cost")
     parser.add_argument("--scale", action="store_true", help="measure only what a million tokens and 10,000 mounts cost")
     parser.add_argument("--tokens", type=int, default=1_000_000, help="with --scale: another number than a million")
+    parser.add_argument("--hsm-delay", type=int, metavar="MS", help="every call of the HSM takes so much longer; see the seal-wrapped column")
     parser.add_argument("--quick", action="store_true", help="only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="also write flame graphs of the leader under load there")
     args = parser.parse_args()
