@@ -87,6 +87,8 @@ pub(crate) fn row() -> &'static ReadOptions {
 fn table(family: &str) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&BLOCKS);
+    // The index of every file is in memory. Keys in one folder begin alike, and so are stored as differences.
+    table.set_index_block_restart_interval(16);
     // Read by key; the remembered outcomes are read in ranges.
     if family != CF_META {
         table.set_bloom_filter(10.0, false);
