@@ -32,6 +32,7 @@ use tokio::{
         mpsc::{self, error::TrySendError},
         oneshot, watch,
     },
+    task::yield_now,
     time::timeout,
 };
 
@@ -192,6 +193,8 @@ async fn run<F>(
     let mut outstanding = Outstanding::default();
     // What was gathered while a batch was waited for is handed over even if nothing more comes.
     while !together.is_empty() || proposals.recv_many(&mut together, MOST).await > 0 {
+        // Requests that have arrived, and only wait for a thread, join this batch. On an idle node that takes no time.
+        yield_now().await;
         while together.len() < MOST
             && let Ok(proposal) = proposals.try_recv()
         {

@@ -380,7 +380,13 @@ async fn connection<S>(
     let client = client.clone();
     let service = service_fn(move |request| {
         let (service, client) = (service.clone(), client.clone());
-        async move { Ok::<_, Infallible>(service.answer(request, &client).await) }
+        async move {
+            let answer = service.answer(request, &client).await;
+            // Requests become ready in groups, after a read index or a commit. All of a group are answered before any is sent: each
+            // stage finds its code in the processor's caches, and a peer on this machine is woken less often.
+            tokio::task::yield_now().await;
+            Ok::<_, Infallible>(answer)
+        }
     });
     let serving = http
         .serve_connection(TokioIo::new(stream), service)
