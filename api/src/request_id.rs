@@ -10,9 +10,10 @@
 use std::{
     fmt,
     sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
+        Arc, LazyLock,
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    time::Instant,
 };
 
 use sha2::{Digest as _, Sha256};
@@ -35,6 +36,25 @@ impl RequestId {
             seen_at,
             changed: Arc::default(),
         }
+    }
+
+    /// For a request that has no id yet. `now_ms`: the wall clock; `seen_at`: as for [`RequestId::new`].
+    ///
+    /// A hash of a secret seed and a count, which saves a system call. The clocks are in it for a virtual machine that is started twice
+    /// from one memory snapshot: a write with the id of another would be taken for its repetition.
+    pub(crate) fn fresh_at(now_ms: u64, seen_at: u64) -> Self {
+        static SEED: LazyLock<(Uuid, Instant)> = LazyLock::new(|| (Uuid::new_v4(), Instant::now()));
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let (seed, since) = &*SEED;
+        let digest = Sha256::new()
+            .chain_update(seed)
+            .chain_update(COUNT.fetch_add(1, Ordering::Relaxed).to_le_bytes())
+            .chain_update(now_ms.to_le_bytes())
+            .chain_update(since.elapsed().as_nanos().to_le_bytes())
+            .finalize();
+        let mut id = [0; 16];
+        id.iter_mut().zip(digest).for_each(|(to, from)| *to = from);
+        Self::new(uuid::Builder::from_random_bytes(id).into_uuid(), seen_at)
     }
 
     /// For a change that no request asks for.
@@ -155,6 +175,13 @@ mod tests {
         all.sort_unstable();
         all.dedup();
         assert_eq!(all.len(), 12);
+    }
+
+    #[test]
+    fn requests_of_one_moment_have_different_ids() {
+        let ids: Vec<_> = (0..1000).map(|_| RequestId::fresh_at(1, 7).id).collect();
+        assert!(ids.iter().all(|id| id.get_version_num() == 4));
+        assert_eq!(std::collections::BTreeSet::from_iter(ids).len(), 1000);
     }
 
     #[test]

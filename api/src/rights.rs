@@ -58,13 +58,11 @@ impl Standing {
         full: &'p str,
         operation: Operation,
     ) -> Option<Cow<'p, str>> {
-        let path = full.strip_prefix(self.namespace.path())?;
-        Some(
-            match namespace.path().strip_prefix(self.namespace.path())? {
-                "" => path.into(),
-                below => self.acl.as_meant_in(below, path, operation),
-            },
-        )
+        let path = self.namespace.inside(full)?;
+        Some(match self.namespace.inside(namespace.path())? {
+            "" => path.into(),
+            below => self.acl.as_meant_in(below, path, operation),
+        })
     }
 
     /// Whether something in the mount, or namespace, at this full path may be allowed.
@@ -235,7 +233,7 @@ impl Core {
         {
             return Ok(Some(standing));
         }
-        let standing = self.standing_of(&known.entry, now_ms).await?;
+        let standing = Box::pin(self.standing_of(&known.entry, now_ms)).await?;
         known.standing.store(standing.clone());
         Ok(standing)
     }

@@ -7,11 +7,13 @@
 //! - What leaves here for the store is ciphertext under an encrypted name.
 //! - The reader names the layer, never the stored bytes: else whoever knows the barrier's keys could take the HSM's layer
 //!   off a value by storing one without it.
-//! - The cache holds barrier ciphertext only, by stored key and with the log index it was written at. That pair names one
-//!   immutable value, and is compared with what is stored, so an entry is never wrong and never needs to be invalidated.
+//! - A cached value has the log index it was written at. With its key that names one immutable value, and is compared with
+//!   what is stored, so an entry is never wrong and never needs to be invalidated.
+//! - Of seal-wrapped values only barrier ciphertext is cached. What is cached parsed holds no secret.
 
 use std::{
     collections::HashMap,
+    hash::Hash,
     ops::ControlFlow,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -21,7 +23,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use moka::sync::Cache;
+use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
+use strongroom_kit::store::{Parse, Parsed};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -34,7 +37,13 @@ use crate::{
 
 /// Memory for unwrapped (still barrier-encrypted) values, bytes.
 const CACHE_BYTES: u64 = 32 << 20;
-/// What the cache itself takes for one of them, bytes, roughly.
+/// Memory for parsed values, bytes.
+const PARSED_BYTES: u64 = 32 << 20;
+/// How many times its text a parsed value takes, roughly.
+const PARSED_FACTOR: usize = 3;
+/// Stored keys that are remembered.
+const FREQUENT_KEYS: usize = 1024;
+/// What a cache itself takes for one of them, bytes, roughly.
 const CACHE_OVERHEAD: usize = 256;
 /// Names one listing may return; more is refused rather than cut off.
 pub const MAX_LISTED: usize = 1_000_000;
@@ -181,11 +190,62 @@ pub struct Storage {
     store: Arc<dyn Store>,
     barrier: Arc<dyn Barrier>,
     wrap: Arc<dyn SealWrap>,
-    /// By stored key: the newest value that was seen, and the log index of its write. One for each key, or what is written over
-    /// and over would fill it.
-    unwrapped: Cache<Vec<u8>, (u64, Bytes)>,
+    caches: Arc<Caches>,
     /// Set on a copy for a request that this node carries out without leading; see [`Storage::guarded`].
     guard: Option<Arc<Guard>>,
+}
+
+/// One entry for each key, or what is written over and over would fill them.
+struct Caches {
+    /// By stored key: a value inside its seal wrap, and the log index of its write.
+    unwrapped: Cache<Vec<u8>, (u64, Bytes), Weight>,
+    /// By logical path.
+    parsed: Cache<String, Known, Weight>,
+    /// By logical path: see [`Storage::frequent_key`].
+    keys: Cache<String, Vec<u8>>,
+}
+
+/// A cache of so many `bytes`.
+#[expect(clippy::expect_used, reason = "all options that it needs are set")]
+fn cache<K: Eq + Hash, V: Clone>(bytes: u64) -> Cache<K, V, Weight>
+where
+    Weight: Weighter<K, V>,
+{
+    let options = OptionsBuilder::new()
+        // No entry can be larger than a shard.
+        .shards(4)
+        .weight_capacity(bytes)
+        // By this it remembers what it has dropped, and so finds out what is read again. Nothing is allocated in advance.
+        .estimated_items_capacity(bytes as usize / (2 * CACHE_OVERHEAD))
+        .build();
+    let options = options.expect("valid options");
+    Cache::with_options(options, Weight, Default::default(), Default::default())
+}
+
+/// A parsed value, and where it is from.
+#[derive(Clone)]
+struct Known {
+    stored_key: Arc<[u8]>,
+    mod_index: u64,
+    value: Parsed,
+    /// Of its text, bytes.
+    len: usize,
+}
+
+/// In bytes.
+#[derive(Clone)]
+struct Weight;
+
+impl Weighter<Vec<u8>, (u64, Bytes)> for Weight {
+    fn weight(&self, key: &Vec<u8>, (_, value): &(u64, Bytes)) -> u64 {
+        (key.len() + value.len() + CACHE_OVERHEAD) as u64
+    }
+}
+
+impl Weighter<String, Known> for Weight {
+    fn weight(&self, path: &String, known: &Known) -> u64 {
+        (path.len() + known.stored_key.len() + PARSED_FACTOR * known.len + CACHE_OVERHEAD) as u64
+    }
 }
 
 /// What a request that is carried out without leading was decided on, and how its write went.
@@ -225,17 +285,16 @@ impl Guard {
 impl Storage {
     /// Storage on the node's replicated state.
     pub fn new(store: Arc<dyn Store>, barrier: Arc<dyn Barrier>, wrap: Arc<dyn SealWrap>) -> Self {
-        let unwrapped = Cache::builder()
-            .max_capacity(CACHE_BYTES)
-            .weigher(|key: &Vec<u8>, (_, value): &(u64, Bytes)| {
-                u32::try_from(key.len() + value.len() + CACHE_OVERHEAD).unwrap_or(u32::MAX)
-            })
-            .build();
+        let caches = Arc::new(Caches {
+            unwrapped: cache(CACHE_BYTES),
+            parsed: cache(PARSED_BYTES),
+            keys: Cache::new(FREQUENT_KEYS),
+        });
         Self {
             store,
             barrier,
             wrap,
-            unwrapped,
+            caches,
             guard: None,
         }
     }
@@ -304,6 +363,33 @@ impl Storage {
         self.read(path, None).await
     }
 
+    /// What `parse` makes of the value that [`Storage::get_either`] gives, and the log index of its write.
+    pub(crate) async fn parsed(
+        &self,
+        path: String,
+        parse: Parse,
+    ) -> Result<Option<(Parsed, u64)>, StorageError> {
+        let cache = &self.caches.parsed;
+        if let Some(known) = cache.get(&path) {
+            if self.mod_index(&known.stored_key).await? == Some(known.mod_index) {
+                return Ok(Some((known.value, known.mod_index)));
+            }
+            cache.remove(&path);
+        }
+        let Some(Entry { value, mod_index }) = Box::pin(self.get_either(&path)).await? else {
+            return Ok(None);
+        };
+        let parsed = parse(&value).ok_or(StorageError::Malformed("shared"))?;
+        let known = Known {
+            stored_key: self.stored_key(&path)?.into(),
+            mod_index,
+            value: Arc::clone(&parsed),
+            len: value.len(),
+        };
+        cache.insert(path, known);
+        Ok(Some((parsed, mod_index)))
+    }
+
     async fn read(&self, path: &str, layer: Option<Layer>) -> Result<Option<Entry>, StorageError> {
         let key = self.barrier.key(path)?;
         let Some(stored) = self.store.get(&key).await? else {
@@ -314,7 +400,7 @@ impl Storage {
         let ciphertext = match layer {
             Layer::Barrier => stored.value,
             Layer::SealWrapped | Layer::HsmSealed => {
-                let cached = self.unwrapped.get(&key);
+                let cached = self.caches.unwrapped.get(&key);
                 match cached.filter(|(index, _)| *index == mod_index) {
                     Some((_, ciphertext)) => ciphertext,
                     None => {
@@ -355,6 +441,12 @@ impl Storage {
     /// The stored key of `path`, for [`Storage::mod_index`].
     pub fn stored_key(&self, path: &str) -> Result<Vec<u8>, StorageError> {
         Ok(self.barrier.key(path)?)
+    }
+
+    /// The same for one of the few paths that most writes ask about; it is encrypted once.
+    pub(crate) fn frequent_key(&self, path: &str) -> Result<Vec<u8>, StorageError> {
+        let keys = &self.caches.keys;
+        keys.get_or_insert_with(path, || self.stored_key(path))
     }
 
     /// Log index of the last write at a stored key, without decrypting anything: whatever was derived from the value of
@@ -726,13 +818,10 @@ fn lock(found: &Mutex<Found>) -> MutexGuard<'_, Found> {
 impl Storage {
     /// Caches a value, unless a newer one is there: unwrapping takes a while.
     fn keep_unwrapped(&self, key: Vec<u8>, mod_index: u64, ciphertext: &Bytes) {
-        self.unwrapped.entry(key).and_upsert_with(|known| {
-            let newer = known.filter(|known| known.value().0 > mod_index);
-            match newer {
-                Some(newer) => newer.into_value(),
-                None => (mod_index, ciphertext.clone()),
-            }
-        });
+        let cache = &self.caches.unwrapped;
+        if cache.peek(&key).is_none_or(|(known, _)| known < mod_index) {
+            cache.insert(key, (mod_index, ciphertext.clone()));
+        }
     }
 
     async fn send(

@@ -4,7 +4,7 @@
 //! - A secret is stored at its own path, as the JSON object that was sent, numbers digit by digit; a read gives out that text.
 //! - A write reads nothing: whoever makes it, it cannot be overtaken.
 
-use memchr::memmem;
+use memchr::memchr_iter;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{
@@ -61,8 +61,8 @@ pub(crate) async fn secret(cx: Cx<'_>, path: &str) -> Result<Text, Failure> {
 ///
 /// `stored` is the text that [`store()`] made, so a name in it is written one way only: a secret without these two is not parsed.
 fn lease(stored: &[u8]) -> Result<Option<u64>, Failure> {
-    let may_name = |name: &str| memmem::find(stored, name.as_bytes()).is_some();
-    if !may_name(r#""ttl""#) && !may_name(r#""lease""#) {
+    let mut quoted = memchr_iter(b'"', stored).filter_map(|at| stored.get(at..));
+    if !quoted.any(|text| text.starts_with(br#""ttl""#) || text.starts_with(br#""lease""#)) {
         return Ok(None);
     }
     let data = parse(stored)?;

@@ -1,6 +1,6 @@
 //! A handler's return value, and how it becomes a response.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -94,9 +94,48 @@ impl Answer {
 
 /// `value` as JSON.
 pub fn text(value: &impl Serialize) -> Result<Text, Failure> {
-    let json = serde_json::to_vec(value);
-    json.map(Zeroizing::new)
-        .map_err(|_| Failure::Internal("an answer is no JSON".to_owned()))
+    let mut json = Growing(Zeroizing::new(Vec::with_capacity(Growing::SLACK)));
+    serde_json::to_writer(&mut json, value)
+        .map_err(|_| Failure::Internal("an answer is no JSON".to_owned()))?;
+    Ok(json.0)
+}
+
+/// A text that is being written. A `Vec` would leave a copy of it behind, unwiped, each time it grows.
+struct Growing(Text);
+
+impl Growing {
+    /// Bytes of room behind a long string, for what closes it.
+    const SLACK: usize = 512;
+
+    #[cold]
+    fn grow(&mut self, more: usize) {
+        let room = (2 * self.0.capacity()).max(self.0.len() + more + Self::SLACK);
+        let mut larger = Zeroizing::new(Vec::with_capacity(room));
+        larger.extend_from_slice(&self.0);
+        // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+        self.0.clear();
+        self.0 = larger;
+    }
+}
+
+impl io::Write for Growing {
+    #[inline]
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if bytes.len() > self.0.capacity() - self.0.len() {
+            self.grow(bytes.len());
+        }
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// What can stand in a handler's `Ok`.
@@ -262,5 +301,18 @@ impl Reply for Grant {
             grant: Some(Box::new(self)),
             ..Answer::default()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    proptest! {
+        #[test]
+        fn a_text_is_the_same_however_often_it_has_grown(lengths in vec(0..3000_usize, 0..8)) {
+            let strings: Vec<_> = lengths.iter().map(|len| "\"é".repeat(len % 7) + &"x".repeat(*len)).collect();
+            prop_assert_eq!(super::text(&strings).unwrap().to_vec(), serde_json::to_vec(&strings).unwrap());
+        }
     }
 }

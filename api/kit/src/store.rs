@@ -4,7 +4,10 @@
 //! - Nothing here can name what lies outside the mount.
 //! - A request's writes take effect together, and only if everything that it has read is as it was.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    any::Any,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use async_trait::async_trait;
 use schemars::JsonSchema;
@@ -22,11 +25,26 @@ pub struct Stored {
     pub written_at: u64,
 }
 
+/// A parsed value that requests share.
+pub type Parsed = Arc<dyn Any + Send + Sync>;
+/// Parses what is stored; `None`: it is malformed.
+pub type Parse = fn(&[u8]) -> Option<Parsed>;
+
 /// The mount's data as they are. Paths are relative to the mount.
 #[async_trait]
 pub trait Rows: Send + Sync {
     /// The value at `path`. `wrapped` must be what it was written with.
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure>;
+
+    /// What `parse` makes of the value at `path`, which is not wrapped, and the log index of its write. It may have been parsed for
+    /// an earlier request, so a path has one `parse` only.
+    async fn parsed(&self, path: &str, parse: Parse) -> Result<Option<(Parsed, u64)>, Failure> {
+        let Some(stored) = self.get(path, false).await? else {
+            return Ok(None);
+        };
+        let parsed = parse(&stored.value).ok_or_else(|| malformed("shared"))?;
+        Ok(Some((parsed, stored.written_at)))
+    }
 
     /// Names directly under `folder` (`""`: the top), sorted; a folder's ends with a slash.
     async fn list(&self, folder: &str) -> Result<Vec<String>, Failure>;
@@ -85,6 +103,10 @@ fn place<T: Kept>(name: &str) -> String {
         return T::FOLDER.to_owned();
     }
     [T::FOLDER, "/", name].concat()
+}
+
+fn malformed(kind: &str) -> Failure {
+    Failure::Internal(format!("a stored value of kind `{kind}` is malformed"))
 }
 
 impl<'a> Transaction<'a> {
@@ -183,15 +205,29 @@ impl<'a> Transaction<'a> {
             return Ok(None);
         };
         let value = serde_json::from_slice(&json);
-        value.map(Some).map_err(|_| {
-            Failure::Internal(format!(
-                "a stored value of kind `{}` is malformed",
-                T::FOLDER
-            ))
-        })
+        value.map(Some).map_err(|_| malformed(T::FOLDER))
     }
 
-    /// The same; 404 if there is none.
+    /// As [`Transaction::get`], for what is read far more often than written and holds no secret: it stays in memory, parsed, until it is
+    /// written again.
+    pub async fn shared<T: Kept>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
+        const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
+        let path = place::<T>(name);
+        let parse: Parse = |json| Some(Arc::new(serde_json::from_slice::<T>(json).ok()?));
+        let found = match self.own(&path) {
+            Some(own) => own.map(|json| parse(&json)),
+            None => {
+                let (found, written_at) = self.rows.parsed(&path, parse).await?.unzip();
+                self.gathered().reads.push((path, written_at));
+                found.map(Some)
+            }
+        };
+        let typed = |found: Option<Parsed>| found?.downcast().ok();
+        let found = found.map(|found| typed(found).ok_or_else(|| malformed(T::FOLDER)));
+        found.transpose()
+    }
+
+    /// As [`Transaction::get`]; 404 if there is none.
     pub async fn need<T: Kept>(&self, name: &str) -> Result<T, Failure> {
         self.get(name).await?.ok_or(Failure::NotFound)
     }
@@ -286,4 +322,41 @@ pub async fn remove<T: Kept>(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Resu
 /// An answer without data that says something.
 pub fn warning(text: impl Into<String>) -> Result<Answer, Failure> {
     Ok(Answer::default().warn(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+    use crate::testing::MemoryRows;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Count(u8);
+
+    impl Kept for Count {
+        const FOLDER: &str = "counts";
+    }
+
+    fn shared(store: &Transaction<'_>) -> Result<Option<u8>, Failure> {
+        let found = store.shared::<Count>("a").now_or_never().unwrap();
+        Ok(found?.map(|count| count.0))
+    }
+
+    #[test]
+    fn a_request_rests_on_a_shared_value_and_sees_its_own_changes_of_it() {
+        let rows = MemoryRows::default();
+        let [first, second] = [(); 2].map(|()| Transaction::new(&rows));
+        assert_eq!([shared(&first), shared(&second)], [Ok(None), Ok(None)]);
+        first.remove::<Count>("a");
+        assert_eq!(shared(&first), Ok(None));
+        first.write("counts/a".to_owned(), Some(nothing()), false);
+        assert_eq!(shared(&first), Err(malformed("counts")));
+        first.put("a", &Count(1)).unwrap();
+        assert_eq!(shared(&first), Ok(Some(1)));
+        second.put("a", &Count(2)).unwrap();
+        assert!(rows.commit(first.finish()));
+        assert!(!rows.commit(second.finish()));
+        assert_eq!(shared(&Transaction::new(&rows)), Ok(Some(1)));
+    }
 }

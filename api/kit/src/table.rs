@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, future::ready, pin::Pin, time::Duration};
 
+use futures_util::FutureExt as _;
 use schemars::JsonSchema;
 use serde_json::Value;
 
@@ -100,7 +101,8 @@ fn call<E: Sync + 'static, A: Ask, R: 'static, T: Send + 'static>(
     Box::new(move |cx, sent| {
         let mut unknown = Vec::new();
         match A::take(sent, &mut unknown).map(|ask| handler.start(cx, ask)) {
-            Ok(work) => Box::pin(async move { finish(work.await?, unknown) }),
+            // Not an `async` block, which would have room for `work` twice.
+            Ok(work) => Box::pin(work.map(move |reply| finish(reply?, unknown))),
             Err(failure) => Box::pin(ready(Err(failure))),
         }
     })

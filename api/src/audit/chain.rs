@@ -9,10 +9,13 @@ use std::io::Write as _;
 
 use sha2::{Digest, Sha256};
 
-use super::hash::{Digits, digits, shown};
+use super::hash::{Digits, digits};
 
 /// No line is longer: a record's data are bounded, and so is what else it says.
 pub(super) const MAX_LINE: usize = 4 << 20;
+
+/// Bytes that a line has more than its record, at most.
+pub(super) const ADDED: usize = 200;
 
 /// A line, for the next one to follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,15 +35,16 @@ impl Link {
     /// Adds the line for `record`, a JSON object, which follows this one.
     pub(super) fn append(&self, record: &[u8], lines: &mut Vec<u8>) -> Self {
         let start = lines.len();
-        let (number, previous) = (self.number.saturating_add(1), shown(&self.hash));
+        let number = self.number.saturating_add(1);
         lines.extend_from_slice(record.strip_suffix(b"}").unwrap_or(record));
         // Writing to a `Vec` cannot fail.
-        let _ = write!(
-            lines,
-            r#","chain":{{"number":{number},"previous":"{previous}""#
-        );
+        let _ = write!(lines, r#","chain":{{"number":{number},"previous":""#);
+        lines.extend_from_slice(&self.hash);
+        lines.push(b'"');
         let hash = digest(lines.get(start..).unwrap_or_default());
-        let _ = writeln!(lines, r#","hash":"{}"}}}}"#, shown(&hash));
+        lines.extend_from_slice(br#","hash":""#);
+        lines.extend_from_slice(&hash);
+        lines.extend_from_slice(b"\"}}\n");
         Self { number, hash }
     }
 }

@@ -42,6 +42,7 @@ pub use self::{
     record::{Answered, Auth, Mount, Record, Wrapped, operation},
     verify::{Finding, Report, What, verify},
 };
+use crate::alarm::Alarms;
 
 /// How long a request waits for a device to take its record.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -146,6 +147,7 @@ pub struct Audit {
     /// Held while they are changed.
     changing: Mutex<()>,
     patience: Duration,
+    alarms: Alarms,
 }
 
 #[derive(Default)]
@@ -180,6 +182,7 @@ impl Audit {
         Self {
             devices: ArcSwap::default(),
             changing: Mutex::default(),
+            alarms: Alarms::default(),
             patience,
         }
     }
@@ -198,6 +201,10 @@ impl Audit {
 
     /// Makes the devices those of `table`, whose log index is `version`. What has not changed goes on. Older versions are passed over.
     pub fn follow(&self, version: u64, table: &Table) {
+        // Every request comes here.
+        if version <= self.version() {
+            return;
+        }
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.devices.load();
         if version <= now.version {
@@ -249,13 +256,21 @@ impl Audit {
         if wanted.peek().is_none() {
             return Ok(());
         }
-        let mut written = Vec::with_capacity(devices.all.len());
+        let mut queued = (Vec::new(), Vec::new());
         for device in wanted {
-            written.extend(device.write(record, answer, &devices.headers).await);
+            queued.extend(device.write(record, answer, &devices.headers).await);
         }
+        let (written, wakes) = queued;
+        // Other requests that are ready queue their records first: a device writes them all at once.
+        tokio::task::yield_now().await;
+        drop(wakes);
         // It wants at least one.
+        let until = tokio::time::Instant::now() + self.patience;
         let has_one = !written.is_empty()
-            && matches!(timeout(self.patience, select_ok(written)).await, Ok(Ok(_)));
+            && matches!(
+                self.alarms.within(until.into(), select_ok(written)).await,
+                Ok(Ok(_))
+            );
         if has_one {
             return Ok(());
         }
@@ -307,7 +322,7 @@ impl Running {
         record: &Record<'_>,
         answer: Option<&Answered<'_>>,
         headers: &BTreeMap<String, Header>,
-    ) -> Option<oneshot::Receiver<()>> {
+    ) -> Option<(oneshot::Receiver<()>, writer::Wake)> {
         let (settings, writer) = self.work.as_ref()?;
         let writing = Writing {
             hasher: &self.hasher,

@@ -479,9 +479,9 @@ impl Object<'_> {
         if self.0.last() != Some(&b'{') {
             self.0.push(b',');
         }
-        for part in ["\"", name, "\":"] {
-            self.0.extend_from_slice(part.as_bytes());
-        }
+        self.0.push(b'"');
+        self.0.extend_from_slice(name.as_bytes());
+        self.0.extend_from_slice(b"\":");
     }
 
     /// Texts, numbers, and lists and maps of texts: they cannot fail to be JSON.
@@ -491,9 +491,18 @@ impl Object<'_> {
     }
 
     fn text(&mut self, name: &str, text: &str) {
-        if !text.is_empty() {
-            self.value(name, &text);
+        if text.is_empty() {
+            return;
         }
+        // Without an early end, so that many bytes are looked at at once.
+        let is_plain = |all, byte| all & (byte >= b' ') & (byte != b'"') & (byte != b'\\');
+        if !text.bytes().fold(true, is_plain) {
+            return self.value(name, &text);
+        }
+        self.name(name);
+        self.0.push(b'"');
+        self.0.extend_from_slice(text.as_bytes());
+        self.0.push(b'"');
     }
 
     fn texts(&mut self, name: &str, texts: &[String]) {

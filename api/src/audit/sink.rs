@@ -96,7 +96,8 @@ impl Sink {
             Ok(opened) => opened,
             Err(error) => return (0, Err(error)),
         };
-        let mut text = Vec::new();
+        let room = records.iter().map(|record| record.len() + chain::ADDED);
+        let mut text = Vec::with_capacity(room.sum());
         let mut lines: Vec<(usize, Link)> = Vec::with_capacity(records.len());
         for record in records {
             let before = lines.last().map_or(&*last, |(_, link)| link);

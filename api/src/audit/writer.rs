@@ -16,7 +16,11 @@ use std::{
 
 use metrics::counter;
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot},
+    sync::{
+        OwnedSemaphorePermit, Semaphore,
+        mpsc::{self, error::TryRecvError},
+        oneshot,
+    },
     time::timeout,
 };
 
@@ -30,11 +34,23 @@ const BATCH: usize = 256 << 10;
 /// The near end of a device. The thread ends, after its last line, when this is dropped.
 pub(super) struct Writer {
     queue: mpsc::Sender<Job>,
+    /// Behind `queue`: the thread is woken when that has been dropped, and ends.
+    thread: Wake,
     room: Arc<Semaphore>,
     /// Somebody has waited for room in vain, and nothing was written since.
     is_stuck: Arc<AtomicBool>,
     /// For room.
     patience: Duration,
+}
+
+/// Wakes the thread when it is dropped; queuing a job does not. So one waking can serve many, and none is forgotten.
+#[derive(Clone)]
+pub(super) struct Wake(thread::Thread);
+
+impl Drop for Wake {
+    fn drop(&mut self) {
+        self.0.unpark();
+    }
 }
 
 struct Job {
@@ -60,38 +76,40 @@ impl Writer {
             is_stuck: Arc::clone(&is_stuck),
             is_failing: false,
         };
-        thread::Builder::new()
+        let thread = thread::Builder::new()
             .name("audit".to_owned())
             .spawn(move || work.run())?;
         Ok(Self {
             queue,
+            thread: Wake(thread.thread().clone()),
             room: Arc::new(Semaphore::new(ROOM as usize)),
             is_stuck,
             patience,
         })
     }
 
-    /// Puts a record into the queue; `None`: there is no room. What is given back is answered when the record is written.
-    pub(super) async fn write(&self, record: Vec<u8>) -> Option<oneshot::Receiver<()>> {
+    /// Puts a record into the queue; `None`: there is no room. The receiver is answered when the record is written.
+    pub(super) async fn write(&self, record: Vec<u8>) -> Option<(oneshot::Receiver<()>, Wake)> {
         let size = u32::try_from(record.len() / 1024 + 1).unwrap_or(u32::MAX);
         let (done, written) = oneshot::channel();
         let sent = self.send(What::Write(record, done), size.min(ROOM)).await;
         if sent.is_none() {
             missed(1);
         }
-        sent.map(|()| written)
+        sent.map(|wake| (written, wake))
     }
 
     /// Opens the file or connection anew, behind what is in the queue.
     pub(super) async fn reopen(&self) {
         let (done, reopened) = oneshot::channel();
-        if self.send(What::Reopen(done), 1).await.is_some() {
+        if let Some(wake) = self.send(What::Reopen(done), 1).await {
+            drop(wake);
             // Whether it worked is in the log, and the next record tries again.
             let _ = timeout(self.patience, reopened).await;
         }
     }
 
-    async fn send(&self, what: What, size: u32) -> Option<()> {
+    async fn send(&self, what: What, size: u32) -> Option<Wake> {
         let room = Arc::clone(&self.room);
         let room = match Arc::clone(&room).try_acquire_many_owned(size) {
             Ok(room) => room,
@@ -106,7 +124,8 @@ impl Writer {
             }
         };
         // As many jobs fit as there are permits, and each has one.
-        self.queue.try_send(Job { what, _room: room }).ok()
+        self.queue.try_send(Job { what, _room: room }).ok()?;
+        Some(self.thread.clone())
     }
 }
 
@@ -127,7 +146,7 @@ struct Work {
 
 impl Work {
     fn run(mut self) {
-        while let Some(first) = self.jobs.blocking_recv() {
+        while let Some(first) = self.next() {
             let mut next = Some(first);
             let (mut records, mut waiting, mut size) = (Vec::new(), Vec::new(), 0);
             let mut reopen = None;
@@ -149,6 +168,17 @@ impl Work {
                 let result = self.sink.reopen();
                 self.tell(result);
                 let _ = done.send(());
+            }
+        }
+    }
+
+    /// Waits for a job; `None`: the writer is gone, and nothing is left.
+    fn next(&mut self) -> Option<Job> {
+        loop {
+            match self.jobs.try_recv() {
+                Ok(job) => return Some(job),
+                Err(TryRecvError::Empty) => thread::park(),
+                Err(TryRecvError::Disconnected) => return None,
             }
         }
     }

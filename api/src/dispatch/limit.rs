@@ -32,7 +32,7 @@ pub(crate) async fn limit(
     let found = mounts.route(&api.path).filter(|(mount, _)| !mount.tainted);
     let role = match found {
         Some((mount, inside)) if facts.who == Who::Anybody && quotas.ask_for_role(mount) => {
-            role(node, core, api, (&mounts, mount, inside)).await?
+            Box::pin(role(node, core, api, (&mounts, mount, inside))).await?
         }
         _ => String::new(),
     };
@@ -70,7 +70,7 @@ pub(crate) async fn limit(
             None,
             node.now_ms(),
         ) {
-            trail.begins(Some(&refusal)).await?;
+            Box::pin(trail.begins(Some(&refusal))).await?;
         }
     }
     Err(refusal)

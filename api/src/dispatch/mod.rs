@@ -6,6 +6,8 @@
 //! - What is answered was committed. The answer travels with the command, so that a repetition of the request gets the same one.
 //! - Where audit devices are enabled, nothing begins and no answer leaves before one of them knows.
 //! - On a node that does not lead, the command also rests on what let the caller in: token, mount table, rights.
+//!
+//! A future is as large as its largest branch, and is copied when it is started. So branches that most requests do not take are boxed.
 
 mod boundary;
 mod limit;
@@ -221,11 +223,11 @@ pub(crate) async fn carry_out(
     let mount = found.map(|(mount, _, _)| &**mount);
     let trail = Trail::of(core.audit(), api, namespace, mount, caller.as_ref(), now_ms);
     if let Some(trail) = &trail {
-        trail.begins(refused.as_ref()).await?;
+        Box::pin(trail.begins(refused.as_ref())).await?;
     }
     if let Some(refused) = refused {
-        let refused = refuse(core.storage(), api, counted, trail.as_ref(), refused).await;
-        return refused.map(Some);
+        let refused = refuse(core.storage(), api, counted, trail.as_ref(), refused);
+        return Box::pin(refused).await.map(Some);
     }
     let Some((mount, table, inside)) = found else {
         return Err(sys::no_handler(namespace.local(&api.path)));
@@ -276,13 +278,13 @@ pub(crate) async fn carry_out(
         ..request(node, api, &own_mounts)
     };
     let sys = match table {
-        Table::System(_) => Some(system(
+        Table::System(_) => Some(Box::new(system(
             node,
             Some(Arc::clone(core)),
             api,
             namespace,
             caller_again(&caller),
-        )),
+        ))),
         Table::Engine(_) => None,
     };
     let outcome = match (&sys, table) {
@@ -290,17 +292,18 @@ pub(crate) async fn carry_out(
         (_, Table::Engine(table)) => table.answer(&(), &transaction, &request).await,
         (None, Table::System(_)) => Err(ApiError::Internal("no system".to_owned())),
     };
-    let answer = match outcome {
+    let mut answer = match outcome {
         Ok(answer) => answer,
         // The leader decides again: what is wrong here may be right there.
         Err(error) if anywhere => return Err(error),
         Err(error) => {
             early.abandon(core).await;
-            let refused = refuse(storage, api, counted, trail.as_ref(), error).await;
-            return refused.map(Some);
+            let refused = refuse(storage, api, counted, trail.as_ref(), error);
+            return Box::pin(refused).await.map(Some);
         }
     };
-    let made = sys.map(|sys| sys.made.into_inner().unwrap_or_default());
+    let made = sys.and_then(|sys| sys.made.into_inner().ok());
+    let mut made = made.unwrap_or_default();
     let gathered = transaction.finish();
     let finish = Finish {
         storage,
@@ -324,16 +327,16 @@ pub(crate) async fn carry_out(
     let mut batch = gather(&rows, gathered);
     // Whoever turns seal wrap on converts what is stored, and would miss these. A follower's guard has this condition already.
     if has_secrets && !anywhere && rows.layer(true) == Layer::Barrier {
-        mount.stays(storage, &mut batch).await?;
+        Box::pin(mount.stays(storage, &mut batch)).await?;
     }
     mounts::follow_settings(&mounts, &mut batch)?;
     let mut gives_out = answer.lease.is_some();
-    let done = match finish.grant(batch, made.unwrap_or_default(), answer).await {
-        Ok(granted) => finish.done(granted).await,
+    let done = match finish.grant(&mut batch, &mut made, &mut answer).await {
+        Ok(()) => finish.done(&mut batch, &mut made, &mut answer).await,
         Err(error) if anywhere => return Err(error),
         Err(error) => {
             gives_out = false;
-            refuse(storage, api, counted, trail.as_ref(), error).await
+            Box::pin(refuse(storage, api, counted, trail.as_ref(), error)).await
         }
     };
     if done.is_err() || !gives_out {
@@ -390,13 +393,13 @@ async fn refuse(
 async fn count(
     storage: &Storage,
     Caller { known, .. }: &Caller,
-    renewed: Option<TokenEntry>,
+    renewed: Option<Box<TokenEntry>>,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
     if let Some(key) = &known.stored_key {
         batch.check_stored(key.to_vec(), Expect::ModIndex(known.mod_index));
     }
-    let mut entry = renewed.unwrap_or_else(|| TokenEntry::clone(&known.entry));
+    let mut entry = renewed.map_or_else(|| TokenEntry::clone(&known.entry), |entry| *entry);
     if entry.num_uses == 1 {
         token::end(storage, &known.id, &entry, batch).await?;
         return Ok(());
@@ -461,7 +464,7 @@ fn facts_of<'a>(
         accessor: &entry.accessor,
         display_name: &entry.display_name,
         // It is nobody in the identity store of a namespace below its own.
-        entity_id: if entry.namespace == *namespace {
+        entity_id: if entry.entity_id.is_empty() || entry.namespace == *namespace {
             &entry.entity_id
         } else {
             ""
@@ -700,33 +703,25 @@ struct Finish<'a> {
     early: &'a Early<'a>,
 }
 
-/// What comes of a request, before any of it is true.
-struct Granted {
-    batch: Batch,
-    made: Made,
-    answer: Answer,
-    rights_changed: bool,
-}
-
 impl Finish<'_> {
     /// Makes the token of a login, and sees whether there is room for it. An error refuses the request; nothing has happened.
     async fn grant(
         &self,
-        mut batch: Batch,
-        mut made: Made,
-        mut answer: Answer,
-    ) -> Result<Granted, ApiError> {
-        self.early.give_out(&mut answer, &mut batch).await?;
-        let mut rights_changed = made.rights_changed || (self.changes_rights && batch.changes());
+        batch: &mut Batch,
+        made: &mut Made,
+        answer: &mut Answer,
+    ) -> Result<(), ApiError> {
+        self.early.give_out(answer, batch).await?;
+        made.rights_changed |= self.changes_rights && batch.changes();
         batch.append(std::mem::take(&mut made.batch));
         if let Some(grant) = answer.grant.take() {
-            let (outcome, changed) = Box::pin(self.log_in(&grant, &mut batch)).await?;
-            rights_changed |= changed;
+            let (outcome, changed) = Box::pin(self.log_in(&grant, batch)).await?;
+            made.rights_changed |= changed;
             match outcome {
                 Entry::Let { issued, policies } => {
                     answer.auth = Some(token::auth(&issued.entry, &issued.token, &policies)?);
                     answer.warnings.extend(issued.warnings.iter().cloned());
-                    made.issued = Some(*issued);
+                    made.issued = Some(issued);
                 }
                 Entry::Waits(auth) => {
                     answer.auth = Some(auth);
@@ -747,37 +742,29 @@ impl Finish<'_> {
             && (answer.data.is_some() || answer.auth.is_some())
             && (!path.starts_with("sys/") || path == "sys/wrapping/wrap");
         for _ in 0..u8::from(issues) + u8::from(wraps) {
-            quotas
-                .admit_lease(self.storage, self.mounts, self.mount, path)
-                .await?;
+            Box::pin(quotas.admit_lease(self.storage, self.mounts, self.mount, path)).await?;
         }
-        Ok(Granted {
-            batch,
-            made,
-            answer,
-            rights_changed,
-        })
+        Ok(())
     }
 
     /// Commits everything, and gives the answer.
-    async fn done(&self, granted: Granted) -> Result<Done, ApiError> {
-        let Granted {
-            mut batch,
-            mut made,
-            mut answer,
-            rights_changed,
-        } = granted;
+    async fn done(
+        &self,
+        batch: &mut Batch,
+        made: &mut Made,
+        answer: &mut Answer,
+    ) -> Result<Done, ApiError> {
         let refusal = answer.refusal.take();
         if let Some(caller) = self.counted {
-            let own = |(id, _): &(String, TokenEntry)| *id == *caller.known.id;
+            let own = |(id, _): &(String, Box<TokenEntry>)| *id == *caller.known.id;
             let renewed = made.token.take().filter(own).map(|(_, entry)| entry);
-            count(self.storage, caller, renewed, &mut batch).await?;
+            Box::pin(count(self.storage, caller, renewed, batch)).await?;
         }
-        if rights_changed {
-            rights::changed(&mut batch);
+        if made.rights_changed {
+            rights::changed(batch);
         }
         let id = self.api.request_id.to_string();
-        let wrapped = self.wrap_answer(&id, &answer, &mut made, &mut batch)?;
+        let wrapped = self.wrap_answer(&id, answer, made, batch)?;
         let error = refusal
             .as_ref()
             .map_or_else(String::new, ToString::to_string);
@@ -785,12 +772,12 @@ impl Finish<'_> {
             // What it has written, wrong passwords for one, is kept all the same.
             (Some(failure), _) => failure.into_answer(false),
             (None, Some(wrapped)) => response::Answer::wrapped(wrapped)?,
-            (None, None) => response::Answer::of(&answer, &id)?,
+            (None, None) => response::Answer::of(answer, &id)?,
         };
         let done = if batch.changes() {
             // Who deletes the namespace clears away what is in it, and would miss this.
             if let Some(system) = self.mounts.system_of(&self.mount.namespace) {
-                system.stays(self.storage, &mut batch).await?;
+                Box::pin(system.stays(self.storage, batch)).await?;
             }
             // That costs the most frequent writes nothing.
             let remembered = if whole.body.is_empty() && self.says_the_same_again {
@@ -798,7 +785,8 @@ impl Finish<'_> {
             } else {
                 whole.to_remember()
             };
-            commit(self.storage, self.api, batch, whole, &remembered).await?
+            let batch = std::mem::take(batch);
+            Box::pin(commit(self.storage, self.api, batch, whole, &remembered)).await?
         } else {
             Done {
                 answer: whole,
@@ -806,14 +794,14 @@ impl Finish<'_> {
             }
         };
         if let Some(trail) = self.trail {
-            told(&mut answer)?;
+            told(answer)?;
             let given = Given {
-                answer: Some(&answer),
-                issued: made.issued.as_ref(),
+                answer: Some(answer),
+                issued: made.issued.as_deref(),
                 wrapped: wrapped.as_ref(),
                 error: &error,
             };
-            trail.ends(given).await?;
+            Box::pin(trail.ends(given)).await?;
         }
         // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
         if let Some(data) = &mut answer.data {

@@ -41,6 +41,8 @@ use crate::{
 const STRANGERS_BODY: usize = 256 << 10;
 /// For the whole of it.
 const STRANGERS_TIME: Duration = Duration::from_secs(10);
+/// Most room that is made for a body before it arrives, bytes.
+const RESERVED_BODY: usize = 32 << 10;
 
 /// A request that may go on.
 pub(super) struct Admitted<'s> {
@@ -67,6 +69,8 @@ pub(super) struct Asks<'a> {
     pub(super) operation: Operation,
     /// The full path.
     pub(super) path: &'a str,
+    /// Of its endpoint, as far as this node knew the mounts when it came.
+    pub(super) facts: Facts,
     pub(super) token: Option<&'a Zeroizing<String>>,
     pub(super) headers: &'a HeaderMap,
     pub(super) client: ClientAddr,
@@ -91,7 +95,7 @@ impl Server {
         asks: Asks<'_>,
         until: Instant,
     ) -> Result<Admitted<'_>, ApiError> {
-        let facts = dispatch::facts(self.node.core().as_deref(), asks.operation, asks.path);
+        let facts = asks.facts;
         if !asks.are_open(facts) {
             if let (Some(core), Some(token)) = (self.node.core(), asks.token)
                 && let Some(caller) = self.living(core.tokens().recall(core.storage(), token))
@@ -104,7 +108,7 @@ impl Server {
         if facts.runs != Where::Here {
             // Kept to the end: not among the places of those who are only looked up.
             let place = limits.stranger(asks.client.ip(), true)?;
-            let core = place.hold(self.core_in_time(until)).await;
+            let core = Box::pin(place.hold(self.core_in_time(until))).await;
             return Ok(Admitted {
                 core: Some(core.map_err(|_| TOO_MANY_STRANGERS)??),
                 caller: None,
@@ -270,7 +274,8 @@ impl Room<'_> {
                 let most = server.settings.max_request_size.min(STRANGERS_BODY);
                 let read = whole(body, most, |_| Ok(()));
                 let in_time = tokio::time::timeout(STRANGERS_TIME, read);
-                let read = place.hold(in_time).await.map_err(|_| TOO_MANY_STRANGERS)?;
+                let read = Box::pin(place.hold(in_time)).await;
+                let read = read.map_err(|_| TOO_MANY_STRANGERS)?;
                 read.unwrap_or(Err(ApiError::Overloaded(
                     "the request's body took too long; try again",
                 )))
@@ -327,7 +332,9 @@ async fn whole<B: RequestBody>(
     mut take_memory: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> Result<Bytes, ApiError> {
     let mut body = pin!(body);
-    let mut whole = BytesMut::new();
+    // What is only announced gets little room.
+    let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
+    let mut whole = BytesMut::with_capacity(announced.min(RESERVED_BODY));
     while let Some(frame) = body.frame().await {
         let frame = frame
             .map_err(|_| ApiError::BadRequest("the request's body could not be read".to_owned()))?;

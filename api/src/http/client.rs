@@ -123,7 +123,7 @@ impl ForwardedFor {
         if self.authorized_addrs.is_empty() {
             return Ok(connected);
         }
-        if !headers.contains_key(FORWARDED_FOR) {
+        if super::request::first(headers, FORWARDED_FOR).is_none() {
             if self.reject_not_present {
                 return refused(
                     "missing x-forwarded-for header and configured to reject when not present",

@@ -23,6 +23,7 @@ mod snapshot;
 pub(crate) mod under_way;
 
 use std::{
+    cell::RefCell,
     future::{Future as _, poll_fn},
     net::IpAddr,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -74,6 +75,8 @@ pub static NOT_LEADER: HeaderName = HeaderName::from_static("x-strongroom-not-le
 static CONSISTENCY: HeaderName = HeaderName::from_static(request::CONSISTENCY);
 /// Log index that a stale answer is at least as new as.
 static APPLIED_INDEX: HeaderName = HeaderName::from_static("x-strongroom-applied-index");
+/// Cluster and log index that an answer is at least as new as.
+static VAULT_INDEX: HeaderName = HeaderName::from_static("x-vault-index");
 /// The node does not lead; nothing was written.
 const NOTHING_DONE: &str = "nothing-done";
 /// The node led, and cannot tell whether the write will be applied.
@@ -344,7 +347,9 @@ impl Server {
         if !namespace.is_empty() && dispatch::facts(None, operation, &path).runs == Where::Here {
             namespace.clear();
         }
-        path.insert_str(0, &namespace);
+        if !namespace.is_empty() {
+            path.insert_str(0, &namespace);
+        }
         let shares_suffice = sys::shares::mark(
             &path,
             &mut head.headers,
@@ -381,9 +386,11 @@ impl Server {
             let body = body.take().map_or_else(Stream::empty, Stream::new);
             return Box::pin(self.snapshot(asked, head, body)).await;
         }
+        let mut facts = dispatch::facts(self.node.core().as_deref(), operation, &path);
         let asks = Asks {
             operation,
             path: &path,
+            facts,
             token: token.as_ref(),
             headers: &head.headers,
             client,
@@ -403,8 +410,9 @@ impl Server {
             // Of a client that goes away nothing is heard while its body has not been read. Now its connection is looked at once more:
             // what it has given up must not be carried out later.
             tokio::task::yield_now().await;
+            // The node may have learnt of the mount meanwhile.
+            facts = dispatch::facts(core.as_deref(), operation, &path);
         }
-        let facts = dispatch::facts(core.as_deref(), operation, &path);
         let fields = if facts.takes_bytes {
             serde_json::Map::new()
         } else if operation.has_body() {
@@ -439,9 +447,7 @@ impl Server {
             caller,
             client,
             certificates,
-            no_forwarding: head
-                .headers
-                .get("x-vault-no-request-forwarding")
+            no_forwarding: request::first(&head.headers, "x-vault-no-request-forwarding")
                 .is_some_and(|value| value == "true"),
             shares_suffice,
             has_own_id: request::given_id(&head.headers).is_ok_and(|id| id.is_some()),
@@ -519,7 +525,7 @@ impl Server {
             Box::pin(self.write(&core, api, whole, facts, false)).await?
         };
         if let Some(value) = vault_index(&core, core.storage().applied()) {
-            answer.headers.entry("x-vault-index").or_insert(value);
+            answer.headers.entry(&VAULT_INDEX).or_insert(value);
         }
         if is_head && answer.status == StatusCode::NO_CONTENT {
             // Of a HEAD nobody expects content.
@@ -549,7 +555,7 @@ impl Server {
         let (given, core) = match (request::given_id(&head.headers)?, core) {
             (Some(id), Some(core)) if operation.is_write() => (id, core),
             (Some(id), None) if operation.is_write() => return Ok(RequestId::new(id, seen_at)),
-            _ => return Ok(RequestId::new(Uuid::new_v4(), seen_at)),
+            _ => return Ok(RequestId::fresh_at(self.node.now_ms(), seen_at)),
         };
         let token = request::token(&head.headers);
         let mut asked = Vec::with_capacity(body.len() + 256);
@@ -889,11 +895,22 @@ fn clone_request(request: &Request<Bytes>) -> Request<Bytes> {
 
 /// Log index `applied` as Vault's clients carry it around.
 fn vault_index(core: &Core, applied: u64) -> Option<HeaderValue> {
-    let json = format!(
-        r#"{{"cluster":"{}","value":"{applied}"}}"#,
-        core.cluster().id
-    );
-    HeaderValue::from_str(&BASE64.encode(json)).ok()
+    thread_local! {
+        /// The last one, with its cluster and index: it stays the same until something is written.
+        static LAST: RefCell<Option<(String, u64, HeaderValue)>> = const { RefCell::new(None) };
+    }
+    let cluster = &core.cluster().id;
+    LAST.with_borrow_mut(|last| {
+        if let Some((of, index, value)) = last
+            && (&*of, *index) == (cluster, applied)
+        {
+            return Some(value.clone());
+        }
+        let json = format!(r#"{{"cluster":"{cluster}","value":"{applied}"}}"#);
+        let value = HeaderValue::try_from(BASE64.encode(json)).ok()?;
+        *last = Some((cluster.clone(), applied, value.clone()));
+        Some(value)
+    })
 }
 
 fn redirect(target: &str, query: Option<&str>) -> Answer {
@@ -912,8 +929,8 @@ fn redirect(target: &str, query: Option<&str>) -> Answer {
 fn clean_path(path: &str) -> Option<String> {
     let inner = path.strip_prefix('/')?;
     let body = inner.strip_suffix('/').unwrap_or(inner);
-    let is_clean = |segment: &str| !segment.is_empty() && segment != "." && segment != "..";
-    if path == "/" || body.split('/').all(is_clean) {
+    let is_clean = |segment: &[u8]| !matches!(segment, b"" | b"." | b"..");
+    if path == "/" || request::segments(body).all(is_clean) {
         return None;
     }
     let mut kept: Vec<&str> = Vec::new();

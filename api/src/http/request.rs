@@ -8,7 +8,7 @@ use std::{fmt::Write as _, sync::Arc, time::Instant};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use http::{HeaderMap, Method, Uri, header};
+use http::{HeaderMap, HeaderValue, Method, Uri, header};
 use serde_json::{Map, Value, error::Category};
 use zeroize::Zeroizing;
 
@@ -83,6 +83,13 @@ pub(crate) struct ApiRequest {
     pub(crate) label: Arc<Label>,
 }
 
+/// The first value of the header with this lower-case name.
+///
+/// A request has few headers, and most that are asked for are absent: a scan is quicker than parsing and hashing the name.
+pub(crate) fn first<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
+    headers.get(headers.keys().find(|sent| sent.as_str() == name)?)
+}
+
 /// Whether the query asks what the endpoint does.
 pub(crate) fn wants_help(query: &[(String, String)]) -> bool {
     let help = query.iter().find(|(name, _)| name == "help");
@@ -109,7 +116,7 @@ pub(crate) fn query_fields(query: &[(String, String)]) -> Map<String, Value> {
 
 /// Seconds for which the answer shall be wrapped.
 pub(crate) fn wrap_ttl(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
-    let Some(value) = headers.get("x-vault-wrap-ttl") else {
+    let Some(value) = first(headers, "x-vault-wrap-ttl") else {
         return Ok(None);
     };
     let text = value.to_str().unwrap_or("?").trim();
@@ -191,21 +198,23 @@ pub(crate) fn path(uri: &Uri) -> Result<String, ApiError> {
     if decoded.len() > MAX_PATH {
         return Err(ApiError::BadRequest("the path is too long".to_owned()));
     }
-    if decoded
-        .split('/')
-        .any(|segment| segment == ".." || segment == ".")
-    {
+    if segments(&decoded).any(|segment| matches!(segment, b"." | b"..")) {
         return Err(ApiError::BadRequest(
             "relative paths not supported".to_owned(),
         ));
     }
     let inner = decoded.strip_suffix('/').unwrap_or(&decoded);
-    if inner.split('/').any(str::is_empty) && !decoded.is_empty() {
+    if segments(inner).any(<[u8]>::is_empty) && !decoded.is_empty() {
         return Err(ApiError::BadRequest(
             "empty path segments are not supported".to_owned(),
         ));
     }
     Ok(decoded.into_owned())
+}
+
+/// What stands between the slashes. For short texts much quicker than `str::split`.
+pub(super) fn segments(path: &str) -> impl Iterator<Item = &[u8]> {
+    path.as_bytes().split(|byte| *byte == b'/')
 }
 
 /// Whether every `%` is followed by two hexadecimal digits.
@@ -233,7 +242,7 @@ fn is_unprintable(character: char) -> bool {
 
 /// The query's parameters, decoded; what does not decode is left out, as Vault does.
 pub(crate) fn query(uri: &Uri) -> Vec<(String, String)> {
-    form(uri.query().unwrap_or_default())
+    uri.query().map(form).unwrap_or_default()
 }
 
 fn form(text: &str) -> Vec<(String, String)> {
@@ -387,8 +396,7 @@ fn after_string(mut rest: &[u8]) -> &[u8] {
 
 /// The token, from Vault's header or a bearer authorisation.
 pub(crate) fn token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
-    let own = headers
-        .get("x-vault-token")
+    let own = first(headers, "x-vault-token")
         .and_then(|value| value.to_str().ok())
         .filter(|value| !value.is_empty());
     let bearer = || {
@@ -412,7 +420,10 @@ pub(crate) fn authorization(headers: &HeaderMap) -> Option<Zeroizing<String>> {
 /// Codes by a method's id or name: `X-Vault-MFA: my_totp:123456`, once or several times.
 pub(crate) fn second_factor(headers: &HeaderMap) -> Shown {
     let mut shown = Shown::new();
-    for value in headers.get_all("x-vault-mfa") {
+    for (_, value) in headers
+        .iter()
+        .filter(|(name, _)| name.as_str() == "x-vault-mfa")
+    {
         let Some((method, code)) = value.to_str().ok().and_then(|text| text.split_once(':')) else {
             continue;
         };
@@ -424,7 +435,7 @@ pub(crate) fn second_factor(headers: &HeaderMap) -> Shown {
 
 /// The path that `X-Vault-Namespace` names, with a trailing slash; empty for the root. What no namespace can be called is refused here.
 pub(crate) fn namespace(headers: &HeaderMap) -> Result<String, ApiError> {
-    let Some(value) = headers.get(NAMESPACE) else {
+    let Some(value) = first(headers, NAMESPACE) else {
         return Ok(String::new());
     };
     match value.to_str().unwrap_or("?").trim().trim_matches('/') {
@@ -464,7 +475,7 @@ pub(crate) const CONSISTENCY: &str = "x-strongroom-consistency";
 
 /// See [`Wanted`]; none of these headers is the usual case, and costs next to nothing.
 pub(crate) fn wanted(headers: &HeaderMap) -> Result<Wanted, ApiError> {
-    let text = |name: &str| match headers.get(name) {
+    let text = |name: &str| match first(headers, name) {
         None => "",
         Some(value) => value.to_str().unwrap_or("?").trim(),
     };
@@ -506,13 +517,13 @@ fn seen_index(text: &str) -> Option<(String, u64)> {
 
 /// The id that a follower has given the request.
 pub(crate) fn passed_on_id(headers: &HeaderMap, now: u64) -> Option<RequestId> {
-    let value = headers.get(REQUEST_ID)?.to_str().ok()?;
+    let value = first(headers, REQUEST_ID)?.to_str().ok()?;
     RequestId::taken_over(value, now)
 }
 
 /// The id in the headers, if there is one.
 pub(crate) fn given_id(headers: &HeaderMap) -> Result<Option<uuid::Uuid>, ApiError> {
-    match headers.get(REQUEST_ID) {
+    match first(headers, REQUEST_ID) {
         None => Ok(None),
         Some(value) => value
             .to_str()

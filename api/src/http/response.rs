@@ -253,14 +253,13 @@ fn enveloped(
     let null: &[u8] = b"null";
     let data = answer.data.as_ref().map_or(null, |data| data.as_slice());
     let auth = answer.auth.as_ref().map_or(null, |auth| auth.as_slice());
-    let wrapped = match wrapped {
-        Some(wrapped) => text(wrapped)?.to_vec(),
-        None => null.to_vec(),
-    };
-    let warnings = match answer.warnings.as_slice() {
-        [] => null.to_vec(),
-        warnings => text(&warnings)?.to_vec(),
-    };
+    let wrapped = wrapped.map(text).transpose()?;
+    let wrapped = wrapped.as_ref().map_or(null, |wrapped| wrapped.as_slice());
+    let warnings = Some(&answer.warnings).filter(|warnings| !warnings.is_empty());
+    let warnings = warnings.map(text).transpose()?;
+    let warnings = warnings
+        .as_ref()
+        .map_or(null, |warnings| warnings.as_slice());
     let mut body =
         Vec::with_capacity(data.len() + auth.len() + warnings.len() + wrapped.len() + 192);
     body.push(b'{');
@@ -298,9 +297,9 @@ fn enveloped(
         br#","data":"#,
         data,
         br#","wrap_info":"#,
-        &wrapped,
+        wrapped,
         br#","warnings":"#,
-        &warnings,
+        warnings,
         br#","auth":"#,
         auth,
         b"}\n",

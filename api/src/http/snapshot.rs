@@ -54,6 +54,7 @@ impl Asked<'_> {
         Asks {
             operation: self.operation,
             path: &self.path,
+            facts: dispatch::facts(None, self.operation, &self.path),
             token: self.token.as_ref(),
             headers: &head.headers,
             client: self.client,

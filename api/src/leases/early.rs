@@ -120,11 +120,8 @@ impl<'a> Early<'a> {
         let Some((lease, owner)) = answer.lease.as_ref().zip(self.owner.as_ref()) else {
             return Ok(());
         };
-        let announced = self.announced().clone();
-        let given = owner
-            .give_out(self.storage, lease, announced, batch)
-            .await?;
-        let (id, ttl, renewable, warning) = given;
+        let given = Box::pin(owner.give_out(self.storage, lease, self.announced().clone(), batch));
+        let (id, ttl, renewable, warning) = given.await?;
         let id = owner.mount.namespace.lease_id(&id);
         (answer.lease_id, answer.lease_duration, answer.renewable) = (id, ttl, renewable);
         answer.warnings.extend(warning);
@@ -142,7 +139,7 @@ impl<'a> Early<'a> {
         if end(&found, owner.now_ms, &mut batch).is_ok() {
             // Whatever goes wrong: its time will be over.
             let id = RequestId::random();
-            let _ = self.storage.commit(batch, &id, self.deadline).await;
+            let _ = Box::pin(self.storage.commit(batch, &id, self.deadline)).await;
             core.sweep_soon();
         }
     }

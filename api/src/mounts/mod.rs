@@ -18,7 +18,9 @@ use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Endpoints, Failure, Gathered, Lease, Lifetime, Operation, Row, Rows, Stored, request::Lockout,
+    Endpoints, Failure, Gathered, Lease, Lifetime, Operation, Row, Rows, Stored,
+    request::Lockout,
+    store::{Parse, Parsed},
 };
 
 pub(crate) use self::table::follow_settings;
@@ -235,15 +237,16 @@ impl Mount {
         batch: &mut Batch,
     ) -> Result<(), StorageError> {
         let (path, mut written_at) = (self.stored_path(), self.written_at);
+        let key = storage.frequent_key(&path)?;
         // Rewrapping writes the entry anew, and the table in memory does not hear of it.
-        if storage.mod_index(&storage.stored_key(&path)?).await? != Some(written_at)
-            && let Some(entry) = storage.get(&path, Layer::Barrier).await?
+        if storage.mod_index(&key).await? != Some(written_at)
+            && let Some(entry) = Box::pin(storage.get(&path, Layer::Barrier)).await?
             && let stored = parse(&entry, self.system)?
             && (&stored.state, stored.data_layer()) == (&self.state, self.data_layer())
         {
             written_at = entry.mod_index;
         }
-        batch.check(path, Expect::ModIndex(written_at));
+        batch.check_stored(key, Expect::ModIndex(written_at));
         Ok(())
     }
 
@@ -285,7 +288,7 @@ impl Mount {
     pub fn folder(&self) -> String {
         self.namespace.stored(match self.kind.as_str() {
             "system" | "token" => "sys".to_owned(),
-            _ => format!("logical/{}", self.uuid),
+            _ => ["logical/", &self.uuid].concat(),
         })
     }
 
@@ -363,7 +366,7 @@ impl Mount {
     }
 
     fn stored_path(&self) -> String {
-        format!("{FOLDER}/{}", self.uuid)
+        [FOLDER, "/", &self.uuid].concat()
     }
 }
 
@@ -458,6 +461,10 @@ impl Rows for MountRows<'_> {
             value: entry.value,
             written_at: entry.mod_index,
         }))
+    }
+
+    async fn parsed(&self, path: &str, parse: Parse) -> Result<Option<(Parsed, u64)>, ApiError> {
+        Ok(self.storage.parsed(self.at(path), parse).await?)
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, ApiError> {

@@ -59,7 +59,7 @@ impl MountTable {
 
     /// The mount whose path begins `path`, and the rest.
     fn holder<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
-        path.match_indices('/').find_map(|(at, _)| {
+        memchr::memchr_iter(b'/', path.as_bytes()).find_map(|at| {
             let (folder, inside) = path.split_at_checked(at + 1)?;
             Some((self.mounts.get(folder)?, inside))
         })
@@ -213,8 +213,18 @@ impl Mounts {
 
     /// The table as of this node's state; linearize first.
     pub async fn current(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
+        let version = self.version(storage).await?;
+        let cached = self.table.load_full();
+        if cached.version == version && version != 0 {
+            return Ok(cached);
+        }
+        Box::pin(self.read_anew(storage)).await
+    }
+
+    async fn read_anew(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
         for _ in 0..ATTEMPTS {
             let version = self.version(storage).await?;
+            // Another request may have been quicker.
             let cached = self.table.load_full();
             if cached.version == version && version != 0 {
                 return Ok(cached);

@@ -96,7 +96,16 @@ impl Namespace {
 
     /// The local path of a full one that lies in this namespace or below.
     pub(crate) fn local<'p>(&self, full: &'p str) -> &'p str {
-        full.strip_prefix(&self.path).unwrap_or(full)
+        self.inside(full).unwrap_or(full)
+    }
+
+    /// The same for any full path; `None`: it lies elsewhere.
+    pub(crate) fn inside<'p>(&self, full: &'p str) -> Option<&'p str> {
+        // An empty string points to no memory, and comparing with one takes glibc's AVX-512 code a hundred times longer than usual.
+        if self.is_root() {
+            return Some(full);
+        }
+        full.strip_prefix(&self.path)
     }
 
     /// Any full path as seen from here. One that lies elsewhere begins with a slash, so that it is never taken for a local one.
@@ -107,7 +116,7 @@ impl Namespace {
 
     /// Whether `other` is this one or lies below it, if both exist.
     pub(crate) fn contains(&self, other: &Self) -> bool {
-        other.path.starts_with(&self.path)
+        self.inside(&other.path).is_some()
     }
 
     /// Where it stores what the root namespace stores at `path`.

@@ -51,9 +51,9 @@ pub(crate) struct Made {
     /// What is known of tokens' rights has to be asked for anew.
     pub(crate) rights_changed: bool,
     /// A token that is given out.
-    pub(crate) issued: Option<Issued>,
+    pub(crate) issued: Option<Box<Issued>>,
     /// A token's entry as it will be, and its id: it may be the caller's own, of which a use is still to be taken off.
-    pub(crate) token: Option<(String, TokenEntry)>,
+    pub(crate) token: Option<(String, Box<TokenEntry>)>,
     /// An answer that shall be wrapped instead of this one.
     pub(crate) rewrapped: Option<Rewrapped>,
 }
@@ -119,12 +119,12 @@ impl Sys {
 
     /// The request gives out this token.
     pub(crate) fn gives_out(&self, issued: Issued) {
-        self.made().issued = Some(issued);
+        self.made().issued = Some(Box::new(issued));
     }
 
     /// The request changes the entry of the token with this id.
     pub(crate) fn changes_token(&self, id: &str, entry: &TokenEntry) {
-        self.made().token = Some((id.to_owned(), entry.clone()));
+        self.made().token = Some((id.to_owned(), Box::new(entry.clone())));
     }
 
     /// Has an earlier answer wrapped, as it was.

@@ -71,7 +71,7 @@ impl Tokens {
         {
             return Ok(Some(known.clone()));
         }
-        self.lookup(storage, token).await
+        Box::pin(self.lookup(storage, token)).await
     }
 
     /// The stored entry of `token`, `None` if there is no such token. It may be out of time. Linearize first.

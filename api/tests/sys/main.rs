@@ -8,6 +8,7 @@
 )]
 
 mod browsers;
+mod caches;
 mod namespaces;
 mod quotas;
 mod reference;

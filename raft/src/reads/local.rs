@@ -46,8 +46,7 @@ impl Reads {
             AtHand::Found(found) => Ok(found),
             AtHand::OnDisk => {
                 let key = key.to_vec();
-                self.handed_over(move |state| state.get_at(restores, &key))
-                    .await
+                Box::pin(self.handed_over(move |state| state.get_at(restores, &key))).await
             }
         }
     }
@@ -58,7 +57,7 @@ impl Reads {
             AtHand::Found(found) => Ok(found),
             AtHand::OnDisk => {
                 let key = key.to_vec();
-                self.handed_over(move |state| state.mod_index(&key)).await
+                Box::pin(self.handed_over(move |state| state.mod_index(&key))).await
             }
         }
     }

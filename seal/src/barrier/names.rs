@@ -56,14 +56,15 @@ pub(super) fn check_path(path: &str) -> Result<(), BarrierError> {
     if path.len() > MAX_PATH {
         return Err(BarrierError::Path("longer than 4096 bytes"));
     }
-    for segment in path.split('/') {
+    for segment in path.as_bytes().split(|byte| *byte == b'/') {
         match segment {
-            "" => return Err(BarrierError::Path("a segment is empty")),
-            ".." => return Err(BarrierError::Path("a segment is `..`")),
+            b"" => return Err(BarrierError::Path("a segment is empty")),
+            b".." => return Err(BarrierError::Path("a segment is `..`")),
             _ => {}
         }
     }
-    if path.chars().any(char::is_control) {
+    let is_plain = |all, byte| all & matches!(byte, b' '..=b'~');
+    if !path.bytes().fold(true, is_plain) && path.chars().any(char::is_control) {
         return Err(BarrierError::Path("it holds control characters"));
     }
     Ok(())

@@ -1,5 +1,7 @@
 //! Secrets and their versions.
 
+use std::sync::Arc;
+
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -212,7 +214,7 @@ pub(super) async fn patch(
         }
         None => answer::text(changes)?,
     };
-    let info = key.add(cx, &config, &path, data)?;
+    let info = Arc::unwrap_or_clone(key).add(cx, &config, &path, data)?;
     Ok(Answer::of(&info)?.warn_of(&unknown(cx)))
 }
 

@@ -1,6 +1,6 @@
 //! What is stored of a secret.
 
-use std::{collections::BTreeMap, mem};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,7 +13,7 @@ use crate::time;
 const MAX_VERSIONS: u64 = 10;
 
 /// All that is known of a secret but its data. Times are milliseconds since the Unix epoch.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Key {
     /// 0: none was written yet.
@@ -32,7 +32,7 @@ pub(super) struct Key {
 }
 
 /// What its users say of a secret.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Settings {
     pub(super) max_versions: u32,
@@ -42,7 +42,7 @@ pub(super) struct Settings {
     pub(super) custom_metadata: Texts,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Version {
     pub(super) created: u64,
@@ -106,12 +106,12 @@ impl Upgraded {
 
 /// Where the data of a version are. The number is what follows the last dot, so that no two versions meet.
 fn place(path: &str, number: u64) -> String {
-    format!("./versions/{path}.{number}")
+    ["./versions/", path, ".", &number.to_string()].concat()
 }
 
 /// A version that was asked for.
 pub(super) struct Found {
-    pub(super) key: Key,
+    pub(super) key: Arc<Key>,
     pub(super) info: VersionInfo,
     /// `None`: it was deleted.
     pub(super) data: Option<Text>,
@@ -125,6 +125,22 @@ impl Key {
         if let Some(key) = cx.store.get::<Self>(path).await? {
             return Ok(Some(key));
         }
+        Self::of_version_1(cx, path).await
+    }
+
+    /// As [`Key::find`], for readers.
+    async fn shared(cx: Cx<'_>, path: &str) -> Result<Option<Arc<Self>>, Failure> {
+        if !is_secret(path) {
+            return Ok(None);
+        }
+        match cx.store.shared(path).await? {
+            Some(key) => Ok(Some(key)),
+            None => Ok(Box::pin(Self::of_version_1(cx, path)).await?.map(Arc::new)),
+        }
+    }
+
+    /// A key for what version 1 of the engine has left at `path`.
+    async fn of_version_1(cx: Cx<'_>, path: &str) -> Result<Option<Self>, Failure> {
         let Some(left) = cx.store.read(path, WRAPPED).await? else {
             return Ok(None);
         };
@@ -149,7 +165,7 @@ impl Key {
     pub(super) async fn version(cx: Cx<'_>, path: &str, number: i64) -> Result<Found, Failure> {
         // A write may remove the data after the key was read, and then the key says so.
         for _ in 0..3 {
-            let key = Self::find(cx, path).await?.ok_or(Failure::NotFound)?;
+            let key = Self::shared(cx, path).await?.ok_or(Failure::NotFound)?;
             let number = match u64::try_from(number) {
                 Ok(0) | Err(_) => key.current_version,
                 Ok(number) => number,

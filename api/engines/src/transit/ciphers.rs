@@ -65,8 +65,11 @@ struct Encrypted {
 
 impl Encrypted {
     fn new(key_version: u32, sealed: &[u8]) -> Self {
+        let mut ciphertext = String::with_capacity(sealed.len().div_ceil(3) * 4 + 32);
+        ciphertext.extend(["vault:v", &key_version.to_string(), ":"]);
+        BASE64_STANDARD.encode_string(sealed, &mut ciphertext);
         Self {
-            ciphertext: format!("vault:v{key_version}:{}", BASE64_STANDARD.encode(sealed)),
+            ciphertext,
             key_version,
         }
     }
@@ -166,7 +169,7 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
                     "convergent encryption requires derivation to be enabled, so context is required",
                 ));
             }
-            key.rotate(cx, &ask.name).await?;
+            Box::pin(key.rotate(cx, &ask.name)).await?;
             Ring::from(key)
         }
     };
@@ -180,7 +183,7 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
             let plaintext = bytes(item.plaintext.unwrap_or_default().reveal())?;
             seal_in_hsm(cx, key, &plaintext, &item.associated_data, item.key_version).await
         };
-        return items.answer_in_turn(partly, work).await;
+        return Box::pin(items.answer_in_turn(partly, work)).await;
     }
     let count = items.len();
     ring.at_work(count, move |ring| {
@@ -303,7 +306,7 @@ pub(super) async fn decrypt(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Fail
             let plaintext = encoded(&open_in_hsm(cx, key, &item).await?);
             Ok(Decrypted { plaintext })
         };
-        return items.answer_in_turn(partly, work).await;
+        return Box::pin(items.answer_in_turn(partly, work)).await;
     }
     let count = items.len();
     ring.at_work(count, move |ring| {
@@ -330,7 +333,7 @@ pub(super) async fn rewrap(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failu
             let plaintext = open_in_hsm(cx, key, &item).await?;
             seal_in_hsm(cx, key, &plaintext, &item.associated_data, item.key_version).await
         };
-        return items.answer_in_turn(None, work).await;
+        return Box::pin(items.answer_in_turn(None, work)).await;
     }
     let count = items.len();
     ring.at_work(count, move |ring| {

@@ -252,7 +252,8 @@ pub(super) struct Rotate {
 pub(super) async fn rotate(cx: Cx<'_>, ask: Rotate) -> Result<Data<View>, Failure> {
     let name = ask.name;
     let ring = Ring::of(cx, &name).await?;
-    let mut key = ring.ok_or_else(|| Failure::bad("key not found"))?.key;
+    let ring = ring.ok_or_else(|| Failure::bad("key not found"))?;
+    let mut key = Key::clone(&ring.key);
     if key.imported && !key.allow_rotation {
         return Err(Failure::BadRequest(format!(
             "imported key {name} does not allow rotation within Vault"

@@ -112,7 +112,10 @@ fn use_rows() -> impl IntoIterator<Item = Endpoint> {
 
 /// What a client sent in base64. Vault's text says where it is wrong; line breaks are allowed, as there.
 fn bytes(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let decoded = if text.contains('\n') || text.contains('\r') {
+    if text.is_empty() {
+        return Ok(Zeroizing::default());
+    }
+    let decoded = if memchr::memchr2(b'\n', b'\r', text.as_bytes()).is_some() {
         let joined = Zeroizing::new(text.replace(['\r', '\n'], ""));
         BASE64_STANDARD.decode(&*joined)
     } else {

@@ -4,7 +4,7 @@
 //! - The secrets of each version are a value of their own, behind the HSM's layer; the settings say which versions there are.
 //! - A key is rotated when it is time and it is used: no clock has to be watched, and every node sees the same.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -224,14 +224,14 @@ pub(super) fn encoded(bytes: &[u8]) -> Secret {
 
 /// A named key and those of its versions that a request needs.
 pub(super) struct Ring {
-    pub(super) key: Key,
+    pub(super) key: Arc<Key>,
     versions: BTreeMap<u32, Loaded>,
 }
 
 impl Ring {
     /// `None`: there is no such key.
     pub(super) async fn of(cx: Cx<'_>, name: &str) -> Result<Option<Self>, Failure> {
-        let Some(key) = cx.store.get::<Key>(name).await? else {
+        let Some(key) = cx.store.shared::<Key>(name).await? else {
             return Ok(None);
         };
         if key.soft_deleted {
@@ -248,12 +248,12 @@ impl Ring {
         let Some(mut ring) = Self::of(cx, name).await? else {
             return Ok(None);
         };
-        let key = &mut ring.key;
+        let key = &ring.key;
         let made = key.made.values().next_back().copied().unwrap_or_default();
         let period = key.auto_rotate_period.0.saturating_mul(1000);
         let is_allowed = !key.imported || key.allow_rotation;
         if period > 0 && is_allowed && cx.request.now_ms >= made.saturating_add(period) {
-            key.rotate(cx, name).await?;
+            Box::pin(Arc::make_mut(&mut ring.key).rotate(cx, name)).await?;
         }
         Ok(Some(ring))
     }
@@ -344,7 +344,7 @@ fn missing() -> Failure {
 impl From<Key> for Ring {
     fn from(key: Key) -> Self {
         Self {
-            key,
+            key: Arc::new(key),
             versions: BTreeMap::new(),
         }
     }

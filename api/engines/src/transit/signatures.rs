@@ -85,7 +85,7 @@ impl Ask {
     fn manner(&self, kind: Kind) -> Result<Manner, Failure> {
         let is_hashed = matches!(kind.family(), Family::Rsa(_) | Family::Ec(_));
         let hash = self.hash();
-        if mac(hash, &[0], &[]).is_none() && hash != "none" {
+        if !matches!(hash, "sha2-256" | "none") && mac(hash, &[0], &[]).is_none() {
             return Err(Failure::BadRequest(if hash == "mldsa-mu" {
                 "signing what ML-DSA makes of a message (mldsa-mu) is not available: send the message".to_owned()
             } else {
@@ -191,7 +191,7 @@ pub(super) async fn sign(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
     let number = ring.key.newest(ask.key_version, "signing")?;
     if let Some(id) = ring.key.managed.get(&number) {
         let key = cx.request.managed_keys.find(Reference::Id(id)).await?;
-        return sign_in_hsm(&key, number, items, &manner).await;
+        return Box::pin(sign_in_hsm(&key, number, items, &manner)).await;
     }
     ring.load(cx, &ask.name, vec![number]).await?;
     let count = items.len();

@@ -221,3 +221,12 @@ fn what_is_too_long_is_one_hash() {
     let written = write(&eliding, &record, Some(&answer));
     assert_eq!(written["response"]["data"], json!({ "keys": 20_000 }));
 }
+
+proptest::proptest! {
+    #[test]
+    fn no_text_breaks_out_of_its_field(text in r#"[a"\\\x00-\x20\x7fé]{1,40}"#) {
+        let mut written = Vec::new();
+        object(&mut written, |out| out.text("path", &text));
+        proptest::prop_assert_eq!(written, serde_json::to_vec(&json!({ "path": text })).unwrap());
+    }
+}

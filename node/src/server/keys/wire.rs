@@ -20,6 +20,7 @@ use crate::server::{
 /// [`Store`] on the Raft node, as long as its data are those that the keys around it belong to.
 pub(crate) struct StorePort {
     raft: Raft,
+    state: Arc<strongroom_raft::State>,
     /// See [`strongroom_raft::State::restores`].
     restores: u64,
     key_use: Arc<KeyUse>,
@@ -28,6 +29,7 @@ pub(crate) struct StorePort {
 impl StorePort {
     pub(crate) fn new(raft: Raft, restores: u64, key_use: Arc<KeyUse>) -> Self {
         Self {
+            state: raft.state(),
             raft,
             restores,
             key_use,
@@ -96,7 +98,7 @@ impl Store for StorePort {
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<Remembered>, StoreError> {
         let found = self.raft.outcome(request_id).await.map_err(state_error)?;
         // Asked afterwards, as in `mod_index`: an answer is encrypted by the keys of its time.
-        if self.raft.state().restores() != self.restores {
+        if self.state.restores() != self.restores {
             return Err(StoreError::Superseded);
         }
         Ok(found.and_then(|found| match found.outcome {
@@ -127,7 +129,7 @@ impl Store for StorePort {
     async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StoreError> {
         let found = self.raft.mod_index(key).await.map_err(state_error)?;
         // Asked afterwards: whatever was found is of the data known here if they are still the same.
-        if self.raft.state().restores() == self.restores {
+        if self.state.restores() == self.restores {
             Ok(found)
         } else {
             Err(StoreError::Superseded)
@@ -135,7 +137,7 @@ impl Store for StorePort {
     }
 
     fn applied(&self) -> u64 {
-        self.raft.state().applied()
+        self.state.applied()
     }
 
     fn committed(&self) -> u64 {

@@ -1,0 +1,84 @@
+//! What a node keeps parsed in memory is never used after it has changed, whichever node has changed it.
+
+use serde_json::{Value, json};
+
+use crate::support::lab::Lab;
+
+/// Status and the value at `pointer`, the same on both nodes.
+async fn on_both(lab: &Lab, what: &str, body: &Value, pointer: &str) -> (u16, Value) {
+    let mut seen = Vec::new();
+    // The second time it comes from memory.
+    for node in [0, 1, 0, 1] {
+        let answer = lab.ask(node, what, &lab.root, body.clone()).await;
+        let value = answer.json().pointer(pointer).cloned();
+        seen.push((answer.code(), value.unwrap_or_default()));
+    }
+    seen.dedup();
+    assert_eq!(seen.len(), 1, "{what}: {seen:?}");
+    seen.remove(0)
+}
+
+#[tokio::test]
+async fn every_change_of_a_versioned_secret_is_read_at_once() {
+    let lab = Lab::new(2).await;
+    let mount = json!({ "type": "kv", "options": { "version": "2" } });
+    lab.set("sys/mounts/v2", mount).await;
+    let (data, first) = (
+        |v: u8| json!({ "data": { "v": v } }),
+        json!({ "versions": [1] }),
+    );
+    for (change, body, code, want) in [
+        ("POST v2/data/a", data(1), 200, json!(1)),
+        ("POST v2/delete/a", first.clone(), 404, Value::Null),
+        ("POST v2/undelete/a", first, 200, json!(1)),
+        ("POST v2/data/a", data(2), 200, json!(2)),
+        ("DELETE v2/metadata/a", Value::Null, 404, Value::Null),
+        ("POST v2/data/a", data(3), 200, json!(3)),
+    ] {
+        let changed = lab.ask(1, change, &lab.root, body).await;
+        assert!(changed.status.is_success(), "{change}: {changed:?}");
+        let read = on_both(&lab, "GET v2/data/a", &Value::Null, "/data/data/v").await;
+        assert_eq!(read, (code, want), "after {change}");
+    }
+}
+
+#[tokio::test]
+async fn every_change_of_a_transit_key_holds_at_once() {
+    let lab = Lab::new(2).await;
+    lab.set("sys/mounts/t", json!({ "type": "transit" })).await;
+    let plain = json!({ "plaintext": "AAAA" });
+    let sealed =
+        json!({ "ciphertext": lab.set("t/encrypt/k", plain.clone()).await["data"]["ciphertext"] });
+    let newer_only = json!({ "min_decryption_version": 2 });
+    for (change, body, version, decrypts) in [
+        ("POST t/keys/k", Value::Null, json!(1), 200),
+        ("DELETE t/keys/k/soft-delete", Value::Null, Value::Null, 400),
+        (
+            "POST t/keys/k/soft-delete-restore",
+            Value::Null,
+            json!(1),
+            200,
+        ),
+        ("POST t/keys/k/rotate", Value::Null, json!(2), 200),
+        ("POST t/keys/k/config", newer_only, json!(2), 400),
+    ] {
+        let changed = lab.ask(0, change, &lab.root, body).await;
+        assert!(changed.status.is_success(), "{change}: {changed:?}");
+        let (_, used) = on_both(&lab, "POST t/encrypt/k", &plain, "/data/key_version").await;
+        let (code, _) = on_both(&lab, "POST t/decrypt/k", &sealed, "/data/plaintext").await;
+        assert_eq!((used, code), (version, decrypts), "after {change}");
+    }
+}
+
+#[tokio::test]
+async fn the_index_in_an_answer_follows_writes() {
+    let lab = Lab::new(1).await;
+    let index = async || {
+        let read = lab.ask(0, "GET kv/a", &lab.root, Value::Null).await;
+        read.header("x-vault-index").unwrap().to_owned()
+    };
+    let before = index().await;
+    assert_eq!(index().await, before);
+    lab.set("kv/b", json!({ "v": 2 })).await;
+    assert_ne!(index().await, before);
+}
