@@ -539,6 +539,54 @@ def profile(args, cluster):
         data.unlink()
 
 
+def train(args, cluster, work):
+    """Runs what a server spends its time in, for a build that counts it. What is left out here is compiled to be small, not quick."""
+    url, call = cluster.find_leader().url, cluster.api.call
+    call("POST", f"{url}/v1/sys/mounts/versions", {"type": "kv", "options": {"version": "2"}})
+    load(args, cluster, cluster.find_leader(), "versions/data", "fill", 64)
+    tokens = (None, ordinary_token(cluster, url))
+    posts = [(role, path, json.dumps(body)) for _, role, path, body in engine_requests((cluster,), work)]
+    call("POST", f"{url}/v1/sys/auth/userpass", {"type": "userpass"})
+    call("POST", f"{url}/v1/auth/userpass/users/bench", {"password": "correct horse"})
+    call("POST", f"{url}/v1/transit/keys/rsa", {"type": "rsa-2048"}, timeout=60)
+    ciphertext = call("POST", f"{url}/v1/transit/encrypt/aes", {"plaintext": "AAAA"})["data"]["ciphertext"]
+    posts += [
+        ("follower", "auth/approle/login", login_body(cluster, url)),
+        ("leader", "auth/userpass/login/bench", '{"password": "correct horse"}'),
+        ("leader", "auth/token/create", '{"policies": ["default"], "ttl": "1s"}'),
+        ("leader", "transit/decrypt/aes", json.dumps({"ciphertext": ciphertext})),
+        ("leader", "transit/sign/rsa", '{"input": "AAAA"}'),
+    ]
+    results = []
+    for role, path, body in posts:
+        token = "" if "/login" in path else cluster.api.token
+        # Hashing a password takes long, and few are hashed at a time.
+        connections = 2 if "userpass" in path else 64
+        results.append(wrk(args, cluster.roles()[role], connections, "2", [token, path, "post", body]))
+
+    def key_value(role, mount, token=None):
+        results.extend(load(args, cluster, cluster.roles()[role], mount, operation, 64, token=token) for operation in ("put", "get"))
+
+    for role, token in zip(("leader", "follower"), tokens):
+        key_value(role, "plain", token)
+        key_value(role, "wrapped")
+        key_value(role, "versions/data")
+    audit(cluster, work)
+    key_value("leader", "plain")
+    call("DELETE", f"{url}/v1/sys/audit/file")
+    for _ in range(50):
+        call("LIST", f"{url}/v1/plain")
+    args.size = 16384
+    key_value("leader", "plain")
+    if not all(result["requests"] > result["failed"] for result in results):
+        sys.exit(f"a part of the load was refused: {results}")
+    for node in cluster.nodes:
+        process = node.process
+        node.stop()
+        if process.returncode != 0:
+            sys.exit(f"{node.url} ended with status {process.returncode}: its counts may be missing")
+
+
 def step_down(cluster, leader):
     cluster.api.call("PUT", f"{leader.url}/v1/sys/step-down", timeout=30)
 
@@ -591,7 +639,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--repository", type=Path, required=True)
     parser.add_argument("--binary", type=Path, required=True)
-    parser.add_argument("--bao", type=Path, required=True)
+    parser.add_argument("--bao", type=Path)
+    parser.add_argument("--train", action="store_true", help="measure nothing: load for deploy/build, without OpenBao")
     parser.add_argument("--seconds", type=int, default=4)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--json", type=Path)
@@ -605,6 +654,8 @@ def main():
     parser.add_argument("--quick", action="store_true", help="only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="also write flame graphs of the leader under load there")
     args = parser.parse_args()
+    if not (args.bao or args.train):
+        parser.error("--bao is needed")
     if args.profile and not all(map(shutil.which, ("perf", "inferno-collapse-perf", "inferno-flamegraph"))):
         parser.error("--profile needs perf (package linux-perf) and inferno (`cargo install inferno`)")
 
@@ -613,12 +664,16 @@ def main():
     try:
         strongroom, tls = strongroom_cluster(args, work)
         clusters.append(strongroom)
-        bao = bao_cluster(args, work, tls)
-        clusters.append(bao)
+        if not args.train:
+            bao = bao_cluster(args, work, tls)
+            clusters.append(bao)
         for cluster in clusters:
             cluster.wait_ready()
             enable_mounts(cluster)
             fill(args, cluster)
+        if args.train:
+            train(args, strongroom, work)
+            return
         if args.scale:
             bao.stop()
             measure_scale(args, strongroom)
