@@ -346,6 +346,7 @@ fn another_process() {
         let hsm = Hsm::start(token.config()).unwrap();
         let config = establish(&hsm).await.unwrap();
         std::fs::write(&file, config.to_json().unwrap()).unwrap();
+        hsm.shutdown().await;
     });
 }
 

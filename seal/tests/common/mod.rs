@@ -27,11 +27,15 @@ pub const PIN: &str = "12345678";
 pub const TOKEN: &str = "strongroom";
 const SO_PIN: &str = "87654321";
 const DIR: &str = "STRONGROOM_SEAL_TEST_DIR";
+const PASSED: &str = "the isolated test passed";
 
 /// Runs `body` in a process of its own with a fresh token.
 pub fn isolated(test: &str, body: fn(Token)) {
     if let Some(dir) = std::env::var_os(DIR) {
-        return body(Token { dir: dir.into() });
+        body(Token { dir: dir.into() });
+        // A name that matches no test also ends with success.
+        println!("{PASSED}");
+        leave();
     }
     let dir = tempfile::tempdir().unwrap();
     let token = Token {
@@ -49,11 +53,18 @@ pub fn isolated(test: &str, body: fn(Token)) {
         .output()
         .unwrap();
     assert!(
-        output.status.success() && String::from_utf8_lossy(&output.stdout).contains("1 passed"),
-        "{}\n{}",
+        output.status.success() && String::from_utf8_lossy(&output.stdout).contains(PASSED),
+        "{}\n{}\n{}",
+        output.status,
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)
     );
+}
+
+/// Ends a process that has loaded the module, with success, as the server ends: without exit handlers. OpenSSL's would free its locks
+/// under a thread that is still in SoftHSM, logging in again, say.
+pub fn leave() -> ! {
+    signal_hook::low_level::exit(0)
 }
 
 /// A directory with a SoftHSM token in it.
