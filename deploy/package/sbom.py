@@ -25,7 +25,10 @@ def main():
     def component(key):
         package = packages[key]
         name = f"pkg:cargo/{package['name']}@{package['version']}"
-        described = {"type": "library", "bom-ref": name, "name": package["name"], "version": package["version"], "purl": name}
+        described = {"type": "library", "bom-ref": name, "name": package["name"], "version": package["version"]}
+        # Our own crates are in no registry, and two of them have the names of crates that are.
+        if package["source"]:
+            described["purl"] = name
         if package["license"]:
             described["licenses"] = [{"expression": package["license"].replace("/", " OR ")}]
         return described
