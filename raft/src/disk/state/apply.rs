@@ -12,9 +12,10 @@
 //!
 //! Source: Ongaro's dissertation §3.6.3 (state machine safety), §6.3 (linearizable semantics by request ids).
 
-use std::{collections::HashMap, io};
+use std::io;
 
 use bytes::Bytes;
+use quick_cache::DefaultHashBuilder;
 
 use crate::{
     disk::keys,
@@ -28,6 +29,9 @@ use crate::{
 /// A command is remembered until this many log entries have followed it: as many as a hash table of 2^20 places holds, with
 /// some to spare. Part of the replicated behaviour: every node must forget at the same index.
 pub(crate) const REMEMBERED_ENTRIES: u64 = 900_000;
+
+/// Never iterated over, so its seed makes no difference between nodes.
+type HashMap<K, V> = std::collections::HashMap<K, V, DefaultHashBuilder>;
 
 /// The state before a batch.
 pub(crate) trait View {
@@ -156,6 +160,18 @@ impl Changes {
         if self.puts_floor > 0 {
             self.puts_floor = self.puts_floor.saturating_add(more);
         }
+    }
+
+    /// Ids of the batch's requests in log order, with what repetitions of them get.
+    pub(crate) fn remembered_requests(
+        &self,
+    ) -> impl Iterator<Item = (&[u8; 16], &Applied)> + Clone {
+        self.list.iter().filter_map(|change| {
+            let Change::Remember { request, applied } = change else {
+                return None;
+            };
+            Some((request, applied))
+        })
     }
 
     /// Whether the other family is the live one after the batch so far.

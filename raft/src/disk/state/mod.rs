@@ -159,10 +159,8 @@ impl Generation {
     /// After `changes` are written.
     fn remember(&self, changes: &Changes) {
         let mut outcomes = lock(&self.outcomes);
-        for change in &changes.list {
-            if let Change::Remember { request, applied } = change {
-                outcomes.remember(request, applied.index);
-            }
+        for (request, applied) in changes.remembered_requests() {
+            outcomes.remember(request, applied.index);
         }
     }
 
@@ -655,6 +653,8 @@ fn batch_of(
     let room = |change: &Change| {
         256 + if let Change::Put { value, .. } = change {
             value.len()
+        } else if let Change::Remember { applied, .. } = change {
+            applied.first_answer.as_ref().map_or(0, Bytes::len)
         } else {
             0
         }
@@ -699,11 +699,10 @@ fn batch_of(
                     [&restores.to_be_bytes()[..], id].concat(),
                 );
             }
-            Change::Remember { request, applied } => {
-                outcomes::put(db, &mut batch, request, applied)?;
-            }
+            Change::Remember { .. } => {}
         }
     }
+    outcomes::put(db, &mut batch, changes.remembered_requests())?;
     if let Some(applied) = changes.applied {
         position.applied = Some(applied);
         batch.put_cf(

@@ -26,13 +26,16 @@ use crate::{
 const SWEEP_EVERY: u64 = 1 << 14;
 const ID: usize = 16;
 
-/// First half of a request id → log index of the last command with such an id.
-type Index = HashMap<u64, u64, DefaultHashBuilder>;
+/// First half of a request id → lower half of the log index of the last command with such an id. Twelve bytes without padding: there are
+/// up to a million.
+type Index = HashMap<[u8; 8], u32, DefaultHashBuilder>;
 
 /// See the module's description.
 #[derive(Debug, Default)]
 pub(super) struct Outcomes {
     index: Index,
+    /// No index in there is higher, or lower by much more than [`REMEMBERED_ENTRIES`].
+    newest: u64,
     /// Reads the rows that were there when the state was opened.
     loading: Option<JoinHandle<io::Result<Index>>>,
 }
@@ -42,9 +45,17 @@ fn oldest(applied: u64) -> u64 {
     (applied + 1).saturating_sub(REMEMBERED_ENTRIES)
 }
 
-fn half(request: &[u8; ID]) -> u64 {
-    let (half, _) = request.split_first_chunk::<8>().unwrap_or((&[0; 8], &[]));
-    u64::from_be_bytes(*half)
+fn half(request: &[u8; ID]) -> [u8; 8] {
+    request.first_chunk().copied().unwrap_or_default()
+}
+
+fn lower(index: u64) -> u32 {
+    index as u32
+}
+
+/// The highest log index up to `newest` that has this lower half.
+fn whole(lower_half: u32, newest: u64) -> u64 {
+    newest.saturating_sub(lower(newest).wrapping_sub(lower_half).into())
 }
 
 /// RocksDB must not be in use when a process ends. What was read does not matter any more, nor whether that worked.
@@ -67,6 +78,7 @@ impl Outcomes {
             .spawn(move || load(&theirs, oldest(applied), applied))?;
         Ok(Self {
             index: Index::default(),
+            newest: applied,
             loading: Some(loading),
         })
     }
@@ -83,11 +95,13 @@ impl Outcomes {
 
     /// Log index of the last command with this id, or with one that begins like it; for [`get`].
     pub(super) fn find(&mut self, request: &[u8; ID]) -> io::Result<Option<u64>> {
-        Ok(self.loaded()?.get(&half(request)).copied())
+        let found = self.loaded()?.get(&half(request)).copied();
+        Ok(found.map(|found| whole(found, self.newest)))
     }
 
     pub(super) fn remember(&mut self, request: &[u8; ID], index: u64) {
-        self.index.insert(half(request), index);
+        self.newest = self.newest.max(index);
+        self.index.insert(half(request), lower(index));
     }
 
     /// Adds the removal of forgotten rows to `batch`, now and then; it moves the state from entry `before` to entry `after`.
@@ -102,7 +116,9 @@ impl Outcomes {
         if before / SWEEP_EVERY == after / SWEEP_EVERY || oldest == 0 {
             return Ok(());
         }
-        self.loaded()?.retain(|_, index| *index >= oldest);
+        let newest = self.newest;
+        self.loaded()?
+            .retain(|_, index| whole(*index, newest) >= oldest);
         for row_at in [keys::request_at, keys::answer_at] {
             batch.delete_range_cf(cf(db, CF_META)?, row_at(0), row_at(oldest));
         }
@@ -110,22 +126,23 @@ impl Outcomes {
     }
 }
 
-/// Adds what repetitions of a request get to `batch`.
-pub(super) fn put(
+/// Adds what repetitions of these requests get to `batch`.
+pub(super) fn put<'a>(
     db: &DB,
     batch: &mut WriteBatch,
-    request: &[u8; ID],
-    applied: &Applied,
+    all: impl Iterator<Item = (&'a [u8; ID], &'a Applied)> + Clone,
 ) -> io::Result<()> {
-    let (meta, index) = (cf(db, CF_META)?, applied.index);
-    batch.put_cf(
-        meta,
-        keys::request_at(index),
-        encode(request, applied.outcome),
-    );
-    let answer = applied.first_answer.as_ref();
-    if let Some(answer) = answer.filter(|answer| !answer.is_empty()) {
-        batch.put_cf(meta, keys::answer_at(index), answer);
+    let meta = cf(db, CF_META)?;
+    // One kind of rows after the other: RocksDB does not search for the place of a row that follows the one before.
+    for (request, applied) in all.clone() {
+        let row = encode(request, applied.outcome);
+        batch.put_cf(meta, keys::request_at(applied.index), row);
+    }
+    for (_, applied) in all {
+        let answer = applied.first_answer.as_ref();
+        if let Some(answer) = answer.filter(|answer| !answer.is_empty()) {
+            batch.put_cf(meta, keys::answer_at(applied.index), answer);
+        }
     }
     Ok(())
 }
@@ -158,7 +175,9 @@ fn load(db: &DB, from: u64, applied: u64) -> io::Result<Index> {
     std::thread::scope(|scope| {
         let newer = || {
             let mut found = Vec::new();
-            read(db, middle, end, |id, index| found.push((half(&id), index)))?;
+            read(db, middle, end, |id, index| {
+                found.push((half(&id), lower(index)))
+            })?;
             io::Result::Ok(found)
         };
         let other = std::thread::Builder::new()
@@ -167,7 +186,7 @@ fn load(db: &DB, from: u64, applied: u64) -> io::Result<Index> {
         let rows = usize::try_from(end.saturating_sub(from)).unwrap_or(0);
         let mut found = Index::with_capacity_and_hasher(rows, DefaultHashBuilder::default());
         read(db, from, middle, |id, index| {
-            found.insert(half(&id), index);
+            found.insert(half(&id), lower(index));
         })?;
         found.extend(match other {
             Ok(other) => other.join().map_err(|_| panicked())??,
@@ -266,9 +285,12 @@ mod tests {
             applied(5, Outcome::CheckFailed { op: 1 }, ""),
         ];
         let mut batch = WriteBatch::default();
-        for (id, applied) in (0..).zip(&all) {
-            put(&db, &mut batch, &[id; ID], applied).unwrap();
-        }
+        put(
+            &db,
+            &mut batch,
+            [[0; ID], [1; ID], [2; ID]].iter().zip(&all),
+        )
+        .unwrap();
         db.write_opt(batch, &without_wal()).unwrap();
         for (id, applied) in (0..).zip(all) {
             let index = applied.index;
@@ -299,7 +321,7 @@ mod tests {
             (5000, 4999),
         ] {
             let want: Index = (from.max(50)..=applied.min(999))
-                .map(|index| (half(&id(index)), index))
+                .map(|index| (half(&id(index)), lower(index)))
                 .collect();
             assert_eq!(load(&db, from, applied).unwrap(), want, "{from} {applied}");
         }
@@ -307,6 +329,32 @@ mod tests {
             .unwrap();
         assert!(load(&db, 0, 999).is_err());
         assert!(load(&db, 0, 699).is_ok());
+    }
+
+    #[test]
+    fn log_indexes_are_found_and_forgotten_across_the_end_of_32_bits() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = Arc::new(rocks::open(dir.path()).unwrap());
+        let id = |index: u64| u128::from(index).reverse_bits().to_be_bytes();
+        let edge = 3 << 32;
+        let all = [edge - 2, edge - 1, edge, edge + 1];
+        // The first one is from before a restart.
+        let row = encode(&id(all[0]), Outcome::Applied);
+        let meta = cf(&db, CF_META).unwrap();
+        db.put_cf(meta, keys::request_at(all[0]), row).unwrap();
+        let mut outcomes = Outcomes::open(&db, all[0]).unwrap();
+        assert_eq!(outcomes.find(&id(all[0])).unwrap(), Some(all[0]));
+        for index in &all[1..] {
+            outcomes.remember(&id(*index), *index);
+        }
+        let found = |outcomes: &mut Outcomes| all.map(|index| outcomes.find(&id(index)).unwrap());
+        assert_eq!(found(&mut outcomes), all.map(Some));
+        let (mut batch, far) = (WriteBatch::default(), edge + REMEMBERED_ENTRIES - 1);
+        outcomes.sweep(&db, &mut batch, edge + 1, far).unwrap();
+        assert_eq!(
+            found(&mut outcomes),
+            [None, None, Some(edge), Some(edge + 1)]
+        );
     }
 
     #[test]
@@ -322,7 +370,7 @@ mod tests {
                 first_answer: Some(Bytes::from_static(b"an answer")),
             };
             let mut batch = WriteBatch::default();
-            put(&db, &mut batch, &id, &applied).unwrap();
+            put(&db, &mut batch, [(&id, &applied)].into_iter()).unwrap();
             db.write_opt(batch, &without_wal()).unwrap();
             outcomes.remember(&id, index);
         }
