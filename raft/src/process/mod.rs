@@ -1,6 +1,7 @@
 //! How the crate runs in its process: runtime, tasks, metrics, fail points, locks, the wall clock.
 
 pub(crate) mod fail;
+pub(crate) mod gather;
 pub(crate) mod metrics;
 #[cfg(not(feature = "simulation"))]
 pub(crate) mod runtime;

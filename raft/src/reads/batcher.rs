@@ -12,11 +12,11 @@ use std::{future::Future, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot},
-    task::yield_now,
     time::timeout,
 };
 
 use crate::process::{
+    gather::gather,
     metrics::{Probe, count, seconds},
     runtime::Instant,
     tasks::Tasks,
@@ -79,13 +79,8 @@ async fn run<F>(
 {
     let mut batch = Vec::new();
     while readers.recv_many(&mut batch, MAX_WAITING).await > 0 {
-        // Requests that have arrived, and only wait for a thread, join this probe. On an idle node that takes no time.
-        yield_now().await;
-        while batch.len() < MAX_WAITING
-            && let Ok(reader) = readers.try_recv()
-        {
-            batch.push(reader);
-        }
+        // Requests that have arrived, and only wait for a thread, join this probe.
+        gather(&mut readers, &mut batch, MAX_WAITING).await;
         // Some may have given up.
         batch.retain(|reader| !reader.is_closed());
         if batch.is_empty() {

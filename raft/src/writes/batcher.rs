@@ -9,7 +9,7 @@
 //!
 //! Invariants
 //! - A proposal that nobody waits for any more before it is handed over is never handed over: nothing was written.
-//! - Proposals are handed over in the order in which they came, and none is held for others longer than the batcher was told.
+//! - Proposals are handed over in the order in which they came, and none waits for the log longer than the batcher was told.
 //! - How many wait is bounded by who admits them.
 
 use std::{
@@ -32,13 +32,12 @@ use tokio::{
         mpsc::{self, error::TrySendError},
         oneshot, watch,
     },
-    task::yield_now,
     time::timeout,
 };
 
 use crate::{
     disk::log::Progress,
-    process::tasks::Tasks,
+    process::{gather::gather, tasks::Tasks},
     types::{TypeConfig, command::Encoded},
 };
 
@@ -193,13 +192,8 @@ async fn run<F>(
     let mut outstanding = Outstanding::default();
     // What was gathered while a batch was waited for is handed over even if nothing more comes.
     while !together.is_empty() || proposals.recv_many(&mut together, MOST).await > 0 {
-        // Requests that have arrived, and only wait for a thread, join this batch. On an idle node that takes no time.
-        yield_now().await;
-        while together.len() < MOST
-            && let Ok(proposal) = proposals.try_recv()
-        {
-            together.push(proposal);
-        }
+        // Requests that have arrived, and only wait for a thread, join this batch.
+        gather(&mut proposals, &mut together, MOST).await;
         let batch = outstanding.newest + 1;
         let mut handed_over = 0;
         durable.mark_unchanged();
