@@ -70,6 +70,33 @@ async fn every_change_of_a_transit_key_holds_at_once() {
     }
 }
 
+/// Versions of these keys stay in memory for a moment.
+#[tokio::test]
+async fn an_ecdsa_key_that_is_made_anew_under_its_name_holds_at_once() {
+    let lab = Lab::new(2).await;
+    lab.set("sys/mounts/t", json!({ "type": "transit" })).await;
+    lab.set("t/keys/k", json!({ "type": "ecdsa-p256" })).await;
+    let sign = async || {
+        let signed = lab.set("t/sign/k", json!({ "input": "AAAA" })).await;
+        json!({ "input": "AAAA", "signature": signed["data"]["signature"] })
+    };
+    let verdict = async |signed| {
+        on_both(&lab, "POST t/verify/k", signed, "/data/valid")
+            .await
+            .1
+    };
+    let old = sign().await;
+    assert_eq!(verdict(&old).await, true);
+    let allowed = json!({ "deletion_allowed": true });
+    lab.set("t/keys/k/config", allowed).await;
+    let deleted = lab.ask(0, "DELETE t/keys/k", &lab.root, Value::Null).await;
+    assert!(deleted.status.is_success(), "{deleted:?}");
+    lab.set("t/keys/k", json!({ "type": "ecdsa-p256" })).await;
+    let new = sign().await;
+    assert_eq!(verdict(&old).await, false);
+    assert_eq!(verdict(&new).await, true);
+}
+
 #[tokio::test]
 async fn the_index_in_an_answer_follows_writes() {
     let lab = Lab::new(1).await;

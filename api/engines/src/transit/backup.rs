@@ -460,10 +460,8 @@ pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
             old.forget(cx.store, &name, number);
         }
     }
-    for (number, version) in &versions {
-        Key::bring(cx.store, &name, *number, version)?;
-    }
-    cx.store.put(&name, &key)
+    let versions = versions.iter().map(|(number, version)| (*number, version));
+    key.store_with(cx.store, &name, versions)
 }
 
 fn invalid() -> Failure {

@@ -241,7 +241,8 @@ pub(super) async fn set(cx: Cx<'_>, ask: Chain) -> Result<Data<Kept>, Failure> {
     let certificates = checked(&ask.certificate_chain, &ring.whole(number)?)?;
     let mut version = Key::secrets(cx.store, &ask.name, number).await?;
     version.certificates = certificates;
-    Key::bring(cx.store, &ask.name, number, &version)?;
+    ring.key
+        .store_with(cx.store, &ask.name, [(number, &version)])?;
     Ok(Data(Kept {
         name: ask.name,
         kind: ring.key.kind,

@@ -386,7 +386,7 @@ pub(super) async fn import_version(cx: Cx<'_>, ask: ImportVersion) -> Result<(),
                 public: String::new(),
                 ..old
             };
-            return Key::bring(cx.store, &ask.name, number, &whole);
+            return key.store_with(cx.store, &ask.name, [(number, &whole)]);
         }
         "cannot import key, key pair does not match"
     };

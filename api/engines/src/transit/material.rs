@@ -2,6 +2,8 @@
 //!
 //! A key's secret is stored as random bytes (for Ed25519 and ML-DSA the seed), or as PKCS#8 for curves and RSA; for ML-KEM see `ml_kem.rs`.
 
+use std::sync::OnceLock;
+
 use aws_lc_rs::{
     aead::{self, Aad, LessSafeKey, Nonce, UnboundKey},
     agreement, digest,
@@ -30,7 +32,6 @@ use crate::pem;
 
 use super::{
     kind::{Curve, Family, Kind},
-    recent,
     rsa_signatures::{self, Salt},
 };
 
@@ -86,6 +87,28 @@ pub(super) enum Derivation {
     Counter,
 }
 
+/// An ECDSA key as it is parsed for each form of signatures, once it was needed.
+#[derive(Default)]
+pub(super) struct EcdsaPairs {
+    asn1: OnceLock<EcdsaKeyPair>,
+    jws: OnceLock<EcdsaKeyPair>,
+}
+
+impl EcdsaPairs {
+    fn get(&self, curve: &Curve, jws: bool, pkcs8: &[u8]) -> Result<&EcdsaKeyPair, Failure> {
+        let (known, (signs, _)) = if jws {
+            (&self.jws, curve.jws)
+        } else {
+            (&self.asn1, curve.asn1)
+        };
+        if let Some(pair) = known.get() {
+            return Ok(pair);
+        }
+        let pair = EcdsaKeyPair::from_pkcs8(signs, pkcs8).map_err(failed)?;
+        Ok(known.get_or_init(|| pair))
+    }
+}
+
 /// A version's secret, with what a request says about it.
 pub(super) struct Material<'k> {
     pub(super) kind: Kind,
@@ -93,6 +116,8 @@ pub(super) struct Material<'k> {
     pub(super) key: &'k [u8],
     /// `SubjectPublicKeyInfo`, if that is all there is.
     pub(super) public: &'k [u8],
+    /// Where `key` is kept once it is parsed.
+    pub(super) pairs: Option<&'k EcdsaPairs>,
     /// For keys that others are derived from.
     pub(super) context: Option<&'k [u8]>,
     pub(super) derivation: Derivation,
@@ -121,6 +146,7 @@ impl<'k> Material<'k> {
             kind,
             key,
             public: &[],
+            pairs: None,
             context: None,
             derivation: Derivation::default(),
             convergent: false,
@@ -265,7 +291,11 @@ impl<'k> Material<'k> {
                 Ok(signature)
             }
             Family::Ec(curve) => {
-                let pair = recent::ecdsa(curve, manner.jws, self.key).map_err(failed)?;
+                let own = EcdsaPairs::default();
+                let pair = self
+                    .pairs
+                    .unwrap_or(&own)
+                    .get(curve, manner.jws, self.key)?;
                 let hash = curve.fitted(&manner.hash_of(message)?)?;
                 let signature = pair.sign_digest(&hash).map_err(failed)?;
                 Ok(signature.as_ref().to_vec())

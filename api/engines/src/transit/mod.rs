@@ -5,7 +5,7 @@
 //! | `kind.rs` | types of keys |
 //! | `material.rs`, `ml_kem.rs`, `rsa_signatures.rs` | what is computed with them |
 //! | `ring.rs` | what is stored, and the versions that a request needs |
-//! | `recent.rs` | ECDSA keys that were parsed a moment ago |
+//! | `recent.rs` | Versions of ECDSA keys that were read a moment ago |
 //! | `keys.rs` | named keys: making, rotating, changing, removing |
 //! | `ciphers.rs`, `signatures.rs` | what is done with them |
 //! | `import.rs`, `agreement.rs` | keys that come from elsewhere, or are made with others |

@@ -1,8 +1,9 @@
-//! ECDSA keys that were parsed a moment ago. Parsing checks the key, which costs as much as a signature.
+//! Versions of ECDSA keys that were read a moment ago. Parsing checks the key, which costs as much as a signature.
 //!
 //! Invariants
-//! - A key is found by a hash of its secret, so only by a request that has just read that secret from storage.
-//! - None stays longer than [`KEPT_FOR`] after it was parsed, whether it is deleted or the node is sealed; at most [`MOST`] at a time.
+//! - A version is found by the very key that it was read for: by that value in memory, not by an equal one. Requests share such a value
+//!   until the key is written again, and no version is written without its key.
+//! - None stays longer than [`KEPT_FOR`] after it was read, whether it is deleted or the node is sealed; at most [`MOST`] at a time.
 
 use std::{
     collections::BTreeMap,
@@ -10,74 +11,72 @@ use std::{
     time::Duration,
 };
 
-use aws_lc_rs::{error::KeyRejected, signature::EcdsaKeyPair};
-use sha2::{Digest as _, Sha256};
 use tokio::runtime::Handle;
-
-use super::kind::Curve;
 
 const KEPT_FOR: Duration = Duration::from_millis(100);
 const MOST: usize = 256;
 
-/// By the secret's hash, the curve, and whether signatures are in the form of JWS.
-type Pairs = BTreeMap<([u8; 32], &'static str, bool), Arc<EcdsaKeyPair>>;
+/// The address of a key, and the number of a version.
+type Name = (usize, u32);
 
-fn pairs() -> MutexGuard<'static, Pairs> {
-    static PAIRS: Mutex<Pairs> = Mutex::new(BTreeMap::new());
-    PAIRS.lock().unwrap_or_else(PoisonError::into_inner)
+/// Versions `V` of keys `K`. The key is held with each, so that no other gets its address and it is not changed in place.
+pub(super) struct Recent<K, V>(Mutex<Kept<K, V>>);
+
+type Kept<K, V> = BTreeMap<Name, (Arc<K>, Arc<V>)>;
+
+fn name<K>(key: &Arc<K>, number: u32) -> Name {
+    (Arc::as_ptr(key).addr(), number)
 }
 
-/// The key pair in `pkcs8`.
-pub(super) fn ecdsa(
-    curve: &Curve,
-    jws: bool,
-    pkcs8: &[u8],
-) -> Result<Arc<EcdsaKeyPair>, KeyRejected> {
-    let name = (Sha256::digest(pkcs8).into(), curve.name, jws);
-    if let Some(pair) = pairs().get(&name) {
-        return Ok(Arc::clone(pair));
+impl<K: Send + Sync, V: Send + Sync> Recent<K, V> {
+    pub(super) const fn new() -> Self {
+        Self(Mutex::new(BTreeMap::new()))
     }
-    let (signs, _) = if jws { curve.jws } else { curve.asn1 };
-    let pair = Arc::new(EcdsaKeyPair::from_pkcs8(signs, pkcs8)?);
-    let mut kept = pairs();
-    // Without a runtime nobody would remove it.
-    if let Ok(runtime) = Handle::try_current()
-        && kept.len() < MOST
-    {
-        kept.insert(name, Arc::clone(&pair));
-        runtime.spawn(async move {
-            tokio::time::sleep(KEPT_FOR).await;
-            pairs().remove(&name);
-        });
+
+    fn kept(&self) -> MutexGuard<'_, Kept<K, V>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    Ok(pair)
+
+    pub(super) fn get(&self, key: &Arc<K>, number: u32) -> Option<Arc<V>> {
+        let kept = self.kept();
+        let (_, version) = kept.get(&name(key, number))?;
+        Some(Arc::clone(version))
+    }
+
+    /// Keeps a version that was read after `key`, if there is room.
+    pub(super) fn keep(&'static self, key: &Arc<K>, number: u32, version: &Arc<V>) {
+        let (name, mut kept) = (name(key, number), self.kept());
+        // Without a runtime nobody would remove it.
+        if let Ok(runtime) = Handle::try_current()
+            && kept.len() < MOST
+            && !kept.contains_key(&name)
+        {
+            kept.insert(name, (Arc::clone(key), Arc::clone(version)));
+            runtime.spawn(async move {
+                tokio::time::sleep(KEPT_FOR).await;
+                self.kept().remove(&name);
+            });
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{super::kind::P256, *};
+    use super::*;
 
     #[tokio::test]
-    async fn a_key_is_parsed_once_and_soon_forgotten() {
-        let make = || {
-            EcdsaKeyPair::generate(P256.asn1.0)
-                .unwrap()
-                .to_pkcs8v1()
-                .unwrap()
-        };
-        let (one, other) = (make(), make());
-        let first = ecdsa(&P256, false, one.as_ref()).unwrap();
-        for (jws, key, is_same) in [
-            (false, &one, true),
-            (true, &one, false),
-            (false, &other, false),
-        ] {
-            let next = ecdsa(&P256, jws, key.as_ref()).unwrap();
-            assert_eq!(Arc::ptr_eq(&first, &next), is_same);
+    async fn a_version_is_found_by_its_very_key_and_not_for_long() {
+        static RECENT: Recent<&str, u32> = Recent::new();
+        let (key, equal) = (Arc::new("key"), Arc::new("key"));
+        for number in (1..).take(MOST + 1) {
+            RECENT.keep(&key, number, &Arc::new(number));
         }
-        for _ in 0..3 {
-            tokio::time::sleep(KEPT_FOR).await;
-        }
-        assert_eq!(Arc::strong_count(&first), 1);
+        assert_eq!(RECENT.kept().len(), MOST);
+        assert_eq!(RECENT.get(&key, 2).as_deref(), Some(&2));
+        assert_eq!(RECENT.get(&equal, 2), None);
+        tokio::time::sleep(KEPT_FOR).await;
+        // A second time: the tasks set their timers only during the first.
+        tokio::time::sleep(2 * KEPT_FOR).await;
+        assert_eq!(Arc::strong_count(&key), 1);
     }
 }

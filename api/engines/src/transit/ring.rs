@@ -2,6 +2,7 @@
 //!
 //! Invariants
 //! - The secrets of each version are a value of their own, behind the HSM's layer; the settings say which versions there are.
+//! - No version is written without the settings: `recent.rs` relies on that.
 //! - A key is rotated when it is time and it is used: no clock has to be watched, and every node sees the same.
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -12,8 +13,9 @@ use strongroom_kit::{Cx, Failure, Kept, Seconds, Secret, Transaction, aside::asi
 
 use super::{
     bytes,
-    kind::Kind,
-    material::{self, Bytes, Derivation, Material},
+    kind::{Family, Kind},
+    material::{self, Bytes, Derivation, EcdsaPairs, Material},
+    recent::Recent,
 };
 
 /// Of a whole mount.
@@ -98,7 +100,10 @@ struct Loaded {
     hmac_key: Bytes,
     public: Bytes,
     certificates: Vec<String>,
+    pairs: EcdsaPairs,
 }
+
+static RECENT: Recent<Key, Loaded> = Recent::new();
 
 impl Kept for Version {
     const FOLDER: &str = "archive";
@@ -144,8 +149,7 @@ impl Key {
         let number = self.latest().saturating_add(1);
         self.made.insert(number, cx.request.now_ms);
         self.min_decryption_version = self.min_decryption_version.max(1);
-        cx.store.put(&place(name, number), &version)?;
-        cx.store.put(name, self)
+        self.store_with(cx.store, name, [(number, &version)])
     }
 
     /// Removes a version's secrets.
@@ -165,14 +169,17 @@ impl Key {
         stored.ok_or_else(missing)
     }
 
-    /// Stores a version that comes from elsewhere.
-    pub(super) fn bring(
+    /// Stores the key, and these versions of it by their numbers.
+    pub(super) fn store_with<'v>(
+        &self,
         store: &Transaction<'_>,
         name: &str,
-        number: u32,
-        version: &Version,
+        versions: impl IntoIterator<Item = (u32, &'v Version)>,
     ) -> Result<(), Failure> {
-        store.put(&place(name, number), version)
+        for (number, version) in versions {
+            store.put(&place(name, number), version)?;
+        }
+        store.put(name, self)
     }
 
     /// The version to encrypt or sign with; 0: nobody said which.
@@ -225,7 +232,9 @@ pub(super) fn encoded(bytes: &[u8]) -> Secret {
 /// A named key and those of its versions that a request needs.
 pub(super) struct Ring {
     pub(super) key: Arc<Key>,
-    versions: BTreeMap<u32, Loaded>,
+    /// Whether later requests get this very `key`: only then is it of use to keep its versions.
+    is_shared: bool,
+    versions: BTreeMap<u32, Arc<Loaded>>,
 }
 
 impl Ring {
@@ -239,6 +248,7 @@ impl Ring {
         }
         Ok(Some(Self {
             key,
+            is_shared: true,
             versions: BTreeMap::new(),
         }))
     }
@@ -269,13 +279,22 @@ impl Ring {
             if !self.key.made.contains_key(&number) || self.versions.contains_key(&number) {
                 continue;
             }
+            let is_kept = self.is_shared && matches!(self.key.kind.family(), Family::Ec(_));
+            if is_kept && let Some(loaded) = RECENT.get(&self.key, number) {
+                self.versions.insert(number, loaded);
+                continue;
+            }
             let stored = Key::secrets(cx.store, name, number).await?;
-            let loaded = Loaded {
+            let loaded = Arc::new(Loaded {
                 key: bytes(stored.key.reveal())?,
                 hmac_key: bytes(stored.hmac_key.reveal())?,
                 public: bytes(&stored.public)?,
                 certificates: stored.certificates,
-            };
+                pairs: EcdsaPairs::default(),
+            });
+            if is_kept {
+                RECENT.keep(&self.key, number, &loaded);
+            }
             self.versions.insert(number, loaded);
         }
         Ok(())
@@ -299,11 +318,12 @@ impl Ring {
 
     /// A version that was loaded, as it is: what others are derived from, if that is what it is for.
     pub(super) fn whole(&self, number: u32) -> Result<Material<'_>, Failure> {
-        let Loaded { key, public, .. } = self.versions.get(&number).ok_or_else(missing)?;
+        let loaded = self.versions.get(&number).ok_or_else(missing)?;
         Ok(Material {
             kind: self.key.kind,
-            key,
-            public,
+            key: &loaded.key,
+            public: &loaded.public,
+            pairs: Some(&loaded.pairs),
             context: None,
             derivation: self.key.derivation,
             convergent: false,
@@ -319,7 +339,7 @@ impl Ring {
     /// What a version makes HMACs by.
     pub(super) fn hmac_key(&self, number: u32) -> Result<&[u8], Failure> {
         self.key.refuse_managed()?;
-        let Loaded { key, hmac_key, .. } = self.versions.get(&number).ok_or_else(missing)?;
+        let Loaded { key, hmac_key, .. } = &**self.versions.get(&number).ok_or_else(missing)?;
         let is_whole = self.key.kind == Kind::Hmac;
         Ok(if is_whole { key } else { hmac_key })
     }
@@ -345,6 +365,7 @@ impl From<Key> for Ring {
     fn from(key: Key) -> Self {
         Self {
             key: Arc::new(key),
+            is_shared: false,
             versions: BTreeMap::new(),
         }
     }

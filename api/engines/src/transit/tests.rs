@@ -27,8 +27,22 @@ const HELLO: &str = "aGVsbG8=";
 const CONTEXT: &str = "Y29udGV4dA==";
 
 async fn data(mount: &TestMount<'_>, path: &str, body: Value) -> Value {
-    let answer = mount.run(Operation::Write, path, &body).await;
-    let answer = answer.unwrap_or_else(|error| panic!("{path} {body}: {error}"));
+    let decided = mount.decide(Operation::Write, path, &body).await;
+    let (answer, gathered) = decided.unwrap_or_else(|error| panic!("{path} {body}: {error}"));
+    let writes = |folder| {
+        gathered
+            .writes
+            .iter()
+            .any(|write| write.path.starts_with(folder))
+    };
+    assert!(
+        writes("policy/") || !writes("archive/"),
+        "{path} writes a version without its key"
+    );
+    assert!(
+        answer.refusal.is_none() && mount.data.commit(gathered),
+        "{path}"
+    );
     answer
         .data
         .map_or(Value::Null, |data| serde_json::from_slice(&data).unwrap())
