@@ -355,12 +355,12 @@ impl Storage {
     /// `HsmUnavailable` for a wrapped value that is not cached while the HSM is away; `Damaged` when it does not
     /// authenticate, or has another layer.
     pub async fn get(&self, path: &str, layer: Layer) -> Result<Option<Entry>, StorageError> {
-        self.read(path, Some(layer)).await
+        self.read(path, &self.stored_key(path)?, Some(layer)).await
     }
 
     /// The same for a reader to whom the barrier is enough, and seal wrap as good.
     pub(crate) async fn get_either(&self, path: &str) -> Result<Option<Entry>, StorageError> {
-        self.read(path, None).await
+        self.read(path, &self.stored_key(path)?, None).await
     }
 
     /// What `parse` makes of the value that [`Storage::get_either`] gives, and the log index of its write.
@@ -376,12 +376,13 @@ impl Storage {
             }
             cache.remove(&path);
         }
-        let Some(Entry { value, mod_index }) = Box::pin(self.get_either(&path)).await? else {
+        let key = self.stored_key(&path)?;
+        let Some(Entry { value, mod_index }) = Box::pin(self.read(&path, &key, None)).await? else {
             return Ok(None);
         };
-        let parsed = parse(&value).ok_or(StorageError::Malformed("shared"))?;
+        let parsed = parse(&value).map_err(StorageError::Malformed)?;
         let known = Known {
-            stored_key: self.stored_key(&path)?.into(),
+            stored_key: key.into(),
             mod_index,
             value: Arc::clone(&parsed),
             len: value.len(),
@@ -390,9 +391,14 @@ impl Storage {
         Ok(Some((parsed, mod_index)))
     }
 
-    async fn read(&self, path: &str, layer: Option<Layer>) -> Result<Option<Entry>, StorageError> {
-        let key = self.barrier.key(path)?;
-        let Some(stored) = self.store.get(&key).await? else {
+    /// `key`: the stored key of `path`.
+    async fn read(
+        &self,
+        path: &str,
+        key: &[u8],
+        layer: Option<Layer>,
+    ) -> Result<Option<Entry>, StorageError> {
+        let Some(stored) = self.store.get(key).await? else {
             return Ok(None);
         };
         let mod_index = stored.mod_index;
@@ -400,7 +406,7 @@ impl Storage {
         let ciphertext = match layer {
             Layer::Barrier => stored.value,
             Layer::SealWrapped | Layer::HsmSealed => {
-                let cached = self.caches.unwrapped.get(&key);
+                let cached = self.caches.unwrapped.get(key);
                 match cached.filter(|(index, _)| *index == mod_index) {
                     Some((_, ciphertext)) => ciphertext,
                     None => {
@@ -409,7 +415,7 @@ impl Storage {
                         } else {
                             self.wrap.unwrap(path, &stored.value).await?
                         };
-                        self.keep_unwrapped(key, mod_index, &ciphertext);
+                        self.keep_unwrapped(key.to_vec(), mod_index, &ciphertext);
                         ciphertext
                     }
                 }

@@ -27,8 +27,8 @@ pub struct Stored {
 
 /// A parsed value that requests share.
 pub type Parsed = Arc<dyn Any + Send + Sync>;
-/// Parses what is stored; `None`: it is malformed.
-pub type Parse = fn(&[u8]) -> Option<Parsed>;
+/// Parses what is stored; an error is the kind of entry that is malformed.
+pub type Parse = fn(&[u8]) -> Result<Parsed, &'static str>;
 
 /// The mount's data as they are. Paths are relative to the mount.
 #[async_trait]
@@ -42,7 +42,7 @@ pub trait Rows: Send + Sync {
         let Some(stored) = self.get(path, false).await? else {
             return Ok(None);
         };
-        let parsed = parse(&stored.value).ok_or_else(|| malformed("shared"))?;
+        let parsed = parse(&stored.value).map_err(malformed)?;
         Ok(Some((parsed, stored.written_at)))
     }
 
@@ -213,9 +213,12 @@ impl<'a> Transaction<'a> {
     pub async fn shared<T: Kept>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
         const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
         let path = place::<T>(name);
-        let parse: Parse = |json| Some(Arc::new(serde_json::from_slice::<T>(json).ok()?));
+        let parse: Parse = |json| match serde_json::from_slice::<T>(json) {
+            Ok(value) => Ok(Arc::new(value)),
+            Err(_) => Err(T::FOLDER),
+        };
         let found = match self.own(&path) {
-            Some(own) => own.map(|json| parse(&json)),
+            Some(own) => own.map(|json| parse(&json).ok()),
             None => {
                 let (found, written_at) = self.rows.parsed(&path, parse).await?.unzip();
                 self.gathered().reads.push((path, written_at));

@@ -110,6 +110,25 @@ async fn the_chain_goes_on_across_rotation_and_restarts() {
 }
 
 #[tokio::test]
+async fn a_record_is_written_although_its_client_has_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("log");
+    let audit = audit([file(&log)]);
+    write(&audit, "first").await.unwrap();
+    // The device's thread goes to sleep.
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    // Dropped where it lets others queue theirs.
+    futures_util::FutureExt::now_or_never(write(&audit, "gone"));
+    let written = async {
+        while !fs::read_to_string(&log).unwrap().contains("gone") {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let in_time = tokio::time::timeout(Duration::from_secs(20), written);
+    in_time.await.unwrap();
+}
+
+#[tokio::test]
 async fn a_device_that_blocks_or_fails_does_not_hold_up_the_others() {
     let folder = tempfile::tempdir().unwrap();
     let [pipe, log] = ["pipe", "log"].map(|name| folder.path().join(name));

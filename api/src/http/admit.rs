@@ -334,7 +334,10 @@ async fn whole<B: RequestBody>(
     let mut body = pin!(body);
     // What is only announced gets little room.
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-    let mut whole = BytesMut::with_capacity(announced.min(RESERVED_BODY));
+    let reserved = announced.min(most).min(RESERVED_BODY);
+    let mut held = reserved.div_ceil(1024);
+    take_memory(held)?;
+    let mut whole = BytesMut::with_capacity(reserved);
     while let Some(frame) = body.frame().await {
         let frame = frame
             .map_err(|_| ApiError::BadRequest("the request's body could not be read".to_owned()))?;
@@ -345,10 +348,32 @@ async fn whole<B: RequestBody>(
         if whole.len() + data.len() > most {
             return Err(ApiError::BodyTooLarge);
         }
-        let held = whole.len().div_ceil(1024);
         whole.extend_from_slice(&data);
         // A client may send its body byte by byte.
-        take_memory(whole.len().div_ceil(1024) - held)?;
+        let more = whole.len().div_ceil(1024).saturating_sub(held);
+        take_memory(more)?;
+        held += more;
     }
     Ok(whole.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::Full;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn room_for_a_body_counts_before_it_arrives_and_once() {
+        for (len, taken) in [(1, [1, 0]), (5000, [5, 0]), (100 << 10, [32, 68])] {
+            let mut told = Vec::new();
+            let body = Full::new(Bytes::from(vec![7; len]));
+            let read = whole(body, usize::MAX, |kib| {
+                told.push(kib);
+                Ok(())
+            });
+            assert_eq!(read.await.unwrap().len(), len);
+            assert_eq!(told, taken);
+        }
+    }
 }

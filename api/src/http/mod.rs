@@ -871,14 +871,20 @@ fn is_temporary(status: StatusCode) -> bool {
 
 /// Until when a request waits for a leader.
 fn hold(deadline: Instant) -> Instant {
-    before(deadline).min(Instant::now() + HOLD)
+    let now = Instant::now();
+    now + usable(now, deadline).min(HOLD)
 }
 
 /// Early enough before `deadline` to answer with what is known by then.
 fn before(deadline: Instant) -> Instant {
     let now = Instant::now();
+    now + usable(now, deadline)
+}
+
+/// The time until `deadline`, less what answering may take.
+fn usable(now: Instant, deadline: Instant) -> Duration {
     let left = deadline.saturating_duration_since(now);
-    now + (left - left / 8)
+    left - left / 8
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, ApiError> {

@@ -101,7 +101,7 @@ impl Namespace {
 
     /// The same for any full path; `None`: it lies elsewhere.
     pub(crate) fn inside<'p>(&self, full: &'p str) -> Option<&'p str> {
-        // An empty string points to no memory, and comparing with one takes glibc's AVX-512 code a hundred times longer than usual.
+        // Not compared with the root's empty path: that showed in profiles, in glibc's AVX-512 code.
         if self.is_root() {
             return Some(full);
         }

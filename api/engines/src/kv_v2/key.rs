@@ -21,8 +21,10 @@ pub(super) struct Key {
     /// As in Vault 0 until there are as many as are kept.
     pub(super) oldest_version: u64,
     pub(super) versions: BTreeMap<u64, Version>,
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) settings: Settings,
     /// Counts the changes of `settings`.
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) settings_version: u64,
     pub(super) created: u64,
     pub(super) updated: u64,
@@ -32,7 +34,7 @@ pub(super) struct Key {
 }
 
 /// What its users say of a secret.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Settings {
     pub(super) max_versions: u32,
@@ -50,15 +52,16 @@ pub(super) struct Version {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) deletion: Option<u64>,
     /// Somebody has deleted it: it is gone on nodes with another idea of the time too.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     deleted: bool,
     /// Its data are gone for ever.
-    #[serde(skip_serializing_if = "is_false")]
+    #[serde(skip_serializing_if = "is_default")]
     pub(super) destroyed: bool,
 }
 
-fn is_false(flag: &bool) -> bool {
-    !flag
+/// Not stored then: a key is written again with every version.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
 }
 
 impl Version {
