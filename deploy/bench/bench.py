@@ -635,6 +635,22 @@ def print_tables(args, rows, restarts, failovers, memory):
         print(f"| {role} | {memory['strongroom', role]:.0f} | {memory['openbao', role]:.0f} |")
 
 
+def ticks():
+    """Processor time since boot that this machine has used, and that it wanted and its host gave to others (`steal` in proc(5))."""
+    user, nice, system, _idle, _waiting, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
+    return user + nice + system + irq + softirq, steal
+
+
+@contextlib.contextmanager
+def telling_steal():
+    before = ticks()
+    yield
+    used, stolen = (now - then for now, then in zip(ticks(), before))
+    share = 100 * stolen / max(used + stolen, 1)
+    advice = ": too much for these figures to be compared with others" if share > 5 else ""
+    print(f"\nThe host withheld {share:.0f} % of the processor time that this machine wanted{advice}.")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--repository", type=Path, required=True)
@@ -659,6 +675,11 @@ def main():
     if args.profile and not all(map(shutil.which, ("perf", "inferno-collapse-perf", "inferno-flamegraph"))):
         parser.error("--profile needs perf (package linux-perf) and inferno (`cargo install inferno`)")
 
+    with telling_steal():
+        run(args)
+
+
+def run(args):
     work = Path(tempfile.mkdtemp(prefix="strongroom-bench-"))
     clusters = []
     try:
