@@ -9,6 +9,8 @@
 
 mod support;
 
+use std::sync::atomic::Ordering;
+
 use serde_json::{Value, json};
 use support::{Cluster, lab::Lab, request};
 
@@ -111,4 +113,82 @@ async fn only_the_headers_that_were_asked_for_are_written() {
         last["request"]["headers"],
         json!({ "x-plain": ["v"], "x-hashed": [hashed["hash"]] })
     );
+}
+
+/// Enables a device, and puts a file where its folder was: `logs`.
+async fn break_the_only_device(lab: &Lab) -> tempfile::TempDir {
+    let top = tempfile::tempdir().unwrap();
+    let folder = top.path().join("logs");
+    let device = json!({ "type": "file", "options": { "file_path": folder.join("audit.log") } });
+    lab.set("sys/audit/file", device).await;
+    std::fs::remove_dir_all(&folder).unwrap();
+    std::fs::write(&folder, "in the way").unwrap();
+    top
+}
+
+#[tokio::test]
+async fn while_no_device_can_write_nothing_is_shown_and_nothing_is_changed() {
+    let lab = Lab::new(1).await;
+    let once = lab.set("auth/token/create", json!({ "num_uses": 1 })).await;
+    let once = once["auth"]["client_token"].as_str().unwrap();
+    let send = |method, path, token, body| lab.nodes[0].send(request(method, path, token, body));
+    let before = send("GET", "kv/a", &lab.root, "").await.json();
+
+    let top = break_the_only_device(&lab).await;
+    let mut wrapped = request("GET", "kv/a", &lab.root, "");
+    let ttl = "60".parse().unwrap();
+    wrapped.headers_mut().insert("x-vault-wrap-ttl", ttl);
+    let applied = lab.cluster.applied();
+    let refused = [
+        send("GET", "kv/a", &lab.root, "").await,
+        send("GET", "kv/none", &lab.root, "").await,
+        send("LIST", "kv", &lab.root, "").await,
+        send("GET", "kv/a", once, "").await,
+        send("PUT", "kv/a", &lab.root, r#"{"v":"other"}"#).await,
+        lab.nodes[0].send(wrapped).await,
+    ];
+    for answer in &refused {
+        assert_eq!(answer.code(), 500, "{answer:?}");
+        assert_eq!(answer.json(), refused[0].json());
+    }
+    assert_eq!(lab.cluster.applied(), applied);
+
+    std::fs::remove_file(top.path().join("logs")).unwrap();
+    let after = send("GET", "kv/a", once, "").await;
+    assert_eq!(
+        (after.code(), &after.json()["data"]),
+        (200, &before["data"])
+    );
+}
+
+#[tokio::test]
+async fn the_hsm_unwraps_no_secret_before_a_device_has_the_request() {
+    let lab = Lab::new(2).await;
+    let mount = json!({ "type": "kv", "seal_wrap": true });
+    lab.set("sys/mounts/wrapped", mount).await;
+    lab.set("wrapped/a", json!({ "v": 1 })).await;
+    let _top = break_the_only_device(&lab).await;
+    let read = |path| lab.ask(1, path, &lab.root, Value::Null);
+    // The node reads its token and its settings.
+    assert_eq!(read("GET kv/a").await.code(), 500);
+    let before = lab.cluster.unwraps.load(Ordering::SeqCst);
+    assert_eq!(read("GET wrapped/a").await.code(), 500);
+    assert_eq!(lab.cluster.unwraps.load(Ordering::SeqCst), before);
+}
+
+#[tokio::test]
+async fn a_look_up_without_a_record_of_its_answer_waits_for_that_of_its_request() {
+    let lab = Lab::new(1).await;
+    let mount = json!({ "type": "kv", "options": { "version": "2" } });
+    lab.set("sys/mounts/two", mount).await;
+    lab.set("two/data/a", json!({ "data": { "v": 1 } })).await;
+    // A version whose data are gone is taken for overtaken, and that is no answer to be written down.
+    {
+        let mut state = lab.cluster.state.lock().unwrap();
+        state.map.retain(|key, _| !key.ends_with(b"/versions/a.1"));
+    }
+    let read = || lab.ask(0, "GET two/data/a", &lab.root, Value::Null);
+    assert_eq!(read().await.code(), 503);
+    let _top = break_the_only_device(&lab).await;
+    assert_eq!(read().await.code(), 500);
 }

@@ -15,7 +15,7 @@ use strongroom_kit::{
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("kv", "Secrets by name; the last write wins", [
-        read  ("{*path}", show,   "A secret"),
+        read  ("{*path}", show,   "A secret").looks_up(),
         list  ("{*path}", names,  "Names in a folder"),
         write ("{*path}", put,    "Writes a secret; all that is sent belongs to it").creates_unless(exists),
         delete("{*path}", remove, "Removes a secret"),

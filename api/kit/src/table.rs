@@ -55,6 +55,8 @@ pub struct Row {
     pub runs: Where,
     /// Whether it changes nothing, though it may be a POST.
     pub only_reads: bool,
+    /// See [`Endpoint::looks_up`].
+    pub looks_up: bool,
     /// Whether carrying it out again, under the same id, gives what carrying it out once gives.
     pub may_be_repeated: bool,
     /// Whether it may change what tokens may do: policies, and who belongs to whom.
@@ -130,6 +132,7 @@ macro_rules! operations {
                 who: Who::Capable,
                 runs: Where::Anywhere,
                 only_reads: !Operation::$operation.is_write(),
+                looks_up: false,
                 may_be_repeated: true,
                 changes_rights: false,
                 takes_bytes: false,
@@ -193,6 +196,14 @@ impl<E: Sync + 'static> Endpoint<E> {
     #[must_use]
     pub fn only_reads(mut self) -> Self {
         self.row.only_reads = true;
+        self
+    }
+
+    /// Only looks up a few values that the mount has stored: it lists nothing, writes nothing, and calls nobody. So it may be carried out
+    /// as soon as its audit record is queued; its answer waits until that is written.
+    #[must_use]
+    pub fn looks_up(mut self) -> Self {
+        self.row.looks_up = true;
         self
     }
 

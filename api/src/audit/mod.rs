@@ -4,7 +4,7 @@
 //! Vault's audit log.
 //!
 //! Invariants
-//! - If devices are enabled, nothing is carried out and no answer leaves before one of them has the record, on the node that answers.
+//! - If devices are enabled, nothing is changed and no answer leaves before one of them has the record, on the node that answers.
 //! - A device that blocks or fails does not keep the others from their records.
 //! - Every line of a device on a node holds the hash of the one before it.
 //! - A secret is written as its HMAC under a salt that each device has of its own, the same on all nodes.
@@ -20,32 +20,37 @@ mod writer;
 
 use std::{
     collections::BTreeMap,
+    future::poll_fn,
     path::PathBuf,
+    pin::Pin,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    task::Poll,
+    time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
-use futures_util::future::{join_all, select_ok};
+use futures_util::future::join_all;
 use metrics::{counter, describe_counter};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Kept, Secret};
 use tokio::{sync::oneshot, time::timeout};
 
-use self::{
-    record::Writing,
-    settings::{Settings, Target},
-    sink::Sink,
-    writer::Writer,
-};
 pub use self::{
     record::{Answered, Auth, Mount, Record, Wrapped, operation},
     verify::{Finding, Report, What, verify},
+};
+use self::{
+    record::{Text, Writing},
+    settings::{Settings, Target},
+    sink::Sink,
+    writer::{Ticket, Writer},
 };
 use crate::alarm::Alarms;
 
 /// How long a request waits for a device to take its record.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// A longer record, bytes, is not kept in memory while its request is carried out.
+const MAX_KEPT: usize = 16 << 10;
 
 /// All that is stored about auditing: one value, so that its log index tells whether what a node works with is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -227,16 +232,63 @@ impl Audit {
 
     /// Writes that a request begins; what is `Err` must not be carried out.
     pub async fn request(&self, record: &Record<'_>) -> Result<(), AuditError> {
-        self.write(record, None).await
+        let (queued, _) = self.begin(record).await;
+        self.written(queued).await
     }
 
-    /// Writes what became of a request; what is `Err` must not be answered.
-    pub async fn response(
+    /// Only queues that a request begins, for [`Audit::written`]; and what [`Audit::response`] can use again.
+    pub(crate) async fn begin(&self, record: &Record<'_>) -> (Queued, Begun) {
+        let devices = self.devices.load_full();
+        let mut texts = Vec::new();
+        let mut queued = Queued::default();
+        for device in devices.wanted(record) {
+            let writing = device.writing(&devices.headers);
+            let text = writing.map(|writing| writing.record(record, None, None));
+            queued.add(device, text.as_ref()).await;
+            texts.push(text.filter(|text| text.bytes.len() <= MAX_KEPT));
+        }
+        let version = devices.version;
+        (queued, Begun { version, texts })
+    }
+
+    /// Writes what became of a request; what is `Err` must not be answered. `begun`: of the same request.
+    pub(crate) async fn response(
         &self,
         record: &Record<'_>,
         answer: &Answered<'_>,
+        begun: Option<&Begun>,
     ) -> Result<(), AuditError> {
-        self.write(record, Some(answer)).await
+        let devices = self.devices.load_full();
+        let begun = begun.filter(|begun| begun.version == devices.version);
+        let mut queued = Queued::default();
+        for (at, device) in devices.wanted(record).enumerate() {
+            let first = begun.and_then(|begun| begun.texts.get(at)?.as_ref());
+            let writing = device.writing(&devices.headers);
+            let text = writing.map(|writing| writing.record(record, Some(answer), first));
+            queued.add(device, text.as_ref()).await;
+        }
+        self.written(queued).await
+    }
+
+    /// Returns when a device has the record, or none wants it.
+    pub(crate) async fn written(&self, mut queued: Queued) -> Result<(), AuditError> {
+        let tickets = &mut queued.tickets;
+        if !queued.is_wanted || tickets.iter_mut().any(Ticket::is_done) {
+            return Ok(());
+        }
+        // Not `any`: each device is asked.
+        let asked = tickets.iter().filter(|ticket| ticket.must_wake());
+        if asked.count() > 0 {
+            // Other requests that are ready queue their records first: a device writes them all at once.
+            tokio::task::yield_now().await;
+            tickets.iter().for_each(Ticket::wake);
+        }
+        let until = Instant::now() + self.patience;
+        if self.alarms.within(until, one_of(tickets)).await == Ok(true) {
+            return Ok(());
+        }
+        counter!("strongroom.refused_total", "why" => "audit").increment(1);
+        Err(AuditError)
     }
 
     /// Opens files and connections anew: for SIGHUP, after files were renamed.
@@ -245,38 +297,46 @@ impl Audit {
         let writers = devices.all.iter().filter_map(|device| device.work.as_ref());
         join_all(writers.map(|(_, writer)| writer.reopen())).await;
     }
+}
 
-    async fn write(
-        &self,
-        record: &Record<'_>,
-        answer: Option<&Answered<'_>>,
-    ) -> Result<(), AuditError> {
-        let devices = self.devices.load_full();
-        let mut wanted = devices.wanted(record).peekable();
-        if wanted.peek().is_none() {
-            return Ok(());
+/// A record in the queues of the devices that have room for it. It is written whether somebody waits for that or not.
+#[derive(Default)]
+#[must_use]
+pub(crate) struct Queued {
+    tickets: Vec<Ticket>,
+    /// By any device.
+    is_wanted: bool,
+}
+
+impl Queued {
+    async fn add(&mut self, device: &Running, text: Option<&Text>) {
+        self.is_wanted = true;
+        if let (Some((_, writer)), Some(text)) = (&device.work, text) {
+            self.tickets.extend(writer.write(&text.bytes).await);
         }
-        let mut queued = (Vec::new(), Vec::new());
-        for device in wanted {
-            queued.extend(device.write(record, answer, &devices.headers).await);
-        }
-        let (written, wakes) = queued;
-        // Other requests that are ready queue their records first: a device writes them all at once.
-        tokio::task::yield_now().await;
-        drop(wakes);
-        // It wants at least one.
-        let until = tokio::time::Instant::now() + self.patience;
-        let has_one = !written.is_empty()
-            && matches!(
-                self.alarms.within(until.into(), select_ok(written)).await,
-                Ok(Ok(_))
-            );
-        if has_one {
-            return Ok(());
-        }
-        counter!("strongroom.refused_total", "why" => "audit").increment(1);
-        Err(AuditError)
     }
+}
+
+/// Whether one is done: known as soon as one is, or all have failed.
+fn one_of(tickets: &mut [Ticket]) -> impl Future<Output = bool> {
+    poll_fn(|context| {
+        let mut outcome = Poll::Ready(false);
+        for ticket in &mut *tickets {
+            match Pin::new(ticket).poll(context) {
+                Poll::Ready(true) => return Poll::Ready(true),
+                Poll::Ready(false) => {}
+                Poll::Pending => outcome = Poll::Pending,
+            }
+        }
+        outcome
+    })
+}
+
+/// The records of a request's beginning, for each device that wanted it: that of its answer repeats most of them.
+pub(crate) struct Begun {
+    /// Of the devices. They are not held: one that is disabled lets go of its file at once.
+    version: u64,
+    texts: Vec<Option<Text>>,
 }
 
 impl Devices {
@@ -317,19 +377,13 @@ impl Running {
         }
     }
 
-    async fn write(
-        &self,
-        record: &Record<'_>,
-        answer: Option<&Answered<'_>>,
-        headers: &BTreeMap<String, Header>,
-    ) -> Option<(oneshot::Receiver<()>, writer::Wake)> {
-        let (settings, writer) = self.work.as_ref()?;
-        let writing = Writing {
+    fn writing<'d>(&'d self, headers: &'d BTreeMap<String, Header>) -> Option<Writing<'d>> {
+        let (settings, _) = self.work.as_ref()?;
+        Some(Writing {
             hasher: &self.hasher,
             format: &settings.format,
             headers,
-        };
-        writer.write(writing.record(record, answer)).await
+        })
     }
 }
 

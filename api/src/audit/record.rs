@@ -3,7 +3,7 @@
 //! In: the facts about a request and its answer, borrowed. Out: a JSON object for one device, with that device's hashes. What is empty, 0 or
 //! `false` is left out, as Vault does it.
 
-use std::{borrow::Cow, collections::BTreeMap, net::SocketAddr};
+use std::{borrow::Cow, cell::LazyCell, collections::BTreeMap, net::SocketAddr, ops::Range};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::HeaderMap;
@@ -191,12 +191,34 @@ pub(super) struct Writing<'d> {
     pub(super) headers: &'d BTreeMap<String, Header>,
 }
 
+/// A record as one device gets it.
+pub(super) struct Text {
+    pub(super) bytes: Vec<u8>,
+    /// Where the fields are that say whose request it is.
+    caller: Range<usize>,
+    /// Where the fields of `request` are.
+    request: Range<usize>,
+}
+
+impl Text {
+    fn caller_and_request(&self) -> Option<(&[u8], &[u8])> {
+        let part = |range: &Range<usize>| self.bytes.get(range.clone());
+        part(&self.caller).zip(part(&self.request))
+    }
+}
+
 impl Writing<'_> {
-    /// A request; or, with `answer`, what became of it.
-    pub(super) fn record(&self, record: &Record<'_>, answer: Option<&Answered<'_>>) -> Vec<u8> {
-        let mut text = Vec::with_capacity(2048);
-        text.extend_from_slice(self.format.prefix.as_bytes());
-        object(&mut text, |out| {
+    /// A request; or, with `answer`, what became of it. What `first`, an earlier record of it for this device, has is not hashed again.
+    pub(super) fn record(
+        &self,
+        record: &Record<'_>,
+        answer: Option<&Answered<'_>>,
+        first: Option<&Text>,
+    ) -> Text {
+        let mut bytes = Vec::with_capacity(2048);
+        bytes.extend_from_slice(self.format.prefix.as_bytes());
+        let (mut caller, mut request) = (0..0, 0..0);
+        object(&mut bytes, |out| {
             out.text("time", &time(record.time_ms));
             let kind = if answer.is_some() {
                 "response"
@@ -206,29 +228,50 @@ impl Writing<'_> {
             out.text("type", kind);
             // Of a login, whose it turned out to be.
             let auth = record.auth.or(answer.and_then(|answer| answer.auth));
-            let known = self.known(&auth.unwrap_or_default());
+            let first = first.and_then(Text::caller_and_request);
+            let known = LazyCell::new(|| self.known(&auth.unwrap_or_default()));
             out.object("auth", |out| {
-                self.auth(out, auth.as_ref(), &known);
-                if let Some(auth) = &auth {
-                    out.number(
-                        "remaining_uses",
-                        if record.auth.is_some() { auth.uses } else { 0 },
-                    );
-                    out.flag("entity_created", auth.entity_created);
-                }
+                caller = out.part(|out| match first {
+                    Some((caller, _)) if record.auth.is_some() => out.0.extend_from_slice(caller),
+                    Some(_) | None => self.caller(out, record, auth.as_ref(), &known),
+                });
                 if let Some(allowed) = record.allowed {
                     out.object("policy_results", |out| {
                         allowed_by(out, allowed, record.granted_by)
                     });
                 }
             });
-            out.object("request", |out| self.request(out, record, &known));
+            out.object("request", |out| {
+                request = out.part(|out| match first {
+                    Some((_, request)) => out.0.extend_from_slice(request),
+                    None => self.request(out, record, &known),
+                });
+            });
             if let Some(answer) = answer {
                 out.object("response", |out| self.response(out, record, answer));
             }
             out.text("error", answer.map_or(record.error, |answer| answer.error));
         });
-        text
+        Text {
+            bytes,
+            caller,
+            request,
+        }
+    }
+
+    fn caller(
+        &self,
+        out: &mut Object<'_>,
+        record: &Record<'_>,
+        auth: Option<&Auth<'_>>,
+        known: &Known<'_>,
+    ) {
+        self.auth(out, auth, known);
+        if let Some(auth) = auth {
+            let uses = if record.auth.is_some() { auth.uses } else { 0 };
+            out.number("remaining_uses", uses);
+            out.flag("entity_created", auth.entity_created);
+        }
     }
 
     fn request(&self, out: &mut Object<'_>, record: &Record<'_>, known: &Known<'_>) {
@@ -474,7 +517,8 @@ fn object(out: &mut Vec<u8>, fill: impl FnOnce(&mut Object<'_>)) {
 }
 
 impl Object<'_> {
-    /// `name` needs no escapes.
+    /// `name` needs no escapes. Inlined, so that its length is known where it is copied.
+    #[inline(always)]
     fn name(&mut self, name: &str) {
         if self.0.last() != Some(&b'{') {
             self.0.push(b',');
@@ -521,6 +565,13 @@ impl Object<'_> {
         if flag {
             self.value(name, &flag);
         }
+    }
+
+    /// Where that is which `fill` adds.
+    fn part(&mut self, fill: impl FnOnce(&mut Self)) -> Range<usize> {
+        let start = self.0.len();
+        fill(self);
+        start..self.0.len()
     }
 
     fn object(&mut self, name: &str, fill: impl FnOnce(&mut Object<'_>)) {

@@ -11,7 +11,9 @@ use std::{
     fmt::Write as _,
     fs::{self, DirBuilder, File, OpenOptions, TryLockError},
     io::{self, Read as _, Seek as _, SeekFrom, Write},
+    mem,
     net::{TcpStream, ToSocketAddrs as _, UdpSocket},
+    num::NonZero,
     os::unix::{
         fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
         net::{UnixDatagram, UnixStream},
@@ -21,14 +23,19 @@ use std::{
     time::Duration,
 };
 
+use rustix::fs::{Advice, fadvise};
+
 use super::{
     chain::{self, Link, MAX_LINE},
     settings::{SocketKind, Target},
+    writer::BATCH,
 };
 
 const SYSLOG: &str = "/dev/log";
 /// Files beside an empty one that are looked at for the one before it.
 const MAX_SIBLINGS: usize = 10_000;
+/// Whenever so many bytes have been written to a file, the kernel is told that they need not stay in memory.
+const RELEASE_EVERY: u64 = 2 << 20;
 
 /// A device's far end.
 pub(super) struct Sink {
@@ -36,6 +43,8 @@ pub(super) struct Sink {
     open: Option<Open>,
     /// The last line; `None`: it was not looked for yet.
     last: Option<Link>,
+    /// Where lines are put together; empty between writes.
+    text: Vec<u8>,
 }
 
 /// Sends one line.
@@ -46,6 +55,8 @@ enum Open {
         file: File,
         /// The last line has no end: whoever wrote it was killed, or the disk was full.
         is_torn: bool,
+        /// Bytes written since [`release`].
+        cached: u64,
     },
     Stream(Box<dyn Write + Send>),
     Datagrams(SendLine),
@@ -58,6 +69,7 @@ impl Sink {
             target,
             open: None,
             last: None,
+            text: Vec::new(),
         }
     }
 
@@ -75,7 +87,7 @@ impl Sink {
     }
 
     /// Writes a line for each record. Gives how many are written; and why not all, if so.
-    pub(super) fn write(&mut self, records: &[Vec<u8>]) -> (usize, io::Result<()>) {
+    pub(super) fn write(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
         let mut done = 0;
         let mut result = Ok(());
         // A second time because a connection may have been closed, or a file moved to where nothing can be written.
@@ -91,20 +103,29 @@ impl Sink {
         (done, result)
     }
 
-    fn write_once(&mut self, records: &[Vec<u8>]) -> (usize, io::Result<()>) {
+    fn write_once(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
+        let mut text = mem::take(&mut self.text);
+        let outcome = self.write_through(&mut text, records);
+        text.clear();
+        text.shrink_to(2 * BATCH);
+        self.text = text;
+        outcome
+    }
+
+    fn write_through(&mut self, text: &mut Vec<u8>, records: &[&[u8]]) -> (usize, io::Result<()>) {
         let (open, last) = match self.opened() {
             Ok(opened) => opened,
             Err(error) => return (0, Err(error)),
         };
         let room = records.iter().map(|record| record.len() + chain::ADDED);
-        let mut text = Vec::with_capacity(room.sum());
+        text.reserve(room.sum());
         let mut lines: Vec<(usize, Link)> = Vec::with_capacity(records.len());
         for record in records {
             let before = lines.last().map_or(&*last, |(_, link)| link);
-            let link = before.append(record, &mut text);
+            let link = before.append(record, text);
             lines.push((text.len(), link));
         }
-        let (sent, result) = open.send(&text, &lines);
+        let (sent, result) = open.send(text, &lines);
         let whole = lines.iter().take_while(|(end, _)| *end <= sent).count();
         if let Some((_, link)) = lines.into_iter().take(whole).next_back() {
             *last = link;
@@ -123,7 +144,7 @@ impl Sink {
             Some(open) => open,
             closed @ None => {
                 let mut open = Open::new(&self.target)?;
-                if let Open::File { file, is_torn } = &mut open {
+                if let Open::File { file, is_torn, .. } = &mut open {
                     take(file);
                     *is_torn = ends_torn(&self.target)?;
                 }
@@ -152,6 +173,7 @@ impl Open {
             Target::File { path, mode } => Self::File {
                 file: open_file(path, *mode)?,
                 is_torn: false,
+                cached: 0,
             },
             Target::Syslog { priority, tag } => {
                 let socket = UnixDatagram::unbound()?;
@@ -177,7 +199,15 @@ impl Open {
         match self {
             Self::Nowhere => (text.len(), Ok(())),
             Self::Stream(stream) => pour(stream, text),
-            Self::File { file, is_torn } => {
+            Self::File {
+                file,
+                is_torn,
+                cached,
+            } => {
+                if *cached >= RELEASE_EVERY {
+                    release(file, mem::take(cached));
+                }
+                *cached += text.len() as u64;
                 if *is_torn {
                     if let (_, Err(error)) = pour(file, b"\n") {
                         return (0, Err(error));
@@ -198,6 +228,21 @@ impl Open {
                 (sent, Ok(()))
             }
         }
+    }
+}
+
+/// Has the kernel begin to write the last `fresh` bytes of a file out, and drop from memory those before them, which are on the disk by now.
+/// A log would otherwise push what the node reads out of the page cache, and pages that were just freed cost half as much to fill.
+fn release(mut file: &File, fresh: u64) {
+    // Pipes and devices have no pages, and advice that is not taken does no harm.
+    let Ok(end) = file.stream_position() else {
+        return;
+    };
+    // Not the last pages, which are written to next. Each of the others is named several times: one that is not on the disk yet stays.
+    let end = end - end % RELEASE_EVERY;
+    let start = end.saturating_sub(fresh + 3 * RELEASE_EVERY);
+    if let Some(length) = NonZero::new(end - start) {
+        let _ = fadvise(file, start, Some(length), Advice::DontNeed);
     }
 }
 

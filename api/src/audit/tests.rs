@@ -251,3 +251,77 @@ async fn only_logs_are_written_to() {
         "{refused}"
     );
 }
+
+#[tokio::test]
+async fn a_full_queue_takes_no_more_and_loses_nothing_that_it_has_taken() {
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = folder.path().join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&pipe).status();
+    assert!(made.unwrap().success());
+    let target = Target::File {
+        path: pipe.clone(),
+        mode: None,
+    };
+    let writer = Writer::start("pipe", target, Duration::from_millis(50)).unwrap();
+    let record = format!(r#"{{"path":"{}"}}"#, "a".repeat(1 << 20));
+    let mut tickets = Vec::new();
+    for _ in 0..40 {
+        tickets.extend(writer.write(record.as_bytes()).await);
+    }
+    assert_eq!(tickets.len(), 32);
+    let reader = std::thread::spawn(|| check(&[pipe]));
+    assert!(!join_all(tickets).await.contains(&false));
+    let again = writer.write(br#"{"path":"b"}"#).await.unwrap();
+    again.wake();
+    assert!(again.await);
+    drop(writer);
+    let report = reader.join().unwrap();
+    assert!(report.is_whole() && report.records == 33, "{report}");
+}
+
+#[tokio::test]
+async fn who_was_to_wake_the_device_does_so_even_if_its_client_goes() {
+    let folder = tempfile::tempdir().unwrap();
+    let log = folder.path().join("log");
+    let audit = Audit {
+        patience: Duration::from_secs(20),
+        ..audit([file(&log)])
+    };
+    write(&audit, "first").await.unwrap();
+    // The device's thread goes to sleep.
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    let mut gone = Box::pin(write(&audit, "gone"));
+    let mut relies = Box::pin(write(&audit, "relies"));
+    let _ = futures_util::poll!(&mut gone);
+    let early = futures_util::poll!(&mut relies);
+    drop(gone);
+    assert!(early.is_ready() || relies.await.is_ok());
+    assert_eq!(paths(&log), ["first", "gone", "relies"]);
+}
+
+#[tokio::test]
+async fn a_device_that_came_meanwhile_gets_the_answer_with_its_own_hashes() {
+    let folder = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| folder.path().join(name));
+    let audit = audit([file(&old)]);
+    let record = Record {
+        client_token: "token",
+        ..Record::default()
+    };
+    let (queued, begun) = audit.begin(&record).await;
+    audit.written(queued).await.unwrap();
+    let device = Device {
+        salt: Secret::from("pepper".to_owned()),
+        ..file(&new)
+    };
+    let table = Table {
+        devices: BTreeMap::from([("0".to_owned(), device.clone())]),
+        ..Table::default()
+    };
+    audit.follow(2, &table);
+    let answered = Answered::default();
+    let written = audit.response(&record, &answered, Some(&begun));
+    written.await.unwrap();
+    let line = fs::read_to_string(&new).unwrap();
+    assert!(line.contains(&device.hash("token")), "{line}");
+}

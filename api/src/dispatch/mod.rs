@@ -4,7 +4,8 @@
 //! - A request is one command: what its handler has written, the token that it gives out, a use of the caller's token, a wrapped answer.
 //!   It is applied only if nothing that was read has changed.
 //! - What is answered was committed. The answer travels with the command, so that a repetition of the request gets the same one.
-//! - Where audit devices are enabled, nothing begins and no answer leaves before one of them knows.
+//! - Where audit devices are enabled, no answer leaves before one of them knows. Nothing begins before that either, but for a mere look-up
+//!   in the store: the two records of that are waited for together.
 //! - On a node that does not lead, the command also rests on what let the caller in: token, mount table, rights.
 //!
 //! A future is as large as its largest branch, and is copied when it is started. So branches that most requests do not take are boxed.
@@ -32,6 +33,7 @@ use zeroize::Zeroizing;
 pub(crate) use self::limit::limit;
 use self::trail::{Given, Trail};
 use crate::{
+    audit::{AuditError, Queued},
     core::Core,
     http::{
         error::{ApiError, OverHttp as _},
@@ -146,6 +148,27 @@ pub(crate) async fn carry_out(
     api: &ApiRequest,
     anywhere: bool,
 ) -> Result<Option<Done>, ApiError> {
+    let mut announced = None;
+    let done = execute(node, core, api, anywhere, &mut announced).await;
+    // Who is refused for want of a device is not kept waiting for one a second time.
+    if let Some(queued) = announced
+        && !done
+            .as_ref()
+            .is_err_and(|error| *error == AuditError.into())
+    {
+        Box::pin(core.audit().written(queued)).await?;
+    }
+    done
+}
+
+/// `announced` gets the request's audit record if that was not waited for.
+async fn execute(
+    node: &Arc<dyn Node>,
+    core: &Arc<Core>,
+    api: &ApiRequest,
+    anywhere: bool,
+    announced: &mut Option<Queued>,
+) -> Result<Option<Done>, ApiError> {
     let now_ms = node.now_ms();
     let mounts = core.mounts().current(core.storage()).await?;
     core.audit().follow(mounts.audit.0, &mounts.audit.1);
@@ -223,7 +246,16 @@ pub(crate) async fn carry_out(
     let mount = found.map(|(mount, _, _)| &**mount);
     let trail = Trail::of(core.audit(), api, namespace, mount, caller.as_ref(), now_ms);
     if let Some(trail) = &trail {
-        Box::pin(trail.begins(refused.as_ref())).await?;
+        // Seal wrap uses the HSM; a use of the token is written, and so is a wrapped answer.
+        let leaves_no_trace = row.is_some_and(|row| row.looks_up)
+            && mount.is_some_and(Mount::was_never_wrapped)
+            && counted.is_none()
+            && api.wrap_ttl.is_none();
+        if leaves_no_trace {
+            *announced = Some(Box::pin(trail.announces(refused.as_ref())).await);
+        } else {
+            Box::pin(trail.begins(refused.as_ref())).await?;
+        }
     }
     if let Some(refused) = refused {
         let refused = refuse(core.storage(), api, counted, trail.as_ref(), refused);

@@ -1,11 +1,11 @@
 //! Sends request and response records to the audit devices. Costs next to nothing without devices.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::OnceLock};
 
 use strongroom_kit::Answer;
 
 use crate::{
-    audit::{Answered, Audit, Auth, Mount, Record, Wrapped, operation},
+    audit::{Answered, Audit, Auth, Begun, Mount, Queued, Record, Wrapped, operation},
     http::{error::ApiError, request::ApiRequest},
     mounts,
     namespaces::Namespace,
@@ -24,6 +24,7 @@ pub(super) struct Trail<'a> {
     id: String,
     /// All that the caller's token has.
     policies: Vec<String>,
+    begun: OnceLock<Begun>,
 }
 
 /// What a request is answered with.
@@ -63,6 +64,7 @@ impl<'a> Trail<'a> {
                 all.dedup();
                 all
             }),
+            begun: OnceLock::new(),
         })
     }
 
@@ -115,13 +117,22 @@ impl<'a> Trail<'a> {
 
     /// Before anything is done.
     pub(super) async fn begins(&self, refused: Option<&ApiError>) -> Result<(), ApiError> {
+        let queued = self.announces(refused).await;
+        Ok(self.audit.written(queued).await?)
+    }
+
+    /// The same without waiting for a device: that is for the caller to do, before it answers.
+    pub(super) async fn announces(&self, refused: Option<&ApiError>) -> Queued {
         let error = refused.map_or_else(String::new, ToString::to_string);
         let record = Record {
             allowed: Some(refused.is_none()),
             error: &error,
             ..self.record()
         };
-        Ok(self.audit.request(&record).await?)
+        let (queued, begun) = self.audit.begin(&record).await;
+        // A request begins once.
+        let _ = self.begun.set(begun);
+        queued
     }
 
     /// Before the answer leaves.
@@ -168,6 +179,9 @@ impl<'a> Trail<'a> {
             warnings: given.answer.map_or(&[], |answer| &answer.warnings),
             error: given.error,
         };
-        Ok(self.audit.response(&record, &answered).await?)
+        Ok(self
+            .audit
+            .response(&record, &answered, self.begun.get())
+            .await?)
     }
 }

@@ -355,6 +355,11 @@ impl Mount {
         })
     }
 
+    /// Whether the HSM wraps none of its data, and never has.
+    pub(crate) fn was_never_wrapped(&self) -> bool {
+        self.data_layer() == Layer::Barrier && self.seal_wrap_changed.is_none()
+    }
+
     fn check_size(&self) -> Result<(), MountError> {
         let said = (&self.path, &self.description, &self.options, &self.config);
         if serde_json::to_vec(&said).is_ok_and(|json| json.len() <= MAX_SETTINGS) {

@@ -24,7 +24,15 @@ fn write(format: &Format, record: &Record<'_>, answer: Option<&Answered<'_>>) ->
         format,
         headers: &headers,
     };
-    serde_json::from_slice(&writing.record(record, answer)).unwrap()
+    let text = writing.record(record, answer, None).bytes;
+    let begins = Record {
+        allowed: Some(true),
+        ..*record
+    };
+    let first = writing.record(&begins, None, None);
+    let again = writing.record(record, answer, Some(&first)).bytes;
+    assert_eq!(str::from_utf8(&again), str::from_utf8(&text));
+    serde_json::from_slice(&text).unwrap()
 }
 
 fn text<'v>(value: &'v Value, name: &str) -> &'v str {
