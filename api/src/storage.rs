@@ -101,9 +101,40 @@ pub struct Batch {
     stored_puts: Vec<(Vec<u8>, Bytes)>,
     deletes: Vec<String>,
     stored_deletes: Vec<Vec<u8>>,
+    known: KnownKeys,
+}
+
+/// The stored keys of the first few paths that a request has read. Its command names these again, to check and to write them.
+#[derive(Default)]
+pub(crate) struct KnownKeys(Vec<(String, Vec<u8>)>);
+
+impl KnownKeys {
+    const MOST: usize = 4;
+
+    /// `key`: what [`Storage::stored_key`] gave for `path`.
+    pub(crate) fn add(&mut self, path: String, key: Vec<u8>) {
+        if self.0.len() < Self::MOST {
+            self.0.push((path, key));
+        }
+    }
+
+    fn key(&self, barrier: &dyn Barrier, path: &str) -> Result<Vec<u8>, BarrierError> {
+        match self.0.iter().find(|(known, _)| known == path) {
+            Some((_, key)) => Ok(key.clone()),
+            None => barrier.key(path),
+        }
+    }
 }
 
 impl Batch {
+    /// An empty one, for the storage that `known` are of.
+    pub(crate) fn knowing(known: KnownKeys) -> Self {
+        Self {
+            known,
+            ..Self::default()
+        }
+    }
+
     /// Requires `expect` of the value at `path`.
     pub fn check(&mut self, path: impl Into<String>, expect: Expect) -> &mut Self {
         self.checks.push((path.into(), expect));
@@ -391,8 +422,8 @@ impl Storage {
         Ok(Some((parsed, mod_index)))
     }
 
-    /// `key`: the stored key of `path`.
-    async fn read(
+    /// [`Storage::get`], or without a `layer` [`Storage::get_either`]. `key`: the stored key of `path`.
+    pub(crate) async fn read(
         &self,
         path: &str,
         key: &[u8],
@@ -864,18 +895,18 @@ pub(crate) async fn encrypt(
     batch: Batch,
     request_id: &RequestId,
 ) -> Result<Encrypted, BarrierError> {
-    let mut unwrapped = HashMap::new();
+    let (mut unwrapped, known) = (HashMap::new(), batch.known);
     let mut stored = StoredBatch {
         request_id: request_id.bytes(),
         seen_at: request_id.seen_at(),
         ..StoredBatch::default()
     };
     for (path, expect) in batch.checks {
-        stored.checks.push((barrier.key(&path)?, expect));
+        stored.checks.push((known.key(barrier, &path)?, expect));
     }
     stored.checks.extend(batch.stored_checks);
     for (path, mut value, layer) in batch.puts {
-        let key = barrier.key(&path)?;
+        let key = known.key(barrier, &path)?;
         let ciphertext = barrier.encrypt(&path, &value)?;
         // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
         value.clear();
@@ -900,7 +931,7 @@ pub(crate) async fn encrypt(
             .push((barrier.key(PARTLY_WRAPPED)?, note.into()));
     }
     for path in batch.deletes {
-        stored.deletes.push(barrier.key(&path)?);
+        stored.deletes.push(known.key(barrier, &path)?);
     }
     stored.puts.extend(batch.stored_puts);
     stored.deletes.extend(batch.stored_deletes);

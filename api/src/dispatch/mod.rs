@@ -286,6 +286,9 @@ async fn execute(
     if !anywhere {
         rows = rows.committing(&early);
     }
+    if row.is_some_and(|row| !row.only_reads) {
+        rows = rows.writing();
+    }
     let transaction = Transaction::new(&rows);
     let own_mounts = mounts.of(namespace);
     let managed_keys = sys::managed_keys::OfMount {
@@ -667,7 +670,7 @@ pub(crate) async fn authorise(
 
 /// What a handler wants written, on the condition that what it has read is as it was.
 pub(crate) fn gather(rows: &MountRows<'_>, gathered: Gathered) -> Batch {
-    let mut batch = Batch::default();
+    let mut batch = rows.batch();
     let mut writes = gathered.writes;
     if writes.len() > 1 {
         // The last one to each path counts; in a command removals come last, whatever their place.

@@ -12,7 +12,10 @@
 
 mod table;
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
 
 use async_trait::async_trait;
 use schemars::JsonSchema;
@@ -32,7 +35,7 @@ use crate::{
     leases::Early,
     namespaces::{self, Namespace, State},
     ports::Expect,
-    storage::{Batch, Entry, Layer, Storage, StorageError},
+    storage::{Batch, Entry, KnownKeys, Layer, Storage, StorageError},
     sys::{self, Sys},
     token,
 };
@@ -419,6 +422,8 @@ pub(crate) struct MountRows<'a> {
     /// Whether that has always been so.
     is_unchanged: bool,
     early: Option<&'a Early<'a>>,
+    /// Only for a request that is expected to write.
+    known: Option<Mutex<KnownKeys>>,
 }
 
 impl<'a> MountRows<'a> {
@@ -430,7 +435,25 @@ impl<'a> MountRows<'a> {
             wrapped: mount.data_layer(),
             is_unchanged: mount.seal_wrap_changed.is_none(),
             early: None,
+            known: None,
         }
+    }
+
+    /// The same for a request that is expected to write: see [`MountRows::batch`].
+    pub(crate) fn writing(mut self) -> Self {
+        self.known = Some(Mutex::default());
+        self
+    }
+
+    /// An empty batch, which need not encrypt the names again of what was read here.
+    pub(crate) fn batch(&self) -> Batch {
+        let known = self.known().map(|mut known| std::mem::take(&mut *known));
+        Batch::knowing(known.unwrap_or_default())
+    }
+
+    fn known(&self) -> Option<MutexGuard<'_, KnownKeys>> {
+        let known = self.known.as_ref()?;
+        Some(known.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// The same for a request that may have something committed before its end.
@@ -457,11 +480,14 @@ impl<'a> MountRows<'a> {
 #[async_trait]
 impl Rows for MountRows<'_> {
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, ApiError> {
-        let found = if self.is_unchanged && self.layer(wrapped) == Layer::SealWrapped {
-            self.storage.get(&self.at(path), Layer::SealWrapped).await?
-        } else {
-            self.storage.get_either(&self.at(path)).await?
-        };
+        let must_be_wrapped = self.is_unchanged && self.layer(wrapped) == Layer::SealWrapped;
+        let layer = must_be_wrapped.then_some(Layer::SealWrapped);
+        let path = self.at(path);
+        let key = self.storage.stored_key(&path)?;
+        let found = self.storage.read(&path, &key, layer).await?;
+        if let Some(mut known) = self.known() {
+            known.add(path, key);
+        }
         Ok(found.map(|entry| Stored {
             value: entry.value,
             written_at: entry.mod_index,

@@ -307,15 +307,19 @@ impl Command {
     /// # Errors
     /// `UnknownFormat` for a newer version's command, otherwise `Malformed` or `Decode`.
     pub(crate) fn decode(encoded: &Encoded) -> Result<Self, CommandError> {
-        let proto = CommandProto::decode(encoded.0.clone())?;
+        let mut proto = CommandProto::default();
+        // Few commands have more, and every node decodes every one.
+        proto.ops.reserve(8);
+        proto.merge(encoded.0.clone())?;
         if proto.format != FORMAT {
             return Err(CommandError::UnknownFormat(proto.format));
         }
         let request_id = <[u8; 16]>::try_from(&proto.request_id[..])
             .map_err(|_| CommandError::Malformed("the request id is not 16 bytes"))?;
-        let ops: Result<Vec<Op>, CommandError> =
-            proto.ops.into_iter().map(|op| op_of(op.kind)).collect();
-        let ops = ops?;
+        let mut ops = Vec::with_capacity(proto.ops.len());
+        for op in proto.ops {
+            ops.push(op_of(op.kind)?);
+        }
         if ops.iter().skip(1).any(|op| matches!(op, Op::Restore(_))) {
             return Err(CommandError::Malformed(
                 "a step of a restore is not its command's first operation",

@@ -103,6 +103,16 @@ struct Overlay {
 }
 
 impl Changes {
+    /// With room for what so many entries usually change in family `live`: a table that grows hashes its long keys again.
+    pub(crate) fn for_entries(entries: usize, live: &'static str) -> Self {
+        let mut changes = Self::default();
+        changes.list.reserve(4 * entries);
+        changes.requests.reserve(entries);
+        let overlay = changes.keys.entry(live).or_default();
+        overlay.keys.reserve(3 * entries);
+        changes
+    }
+
     /// Takes the entry with this id into account that carries no command, or before one is applied.
     pub(crate) fn enter(&mut self, id: LogId) {
         self.applied = Some(id);

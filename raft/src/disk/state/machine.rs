@@ -20,11 +20,11 @@ use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
     DbView, State,
-    apply::Changes,
+    apply::{Changes, View as _},
     snapshot::{self, Builder, Meta, Snapshot, SnapshotDir},
 };
 use crate::{
-    disk::log::LogStore,
+    disk::{keys, log::LogStore},
     process::{
         metrics::{count, instruments, seconds},
         runtime::Instant,
@@ -97,11 +97,11 @@ impl Machine {
     /// Applies `entries` up to a restore's commit, all at once.
     fn apply_some(
         &self,
-        entries: &mut impl Iterator<Item = EntryResponder<TypeConfig>>,
+        entries: &mut impl ExactSizeIterator<Item = EntryResponder<TypeConfig>>,
     ) -> io::Result<()> {
         let (began, mut applied_entries) = (Instant::now(), 0);
         let view = DbView(self.state.generation().map_err(io::Error::other)?);
-        let mut changes = Changes::default();
+        let mut changes = Changes::for_entries(entries.len(), keys::live(view.restores()));
         let mut replies: Vec<(Responder, Applied)> = Vec::new();
         for (entry, responder) in entries {
             let applied = apply_entry(&view, &mut changes, entry.log_id, entry.payload)?;

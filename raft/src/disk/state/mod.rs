@@ -663,6 +663,7 @@ fn batch_of(
     if let Some(family) = clean {
         clear(db, &mut batch, family, &[])?;
     }
+    let mut row = Vec::new();
     for (at, change) in changes.list.iter().enumerate() {
         match change {
             Change::Put {
@@ -670,11 +671,12 @@ fn batch_of(
                 key,
                 mod_index,
                 value,
-            } => batch.put_cf(
-                cf(db, family)?,
-                key,
-                [&mod_index.to_be_bytes()[..], value].concat(),
-            ),
+            } => {
+                row.clear();
+                row.extend_from_slice(&mod_index.to_be_bytes());
+                row.extend_from_slice(value);
+                batch.put_cf(cf(db, family)?, key, &row);
+            }
             Change::Delete { family, key } => batch.delete_cf(cf(db, family)?, key),
             Change::Clear { family } => {
                 clear(
