@@ -1,7 +1,8 @@
 //! Reusable timers for time-outs that nearly every request sets and that rarely fire.
 //!
 //! A timer that is made and dropped goes into the runtime's wheel and out again, under its lock. One that is only moved to a
-//! later time does neither: so those that are done with are kept and moved.
+//! later time does neither: so those that are done with are kept and moved. Best is an [`Alarms`] for each task: its timer
+//! then wakes the same task every time, and no other thread touches it.
 //!
 //! Invariants
 //! - All alarms of one [`Alarms`] are set for about the same time ahead, or moving one is no cheaper than making one.

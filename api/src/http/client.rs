@@ -10,7 +10,10 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use ipnet::IpNet;
 
 use super::{certificate::Certificates, error::ApiError};
-use crate::places::{Lost, Place};
+use crate::{
+    alarm::Alarms,
+    places::{Lost, Place},
+};
 
 /// The client's address, on a request from another node.
 pub(crate) static CLIENT: HeaderName = HeaderName::from_static("x-strongroom-client");
@@ -46,6 +49,8 @@ pub struct Connection {
     address: ClientAddr,
     place: Option<Arc<Place>>,
     certificates: Certificates,
+    /// For the deadlines of its requests, if they come one after the other.
+    pub(super) deadlines: Alarms,
 }
 
 impl Connection {
@@ -56,6 +61,7 @@ impl Connection {
             address: address.into(),
             place: place.map(Arc::new),
             certificates: Certificates::default(),
+            deadlines: Alarms::default(),
         }
     }
 

@@ -36,7 +36,8 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use http::{
-    HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header, request::Parts,
+    HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header,
+    request::Parts,
 };
 use tracing::{Span, field};
 use uuid::Uuid;
@@ -141,6 +142,7 @@ struct Server {
     settings: HttpSettings,
     /// Requests come from a follower: they end here.
     from_follower: bool,
+    /// For HTTP/2, where every request is a task of its own.
     deadlines: Alarms,
     /// What stands beside the API.
     pages: axum::Router,
@@ -228,6 +230,8 @@ impl Service {
         let (longest, deadlines) = if is_streamed {
             // Much later than the others: not to be kept among them.
             (snapshot::LONGEST, &Alarms::default())
+        } else if request.version() < Version::HTTP_2 {
+            (server.settings.max_request_duration, &connection.deadlines)
         } else {
             (server.settings.max_request_duration, &server.deadlines)
         };

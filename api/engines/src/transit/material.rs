@@ -297,8 +297,11 @@ impl<'k> Material<'k> {
                     .unwrap_or(&own)
                     .get(curve, manner.jws, self.key)?;
                 let hash = curve.fitted(&manner.hash_of(message)?)?;
-                let signature = pair.sign_digest(&hash).map_err(failed)?;
-                Ok(signature.as_ref().to_vec())
+                // Not moved: it has room for any kind of signature, kilobytes.
+                match &pair.sign_digest(&hash) {
+                    Ok(signature) => Ok(signature.as_ref().to_vec()),
+                    Err(error) => Err(failed(error)),
+                }
             }
             Family::Rsa(_) => rsa_signatures::sign(self.key, &manner.hash_of(message)?, manner),
             Family::Aead(_) | Family::XChaCha | Family::MlKem(_) | Family::Hmac => Err(failed(())),

@@ -185,10 +185,6 @@ pub(crate) async fn serve(
     let proxies = Arc::new(proxies);
     let places = Places::new(MAX_CONNECTIONS, "connections");
     let graceful = GracefulShutdown::new();
-    let heads = Heads {
-        timer: HeadTimer::default(),
-        longest: head_timeout,
-    };
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
@@ -198,7 +194,7 @@ pub(crate) async fn serve(
             continue;
         };
         let (acceptor, service, watcher) = (acceptor.clone(), service.clone(), graceful.watcher());
-        let (heads, stop) = (heads.clone(), stop.clone());
+        let stop = stop.clone();
         let (places, proxies) = (places.clone(), Arc::clone(&proxies));
         tokio::spawn(async move {
             let Some((stream, client)) = identify(stream, from, &proxies, &places).await else {
@@ -208,13 +204,13 @@ pub(crate) async fn serve(
                 match handshake(stream, acceptor).await {
                     Some(Either::Plain(stream)) => {
                         if let Some(stream) = first_bytes(stream, head_timeout, &stop).await {
-                            connection(stream, heads, service, &client, watcher).await;
+                            connection(stream, head_timeout, service, &client, watcher).await;
                         }
                     }
                     Some(Either::Tls(stream)) => {
                         let client = client.clone().showing(shown(&stream));
                         if let Some(stream) = first_bytes(*stream, head_timeout, &stop).await {
-                            connection(stream, heads, service, &client, watcher).await;
+                            connection(stream, head_timeout, service, &client, watcher).await;
                         }
                     }
                     None => {}
@@ -343,7 +339,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Begun<S> {
         context: &mut Context<'_>,
         bytes: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
+        match bytes {
+            // As nearly every answer is. `send` does not go through the kernel's file layer, as `writev` does.
+            [one] => Pin::new(&mut self.stream).poll_write(context, one),
+            _ => Pin::new(&mut self.stream).poll_write_vectored(context, bytes),
+        }
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -362,7 +362,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Begun<S> {
 /// Serves HTTP/1.1 or HTTP/2 on one connection until it ends.
 async fn connection<S>(
     stream: S,
-    heads: Heads,
+    head_timeout: Duration,
     service: Service,
     client: &Connection,
     watcher: Watcher,
@@ -371,17 +371,18 @@ async fn connection<S>(
 {
     let mut http = auto::Builder::new(TokioExecutor::new());
     http.http1()
-        .timer(heads.timer)
-        .header_read_timeout(heads.longest);
+        .timer(HeadTimer::default())
+        .header_read_timeout(head_timeout);
     http.http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(Some(Duration::from_secs(60)))
         .max_concurrent_streams(256);
-    let client = client.clone();
+    let own = Arc::new((service, client.clone()));
     let service = service_fn(move |request| {
-        let (service, client) = (service.clone(), client.clone());
+        let own = Arc::clone(&own);
         async move {
-            let answer = service.answer(request, &client).await;
+            let (service, client) = &*own;
+            let answer = service.answer(request, client).await;
             // Requests become ready in groups, after a read index or a commit. All of a group are answered before any is sent: each
             // stage finds its code in the processor's caches, and a peer on this machine is woken less often.
             tokio::task::yield_now().await;
@@ -396,15 +397,8 @@ async fn connection<S>(
     }
 }
 
-/// How long the head of a request may take.
-#[derive(Clone)]
-struct Heads {
-    timer: HeadTimer,
-    longest: Duration,
-}
-
-/// Times the heads of requests: hyper sets a timer for every one.
-#[derive(Clone, Default)]
+/// Times the heads of a connection's requests: hyper sets a timer for every one.
+#[derive(Default)]
 struct HeadTimer(Alarms);
 
 /// hyper's name for what ends a wait.
