@@ -12,6 +12,7 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
 };
 
 use cryptoki::{
@@ -196,6 +197,9 @@ fn token_name(info: &TokenInfo) -> String {
     format!("{}\n{}", info.serial_number(), token::trimmed(info.label()))
 }
 
+/// How long a login waits for another one of this node: its seals connect at the same time.
+const OTHERS_LOGIN: Duration = Duration::from_secs(1);
+
 /// Opens the session that carries the login and logs in, if `guard` allows it.
 pub(super) fn log_in(
     pkcs11: &Pkcs11,
@@ -213,8 +217,12 @@ pub(super) fn log_in(
     }
     .map_err(|error| to_error(error.into()))?;
     let token = token_name(info);
+    let turn = guard.turn(OTHERS_LOGIN)?;
     let flags = if shared.config.ignore_pin_flags {
         Flags::Good
+    } else if turn.has_waited {
+        let now = pkcs11.get_token_info(slot);
+        Flags::of(&now.map_err(|error| to_error(error.into()))?)
     } else {
         Flags::of(info)
     };
@@ -233,8 +241,8 @@ pub(super) fn log_in(
         guard::consult(&seal.guard, &token, pin, flags)?;
     }
     let login = match client {
-        None => guard.begin(&token, pin, flags)?,
-        Some(client) => guard.begin_for_client(&token, pin, flags, client.is_new)?,
+        None => guard.begin(turn, &token, pin, flags)?,
+        Some(client) => guard.begin_for_client(turn, &token, pin, flags, client.is_new)?,
     };
     shared.login_pending(true);
     let answer = match client {

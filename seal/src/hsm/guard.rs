@@ -352,6 +352,13 @@ pub(super) struct PinGuard {
     new_pins: Option<bool>,
 }
 
+/// Nobody else logs in while this is held.
+pub(super) struct Turn {
+    alone: fs::File,
+    /// Somebody else has logged in a moment ago: what the token said of its PIN before may not be true any more.
+    pub(super) has_waited: bool,
+}
+
 /// A login that is on disk as begun, and not [settled](Login::settle) yet.
 #[must_use]
 pub(super) struct Login<'a> {
@@ -375,22 +382,38 @@ impl PinGuard {
         }
     }
 
+    /// Keeps others from logging in. One who is at it, another seal of this node for one, is waited for up to `patience`.
+    ///
+    /// # Errors
+    /// It takes longer, or the guard's folder cannot be used.
+    pub(super) fn turn(&self, patience: Duration) -> Result<Turn, HsmError> {
+        let (began, mut has_waited) = (Instant::now(), false);
+        loop {
+            match lock(&self.path) {
+                Ok(alone) => return Ok(Turn { alone, has_waited }),
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                    return Err(self.unusable(&error));
+                }
+                Err(error) if began.elapsed() >= patience => {
+                    return Err(unavailable(error.to_string()));
+                }
+                Err(_) => std::thread::sleep(Duration::from_millis(10)),
+            }
+            has_waited = true;
+        }
+    }
+
     /// Writes down that a login begins, durably, if nothing speaks against trying `pin` at `token` (serial and label).
     ///
     /// # Errors
     /// Why there must be no login now.
     pub(super) fn begin<'a>(
         &'a mut self,
+        turn: Turn,
         token: &'a str,
         pin: &'a SecretString,
         flags: Flags,
     ) -> Result<Login<'a>, HsmError> {
-        let alone = match lock(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                return Err(unavailable(error.to_string()));
-            }
-            locked => locked.map_err(|error| self.unusable(&error))?,
-        };
         let before = self.latest().map_err(|error| self.unusable(&error))?;
         let record = before.record(token, pin);
         let record = record.map_err(|error| self.unusable(&error))?;
@@ -417,20 +440,21 @@ impl PinGuard {
             token,
             pin,
             before,
-            _alone: alone,
+            _alone: turn.alone,
         })
     }
 
     /// As [`PinGuard::begin`] for the PIN of a managed key. `is_new`: no token has accepted it yet.
     pub(super) fn begin_for_client<'a>(
         &'a mut self,
+        turn: Turn,
         token: &'a str,
         pin: &'a SecretString,
         flags: Flags,
         is_new: bool,
     ) -> Result<Login<'a>, HsmError> {
         self.new_pins = Some(is_new);
-        self.begin(token, pin, flags)
+        self.begin(turn, token, pin, flags)
     }
 
     /// What is known of earlier logins; a reset makes this process forget what it knew.
@@ -619,13 +643,39 @@ mod tests {
         answer: Result<(), Pkcs11Error>,
     ) -> Option<Result<(), HsmError>> {
         let pin = SecretString::from(pin);
-        let login = guard.begin("token", &pin, flags).ok()?;
+        let login = guard.begin_now("token", &pin, flags).ok()?;
         Some(login.settle(answer))
+    }
+
+    impl PinGuard {
+        fn begin_now<'a>(
+            &'a mut self,
+            token: &'a str,
+            pin: &'a SecretString,
+            flags: Flags,
+        ) -> Result<Login<'a>, HsmError> {
+            self.begin(self.turn(Duration::ZERO)?, token, pin, flags)
+        }
+    }
+
+    #[test]
+    fn a_login_of_another_seal_is_waited_for() {
+        let dir = tempfile::tempdir().unwrap();
+        let [one, other] = ["one", "other"].map(|name| PinGuard::new(dir.path().join(name)));
+        let first = one.turn(Duration::ZERO).unwrap();
+        assert!(!first.has_waited);
+        let began = Instant::now();
+        assert!(other.turn(Duration::from_millis(30)).is_err());
+        assert!(began.elapsed() >= Duration::from_millis(30));
+        let waits = std::thread::spawn(move || other.turn(Duration::from_secs(20)).is_ok());
+        std::thread::sleep(Duration::from_millis(50));
+        drop(first);
+        assert!(waits.join().unwrap());
     }
 
     fn refusal(guard: &mut PinGuard, pin: &str, flags: Flags) -> String {
         let pin = SecretString::from(pin);
-        let Err(error) = guard.begin("token", &pin, flags).map(|_| ()) else {
+        let Err(error) = guard.begin_now("token", &pin, flags).map(|_| ()) else {
             panic!("a login was allowed");
         };
         error.to_string()
@@ -694,7 +744,7 @@ mod tests {
                 file.retry = at == 2;
                 file.save(&guard.path).unwrap();
                 let pin = SecretString::from("1");
-                let login = guard.begin("token", &pin, Flags::Good).unwrap();
+                let login = guard.begin_now("token", &pin, Flags::Good).unwrap();
                 let after = login.after(outcome);
                 assert_eq!(
                     after.record("token", &pin).unwrap(),
@@ -720,7 +770,7 @@ mod tests {
             let text = refusal(&mut guard, "1111", Flags::Good);
             assert!(text.contains("seal-reset-pin-guard"), "{text}");
             let pin = SecretString::from("1111");
-            assert!(guard.begin("other", &pin, Flags::CountLow).is_ok());
+            assert!(guard.begin_now("other", &pin, Flags::CountLow).is_ok());
         }
     }
 
@@ -746,7 +796,7 @@ mod tests {
         let pin = SecretString::from("1");
         for _ in 0..2 {
             let mut dying = again(&guard);
-            drop(dying.begin("token", &pin, Flags::Good).unwrap());
+            drop(dying.begin_now("token", &pin, Flags::Good).unwrap());
         }
         let text = refusal(&mut again(&guard), "1", Flags::Good);
         assert!(text.contains("seal-reset-pin-guard"), "{text}");
@@ -796,7 +846,7 @@ mod tests {
     fn what_cannot_be_written_is_remembered_and_allows_nothing() {
         let (dir, mut guard) = guard();
         let pin = SecretString::from("1");
-        let login = guard.begin("token", &pin, Flags::Good).unwrap();
+        let login = guard.begin_now("token", &pin, Flags::Good).unwrap();
         // As on a full disk.
         let temporary = dir.path().join("pin-guard.tmp");
         std::os::unix::fs::symlink("/dev/full", temporary).unwrap();
@@ -861,7 +911,7 @@ mod tests {
         );
         let pin = SecretString::from("1");
         let mut other = again(&guard);
-        let login = other.begin("token", &pin, Flags::CountLow).unwrap();
+        let login = other.begin_now("token", &pin, Flags::CountLow).unwrap();
         assert!(refusal(&mut guard, "1", Flags::Good).contains("another process"));
         assert!(reset(&guard.path).is_err());
         drop(login);
