@@ -1,4 +1,4 @@
-//! Audit: who did what, written down before it is done and before its answer leaves.
+//! Audit: who did what, written down before it changes anything and before its answer leaves.
 //!
 //! In: the facts about each request and its answer, and what is stored about devices. Out: lines in files, syslog or sockets, in the form of
 //! Vault's audit log.
