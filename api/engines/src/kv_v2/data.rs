@@ -5,12 +5,10 @@ use std::sync::Arc;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use strongroom_kit::{Answer, Any, Cx, Failure, Fields, Text, answer};
+use strongroom_kit::{Answer, Any, Cx, Failure, Fields, Seconds, Text, answer};
 
 use super::{
-    Chosen, Config, Key, Place, VersionInfo, is_secret,
-    key::{Found, Settings, Version},
-    parse,
+    Chosen, Config, Key, Place, VersionInfo, is_secret, key::Found, parse, versions::Version,
 };
 
 type Object = Map<String, Value>;
@@ -239,7 +237,7 @@ pub(super) async fn delete(cx: Cx<'_>, Place { path }: Place) -> Result<(), Fail
     let Some(mut key) = Key::find(cx, &path).await? else {
         return Ok(());
     };
-    let Some(latest) = key.versions.get_mut(&key.current_version) else {
+    let Some(latest) = key.get_mut(key.current_version) else {
         return Ok(());
     };
     latest.delete(cx.request.now_ms);
@@ -250,7 +248,7 @@ pub(super) async fn delete_some(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failur
     if chosen.versions.is_empty() {
         return Err(Failure::bad("No version number provided"));
     }
-    let change = |_: &Settings, _, version: &mut Version| version.delete(cx.request.now_ms);
+    let change = |_, _, version: &mut Version| version.delete(cx.request.now_ms);
     change_each(cx, &chosen, change).await
 }
 
@@ -259,8 +257,7 @@ pub(super) async fn undelete(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failure> 
         return Err(Failure::bad("No version number provided"));
     }
     let config = Config::of(cx).await?;
-    let change = |settings: &Settings, _, version: &mut Version| {
-        let after = settings.delete_version_after;
+    let change = |after, _, version: &mut Version| {
         version.undelete(config.deletion(cx.request.now_ms, after));
     };
     change_each(cx, &chosen, change).await
@@ -270,27 +267,27 @@ pub(super) async fn destroy(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failure> {
     if chosen.versions.is_empty() {
         return Err(Failure::bad("no version number provided"));
     }
-    let change = |_: &Settings, number, version: &mut Version| {
+    let change = |_, number, version: &mut Version| {
         version.destroyed = true;
-        Key::forget(cx, &chosen.path, number);
+        Key::forget(cx, &chosen.path, number, version);
     };
     change_each(cx, &chosen, change).await
 }
 
-/// Changes those of the chosen versions that are there and not destroyed.
+/// Changes those of the chosen versions that are there and not destroyed. `change` gets the secret's `delete_version_after`, and a number.
 async fn change_each(
     cx: Cx<'_>,
     chosen: &Chosen,
-    change: impl Fn(&Settings, u64, &mut Version),
+    change: impl Fn(Seconds, u64, &mut Version),
 ) -> Result<(), Failure> {
     let Some(mut key) = Key::find(cx, &chosen.path).await? else {
         return Ok(());
     };
-    let numbers = chosen.versions.iter();
+    let (numbers, after) = (chosen.versions.iter(), key.settings.delete_version_after);
     for number in numbers.filter_map(|number| u64::try_from(*number).ok()) {
-        let version = key.versions.get_mut(&number);
+        let version = key.get_mut(number);
         if let Some(version) = version.filter(|version| !version.destroyed) {
-            change(&key.settings, number, version);
+            change(after, number, version);
         }
     }
     key.save(cx, &chosen.path)

@@ -1,12 +1,15 @@
 //! What is stored of a secret.
 
-use std::{collections::BTreeMap, mem, sync::Arc};
+use std::{collections::VecDeque, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Failure, Kept, Seconds, Text, Write, fields::Texts};
 
-use super::{Config, WRAPPED, is_secret};
+use super::{
+    Config, WRAPPED, is_secret,
+    versions::{self, Version},
+};
 use crate::time;
 
 /// Versions kept if nobody says how many.
@@ -20,7 +23,9 @@ pub(super) struct Key {
     pub(super) current_version: u64,
     /// As in Vault 0 until there are as many as are kept.
     pub(super) oldest_version: u64,
-    pub(super) versions: BTreeMap<u64, Version>,
+    /// Up to the current one.
+    #[serde(deserialize_with = "versions::read")]
+    versions: VecDeque<Version>,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) settings: Settings,
     /// Counts the changes of `settings`.
@@ -44,45 +49,9 @@ pub(super) struct Settings {
     pub(super) custom_metadata: Texts,
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Version {
-    pub(super) created: u64,
-    /// When it was or will be deleted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) deletion: Option<u64>,
-    /// Somebody has deleted it: it is gone on nodes with another idea of the time too.
-    #[serde(skip_serializing_if = "is_default")]
-    deleted: bool,
-    /// Its data are gone for ever.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) destroyed: bool,
-}
-
 /// Not stored then: a key is written again with every version.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
-}
-
-impl Version {
-    /// Whether it is not to be read.
-    fn is_gone(&self, now_ms: u64) -> bool {
-        let is_late = self.deletion.is_some_and(|deletion| deletion <= now_ms);
-        self.destroyed || self.deleted || is_late
-    }
-
-    pub(super) fn delete(&mut self, now_ms: u64) {
-        if !self.is_gone(now_ms) {
-            self.deletion = Some(now_ms);
-            self.deleted = true;
-        }
-    }
-
-    /// `deletion`: when it is deleted next.
-    pub(super) fn undelete(&mut self, deletion: Option<u64>) {
-        self.deletion = deletion;
-        self.deleted = false;
-    }
 }
 
 impl Kept for Key {
@@ -107,9 +76,9 @@ impl Upgraded {
     }
 }
 
-/// Where the data of a version are. The number is what follows the last dot, so that no two versions meet.
-fn place(path: &str, number: u64) -> String {
-    ["./versions/", path, ".", &number.to_string()].concat()
+/// Where a slot of a secret is. Its number is what follows the last dot, so that no two slots meet.
+fn place(path: &str, slot: u64) -> String {
+    ["./versions/", path, ".", &slot.to_string()].concat()
 }
 
 /// A version that was asked for.
@@ -149,14 +118,10 @@ impl Key {
         };
         let upgraded = cx.store.get::<Upgraded>("").await?;
         let created = upgraded.map_or(0, |Upgraded(at)| at);
-        let version = Version {
-            created,
-            ..Version::default()
-        };
         Ok(Some(Self {
             current_version: 1,
             oldest_version: 1,
-            versions: BTreeMap::from([(1, version)]),
+            versions: VecDeque::from([Version::new(created, None, None)]),
             created,
             updated: created,
             left: Some(left),
@@ -164,16 +129,39 @@ impl Key {
         }))
     }
 
+    /// Number of the first of `versions`.
+    fn first(&self) -> u64 {
+        let next = self.current_version.saturating_add(1);
+        next.saturating_sub(self.versions.len() as u64)
+    }
+
+    /// The versions that are kept, with their numbers.
+    pub(super) fn versions(&self) -> impl Iterator<Item = (u64, &Version)> {
+        (self.first()..).zip(&self.versions)
+    }
+
+    fn position(&self, number: u64) -> Option<usize> {
+        usize::try_from(number.checked_sub(self.first())?).ok()
+    }
+
+    fn get(&self, number: u64) -> Option<&Version> {
+        self.versions.get(self.position(number)?)
+    }
+
+    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut Version> {
+        self.versions.get_mut(self.position(number)?)
+    }
+
     /// A version, by default the latest; 404 if there never was one, or it is too old.
     pub(super) async fn version(cx: Cx<'_>, path: &str, number: i64) -> Result<Found, Failure> {
-        // A write may remove the data after the key was read, and then the key says so.
+        // A write may remove or replace the data after the key was read, and then the key says so.
         for _ in 0..3 {
             let key = Self::shared(cx, path).await?.ok_or(Failure::NotFound)?;
             let number = match u64::try_from(number) {
                 Ok(0) | Err(_) => key.current_version,
                 Ok(number) => number,
             };
-            let version = key.versions.get(&number).ok_or(Failure::NotFound)?;
+            let version = key.get(number).ok_or(Failure::NotFound)?;
             let info = key.info(number, version);
             if version.is_gone(cx.request.now_ms) {
                 let data = None;
@@ -181,7 +169,11 @@ impl Key {
             }
             let data = match &key.left {
                 Some(left) => Some(left.clone()),
-                None => cx.store.read(&place(path, number), WRAPPED).await?,
+                None => {
+                    let place = place(path, version.slot(number));
+                    let stored = cx.store.read(&place, WRAPPED).await?;
+                    stored.and_then(|stored| version.data(number, stored))
+                }
             };
             if data.is_some() {
                 return Ok(Found { key, info, data });
@@ -199,47 +191,49 @@ impl Key {
         data: Text,
     ) -> Result<VersionInfo, Failure> {
         let now_ms = cx.request.now_ms;
-        self.current_version += 1;
-        let number = self.current_version;
+        let number = self.current_version + 1;
         self.updated = now_ms;
         if self.created == 0 {
             self.created = now_ms;
         }
-        let version = Version {
-            created: now_ms,
-            deletion: config.deletion(now_ms, self.settings.delete_version_after),
-            ..Version::default()
-        };
-        let info = self.info(number, &version);
-        self.versions.insert(number, version);
         // As in Vault the larger number counts.
         let kept = match self.settings.max_versions.max(config.max_versions) {
             0 => MAX_VERSIONS,
             kept => kept.into(),
         };
+        let mut free = None;
         if number - self.oldest_version >= kept {
             self.oldest_version = number - kept + 1;
-            let kept = self.versions.split_off(&self.oldest_version);
-            for (number, version) in mem::replace(&mut self.versions, kept) {
-                if !version.destroyed {
-                    Self::forget(cx, path, number);
+            for old in self.first()..self.oldest_version {
+                match self.versions.pop_front() {
+                    Some(version) if free.is_none() => free = Some(version.slot(old)),
+                    Some(version) if !version.destroyed => Self::forget(cx, path, old, &version),
+                    Some(_) | None => {}
                 }
             }
         }
-        cx.store.write(place(path, number), Some(data), WRAPPED);
+        let deletion = config.deletion(now_ms, self.settings.delete_version_after);
+        let version = Version::new(now_ms, deletion, free);
+        let info = self.info(number, &version);
+        let place = place(path, version.slot(number));
+        let stored = version.stored(number, data);
+        cx.store.write(place, Some(stored), WRAPPED);
+        self.versions.push_back(version);
+        self.current_version = number;
         self.save(cx, path)?;
         Ok(info)
     }
 
     /// Removes the data of a version.
-    pub(super) fn forget(cx: Cx<'_>, path: &str, number: u64) {
-        cx.store.write(place(path, number), None, WRAPPED);
+    pub(super) fn forget(cx: Cx<'_>, path: &str, number: u64, version: &Version) {
+        let place = place(path, version.slot(number));
+        cx.store.write(place, None, WRAPPED);
     }
 
     pub(super) fn save(&mut self, cx: Cx<'_>, path: &str) -> Result<(), Failure> {
         if let Some(left) = self.left.take() {
             cx.store.write(path.to_owned(), None, WRAPPED);
-            if self.versions.get(&1).is_some_and(|first| !first.destroyed) {
+            if self.get(1).is_some_and(|first| !first.destroyed) {
                 cx.store.write(place(path, 1), Some(left), WRAPPED);
             }
         }
@@ -252,9 +246,9 @@ impl Key {
             cx.store.write(path.to_owned(), None, WRAPPED);
             return;
         }
-        for (number, version) in &self.versions {
+        for (number, version) in self.versions() {
             if !version.destroyed {
-                Self::forget(cx, path, *number);
+                Self::forget(cx, path, number, version);
             }
         }
         cx.store.remove::<Self>(path);

@@ -55,7 +55,7 @@ struct Times {
 
 impl From<Key> for Metadata {
     fn from(key: Key) -> Self {
-        let versions = key.versions.into_iter().map(|(number, version)| {
+        let versions = key.versions().map(|(number, version)| {
             let times = Times {
                 created_time: time(version.created),
                 deletion_time: version.deletion.map(time).unwrap_or_default(),
@@ -63,7 +63,7 @@ impl From<Key> for Metadata {
             };
             (number, times)
         });
-        let settings = key.settings;
+        let settings = &key.settings;
         let after = Duration::from_secs(settings.delete_version_after.0);
         Self {
             cas_required: settings.cas_required,

@@ -3,7 +3,7 @@
 //! Stored in the folder `.` of the mount, which no client can name:
 //! - `./config`: [`Config`];
 //! - `./keys/<path>`: [`Key`], all that is known of a secret but its data;
-//! - `./versions/<path>.<number>`: the data of a version, as they were sent, wrapped by the HSM where that was asked for.
+//! - `./versions/<path>.<slot>`: the data of a version (`versions.rs`), wrapped by the HSM where that was asked for.
 //!
 //! Invariants
 //! - Exactly the versions that a key names and that are not destroyed have data.
@@ -14,6 +14,7 @@ mod config;
 mod data;
 mod key;
 mod metadata;
+mod versions;
 
 use schemars::JsonSchema;
 use serde::Deserialize;

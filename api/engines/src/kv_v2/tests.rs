@@ -66,6 +66,68 @@ fn secrets_of_version_1_are_versions_at_once() {
     );
 }
 
+/// Puts bytes in the place of what is stored of secret `a`.
+fn store(mount: &TestMount, path: &str, text: &str) {
+    let writes = vec![strongroom_kit::Write {
+        path: path.to_owned(),
+        value: Some(text.as_bytes().to_vec().into()),
+        wrapped: path.starts_with("./versions"),
+    }];
+    assert!(mount.data.commit(strongroom_kit::Gathered {
+        writes,
+        ..Default::default()
+    }));
+}
+
+fn put(mount: &TestMount, n: u64) {
+    let secret = json!({ "data": { "n": n } });
+    mount.ask(Write, "data/a", secret).unwrap();
+}
+
+fn version(mount: &TestMount, number: u64) -> Result<Value, Failure> {
+    let secret = mount.data(Read, "data/a", json!({ "version": number }))?;
+    Ok(secret["data"]["n"].clone())
+}
+
+#[test]
+fn a_slot_that_was_taken_over_is_not_read_as_the_version_before() {
+    let mount = TestMount::new(&KV_V2);
+    mount.ask(Write, "config", r#"{"max_versions":2}"#).unwrap();
+    (1..=5).for_each(|n| put(&mount, n));
+    let all = mount.data.all().into_iter();
+    let slots = all.filter_map(|(path, wrapped)| wrapped.then_some(path));
+    let slots: Vec<_> = slots.collect();
+    assert_eq!(slots, ["./versions/a.1", "./versions/a.2"]);
+    // Keys as a reader may have found them a moment ago.
+    for (current, versions, wanted) in [
+        (1, "[[1,0]]", Err(Failure::Overtaken)),
+        (3, "[[1,0],[1,1]]", Err(Failure::Overtaken)),
+        (4, "[[1,1],[1,2]]", Ok(json!(4))),
+    ] {
+        let key = format!(r#"{{"current_version":{current},"versions":{versions}}}"#);
+        store(&mount, "./keys/a", &key);
+        assert_eq!(version(&mount, current), wanted, "{key}");
+    }
+}
+
+#[test]
+fn keys_of_earlier_builds_are_read_and_written_on() {
+    let mount = TestMount::new(&KV_V2);
+    let key = r#"{"current_version":11,"oldest_version":9,"settings":{"max_versions":3},"versions":
+        {"9":{"created":1},"10":{"created":2,"deletion":3,"destroyed":true},"11":{"created":4}}}"#;
+    store(&mount, "./keys/a", key);
+    store(&mount, "./versions/a.9", r#"{"n":9}"#);
+    store(&mount, "./versions/a.11", r#"{"n":11}"#);
+    assert_eq!(version(&mount, 9), Ok(json!(9)));
+    let versions = || mount.data(Read, "metadata/a", "{}").unwrap()["versions"].clone();
+    let destroyed = versions()["10"].clone();
+    assert_eq!(destroyed["destroyed"], true);
+    put(&mount, 12);
+    assert_eq!(versions()["10"], destroyed);
+    let wanted = [Err(Failure::NotFound), Ok(json!(11)), Ok(json!(12))];
+    assert_eq!([9, 11, 12].map(|number| version(&mount, number)), wanted);
+}
+
 #[test]
 fn versions_are_deleted_when_their_time_has_come() {
     let mut mount = TestMount::new(&KV_V2);
