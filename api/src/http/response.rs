@@ -23,6 +23,15 @@ const MAX_REMEMBERED: usize = 24_000;
 const TOO_LONG: u8 = 0xff;
 /// Set in the first byte of what is remembered, which is a status, if headers follow.
 const HAS_HEADERS: u8 = 0x80;
+/// Set there too if the body is [`PLAIN`]: only what stands between those parts is kept.
+const IS_PLAIN: u8 = 0x40;
+/// The envelope of an answer that has nothing but data: before its request id, between that and the data, behind them.
+const PLAIN: [&[u8]; 3] = [
+    br#"{"request_id":""#,
+    br#"","lease_id":"","renewable":false,"lease_duration":0,"data":"#,
+    b",\"wrap_info\":null,\"warnings\":null,\"auth\":null}\n",
+];
+const ID_LEN: usize = uuid::fmt::Hyphenated::LENGTH;
 
 /// A serialisable struct as the object it is in JSON.
 pub(crate) fn object(value: &impl Serialize) -> Result<Map<String, Value>, ApiError> {
@@ -189,7 +198,13 @@ impl Answer {
         if kept.len() + self.body.len() > MAX_REMEMBERED {
             return Zeroizing::new(vec![TOO_LONG]);
         }
-        kept.extend_from_slice(&self.body);
+        match (plain(&self.body), kept.first_mut()) {
+            (Some(parts), Some(first)) => {
+                *first |= IS_PLAIN;
+                parts.iter().for_each(|part| kept.extend_from_slice(part));
+            }
+            _ => kept.extend_from_slice(&self.body),
+        }
         kept
     }
 
@@ -199,7 +214,8 @@ impl Answer {
         let ([high, low], mut body) = kept
             .split_first_chunk::<2>()
             .ok_or(ApiError::OutcomeUnknown)?;
-        let status = StatusCode::from_u16(u16::from_be_bytes([high & !HAS_HEADERS, *low]));
+        let status = [high & !(HAS_HEADERS | IS_PLAIN), *low];
+        let status = StatusCode::from_u16(u16::from_be_bytes(status));
         let mut answer = Self::empty(status.map_err(|_| ApiError::OutcomeUnknown)?);
         let mut has_more = high & HAS_HEADERS != 0;
         while has_more {
@@ -224,7 +240,14 @@ impl Answer {
                 answer.headers.append(name, value);
             }
         }
-        answer.body = Bytes::copy_from_slice(body);
+        answer.body = if high & IS_PLAIN == 0 {
+            Bytes::copy_from_slice(body)
+        } else {
+            let parts = body.split_at_checked(ID_LEN);
+            let (id, data) = parts.ok_or(ApiError::OutcomeUnknown)?;
+            let [before, between, behind] = PLAIN;
+            [before, id, between, data, behind].concat().into()
+        };
         Ok(answer)
     }
 
@@ -242,6 +265,13 @@ impl Answer {
         *response.headers_mut() = self.headers;
         response
     }
+}
+
+/// Request id and data of a body that is [`PLAIN`].
+fn plain(body: &[u8]) -> Option<[&[u8]; 2]> {
+    let [before, between, behind] = PLAIN;
+    let (id, rest) = body.strip_prefix(before)?.split_at_checked(ID_LEN)?;
+    Some([id, rest.strip_prefix(between)?.strip_suffix(behind)?])
 }
 
 /// Vault's envelope around an answer, written by hand: reading a secret neither parses nor writes it.
@@ -417,7 +447,16 @@ mod tests {
         let raw = Answer::of(&raw, "id").unwrap();
         assert_eq!(raw.headers.get_all("link").iter().count(), 2);
         assert_eq!(raw.headers[header::CONTENT_TYPE], "text/plain");
-        for answer in [nothing, short, raw] {
+        let id = "1".repeat(ID_LEN);
+        let plain = Answer::of(&of("{}"), &id).unwrap();
+        assert_eq!(plain.to_remember().len(), 2 + ID_LEN + 2);
+        let warned = Answer::of(&of("{}").warn("w"), &id).unwrap();
+        let with_headers = kit::Answer {
+            headers: vec![("link", "<a>".to_owned())],
+            ..of("1")
+        };
+        let with_headers = Answer::of(&with_headers, &id).unwrap();
+        for answer in [nothing, short, raw, plain, warned, with_headers] {
             let again = Answer::remembered(&answer.to_remember()).unwrap();
             assert_eq!(
                 (again.status, again.body, again.headers),

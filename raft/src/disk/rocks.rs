@@ -49,7 +49,8 @@ fn descriptors() -> Vec<ColumnFamilyDescriptor> {
         .iter()
         .map(|name| {
             let mut options = Options::default();
-            let buffer = if *name == CF_META { 4 << 20 } else { 16 << 20 };
+            // All are flushed when one is full: remembered answers should not be what fills the first.
+            let buffer = if *name == CF_META { 8 << 20 } else { 16 << 20 };
             options.set_write_buffer_size(buffer);
             options.set_level_zero_file_num_compaction_trigger(FLUSHED_FILES);
             options.set_level_zero_slowdown_writes_trigger(3 * FLUSHED_FILES);
