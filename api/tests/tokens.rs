@@ -139,6 +139,45 @@ async fn tokens_of_who_is_disabled_do_nothing_and_can_be_ended() {
 }
 
 #[tokio::test]
+async fn a_group_that_an_entity_leaves_by_a_token_role_counts_for_none_of_its_tokens() {
+    const KEY: &str = "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEA0EISPN21A74KNxRWKPJVAq7NbLPcQDytQYaTVwx4Fsc=\n-----END PUBLIC KEY-----";
+    // Of `a` for `a`, in group `g`, until the year 2286.
+    const JWT: &str = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhIiwiYXVkIjoiYSIsImdyb3VwcyI6WyJnIl0sIm5iZiI6MSwiaWF0IjoxLCJleHAiOjk5OTk5OTk5OTl9.\
+        qE9_5eHwctrFpT2trxI0XJail8Wm5X-Jk_oIaN_wjDqvlKRSvbGsslVGHyVQ_dajyDUGPsG3H6iI8iFFBfDeCw";
+    let lab = Lab::new(2).await;
+    lab.set("sys/auth/jwt", json!({ "type": "jwt" })).await;
+    let config = json!({ "jwt_validation_pubkeys": [KEY], "jwt_supported_algs": ["EdDSA"] });
+    lab.set("auth/jwt/config", config).await;
+    let role = json!({ "role_type": "jwt", "user_claim": "sub", "groups_claim": "groups", "bound_audiences": "a" });
+    lab.set("auth/jwt/role/r", role).await;
+    let methods = lab.ask(0, "GET sys/auth", &lab.root, Value::Null).await;
+    let alias = |name: &str, method: &str, of: &Value| {
+        let accessor = &methods.json()["data"][method]["accessor"];
+        json!({ "name": name, "mount_accessor": accessor, "canonical_id": of })
+    };
+    let group = json!({ "type": "external", "policies": "kv" });
+    let group = lab.set("identity/group", group).await;
+    let named = alias("g", "jwt/", &group["data"]["id"]);
+    let named = lab.set("identity/group-alias", named).await;
+    let login = json!({ "role": "r", "jwt": JWT });
+    let login = lab.set("auth/jwt/login", login).await;
+    let other = alias("other", "token/", &login["auth"]["entity_id"]);
+    lab.set("identity/entity-alias", other).await;
+    let role = json!({ "allowed_entity_aliases": "other" });
+    lab.set("auth/token/roles/r", role).await;
+    let id = named["data"]["id"].as_str().unwrap();
+    let unnamed = format!("DELETE identity/group-alias/id/{id}");
+    let unnamed = lab.ask(0, &unnamed, &lab.root, Value::Null).await;
+    assert_eq!(unnamed.code(), 204);
+
+    // Members stay until their next login.
+    assert_eq!(lab.codes("GET kv/a", &token_in(&login)).await, [200; 2]);
+    let wanted = json!({ "entity_alias": "other", "policies": "default" });
+    lab.set("auth/token/create/r", wanted).await;
+    assert_eq!(lab.codes("GET kv/a", &token_in(&login)).await, [403; 2]);
+}
+
+#[tokio::test]
 async fn a_login_that_is_under_way_does_not_outlive_its_method() {
     for node in [0, 1] {
         let lab = Lab::new(2).await;

@@ -1041,7 +1041,10 @@ impl Core {
             ..strongroom_kit::Alias::default()
         };
         let found = identity::of_login(&store, now_ms, accessor, &alias, &[]).await?;
-        let batch = gather(&rows, store.finish());
+        let mut batch = gather(&rows, store.finish());
+        if found.changed_rights {
+            rights::changed(&mut batch);
+        }
         Ok((found.entity_id, batch))
     }
 }
