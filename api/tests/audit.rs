@@ -12,7 +12,11 @@ mod support;
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use support::{Cluster, lab::Lab, request};
+use support::{
+    Cluster,
+    lab::{Lab, token_in},
+    request,
+};
 
 #[tokio::test]
 async fn a_node_writes_what_it_answers_from_the_moment_a_device_is_enabled() {
@@ -86,6 +90,43 @@ async fn a_login_that_ends_in_a_refusal_is_written_down_as_one() {
     let refused = refused.unwrap_or_else(|| panic!("{text}"));
     let error = refused["error"].as_str().unwrap_or_default();
     assert!(error.contains("permission denied"), "{refused}");
+}
+
+#[tokio::test]
+async fn each_record_says_of_its_caller_what_is_true_at_its_time() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("audit.log");
+    let lab = Lab::new(1).await;
+    let device = json!({ "type": "file", "options": { "file_path": file } });
+    lab.set("sys/audit/file", device).await;
+    let caller = async |token: &str| {
+        assert_eq!(lab.ask(0, "GET kv/a", token, Value::Null).await.code(), 200);
+        let text = std::fs::read_to_string(&file).unwrap();
+        let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+        last["auth"].clone()
+    };
+    let limited = lab.token(json!({ "policies": "kv", "num_uses": 5 })).await;
+    assert_eq!(caller(&limited).await["remaining_uses"], 5);
+    assert_eq!(caller(&limited).await["remaining_uses"], 4);
+
+    // Batch tokens are not stored: nothing but their names tells them apart.
+    let role = json!({ "token_policies": "kv", "token_type": "batch" });
+    lab.role(role).await;
+    let one = lab.log_in(0).await.json();
+    // The barrier of these tests has no nonces.
+    lab.cluster.pass(1);
+    let other = lab.log_in(0).await.json();
+    assert_ne!(token_in(&one), token_in(&other));
+    let before = caller(&token_in(&one)).await;
+    let others = caller(&token_in(&other)).await;
+    assert_ne!(others["client_token"], before["client_token"]);
+
+    let entity = before["entity_id"].as_str().unwrap();
+    let more = json!({ "policies": "all" });
+    lab.set(&format!("identity/entity/id/{entity}"), more).await;
+    let after = caller(&token_in(&one)).await;
+    assert_eq!(before["policies"], json!(["default", "kv"]));
+    assert_eq!(after["policies"], json!(["all", "default", "kv"]));
 }
 
 #[tokio::test]

@@ -20,32 +20,28 @@ mod writer;
 
 use std::{
     collections::BTreeMap,
-    future::poll_fn,
     path::PathBuf,
-    pin::Pin,
     sync::{Arc, Mutex, PoisonError},
-    task::Poll,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use metrics::{counter, describe_counter};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Kept, Secret};
 use tokio::{sync::oneshot, time::timeout};
 
 pub use self::{
-    record::{Answered, Auth, Mount, Record, Wrapped, operation},
+    record::{Answered, Auth, AuthKey, Mount, Record, Wrapped, operation},
     verify::{Finding, Report, What, verify},
 };
 use self::{
-    record::{Text, Writing},
+    record::{Callers, Text, Writing},
     settings::{Settings, Target},
     sink::Sink,
     writer::{Ticket, Writer},
 };
-use crate::alarm::Alarms;
 
 /// How long a request waits for a device to take its record.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -152,7 +148,6 @@ pub struct Audit {
     /// Held while they are changed.
     changing: Mutex<()>,
     patience: Duration,
-    alarms: Alarms,
 }
 
 #[derive(Default)]
@@ -170,6 +165,7 @@ struct Running {
     /// `None`: what is stored makes no sense to this version, or there is no thread for it. It takes no records then.
     work: Option<(Settings, Writer)>,
     hasher: hash::Hasher,
+    callers: Callers,
 }
 
 impl Default for Audit {
@@ -187,7 +183,6 @@ impl Audit {
         Self {
             devices: ArcSwap::default(),
             changing: Mutex::default(),
-            alarms: Alarms::default(),
             patience,
         }
     }
@@ -271,20 +266,13 @@ impl Audit {
     }
 
     /// Returns when a device has the record, or none wants it.
-    pub(crate) async fn written(&self, mut queued: Queued) -> Result<(), AuditError> {
-        let tickets = &mut queued.tickets;
-        if !queued.is_wanted || tickets.iter_mut().any(Ticket::is_done) {
-            return Ok(());
-        }
-        // Not `any`: each device is asked.
-        let asked = tickets.iter().filter(|ticket| ticket.must_wake());
-        if asked.count() > 0 {
-            // Other requests that are ready queue their records first: a device writes them all at once.
-            tokio::task::yield_now().await;
-            tickets.iter().for_each(Ticket::wake);
-        }
-        let until = Instant::now() + self.patience;
-        if self.alarms.within(until, one_of(tickets)).await == Ok(true) {
+    pub(crate) async fn written(&self, queued: Queued) -> Result<(), AuditError> {
+        let is_written = match queued.tickets.as_slice() {
+            [] => !queued.is_wanted,
+            [only] => only.is_written().await,
+            several => Box::pin(one_of(several)).await,
+        };
+        if is_written {
             return Ok(());
         }
         counter!("strongroom.refused_total", "why" => "audit").increment(1);
@@ -317,19 +305,15 @@ impl Queued {
     }
 }
 
-/// Whether one is done: known as soon as one is, or all have failed.
-fn one_of(tickets: &mut [Ticket]) -> impl Future<Output = bool> {
-    poll_fn(|context| {
-        let mut outcome = Poll::Ready(false);
-        for ticket in &mut *tickets {
-            match Pin::new(ticket).poll(context) {
-                Poll::Ready(true) => return Poll::Ready(true),
-                Poll::Ready(false) => {}
-                Poll::Pending => outcome = Poll::Pending,
-            }
+/// Whether one is written: known as soon as one is, or all have failed.
+async fn one_of(tickets: &[Ticket]) -> bool {
+    let mut all: FuturesUnordered<_> = tickets.iter().map(Ticket::is_written).collect();
+    while let Some(is_written) = all.next().await {
+        if is_written {
+            return true;
         }
-        outcome
-    })
+    }
+    false
 }
 
 /// The records of a request's beginning, for each device that wanted it: that of its answer repeats most of them.
@@ -363,7 +347,7 @@ impl Devices {
 impl Running {
     fn start(path: &str, stored: &Device, patience: Duration) -> Self {
         let work = Settings::parse(&stored.kind, &stored.options).and_then(|settings| {
-            let writer = Writer::start(path, settings.target.clone(), patience / 10);
+            let writer = Writer::start(path, settings.target.clone(), patience);
             Ok((settings, writer.map_err(|error| error.to_string())?))
         });
         if let Err(error) = &work {
@@ -374,6 +358,7 @@ impl Running {
             stored: stored.clone(),
             work: work.ok(),
             hasher: hash::Hasher::new(stored.salt.reveal()),
+            callers: Callers::default(),
         }
     }
 
@@ -381,6 +366,7 @@ impl Running {
         let (settings, _) = self.work.as_ref()?;
         Some(Writing {
             hasher: &self.hasher,
+            callers: &self.callers,
             format: &settings.format,
             headers,
         })

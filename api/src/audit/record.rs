@@ -3,10 +3,11 @@
 //! In: the facts about a request and its answer, borrowed. Out: a JSON object for one device, with that device's hashes. What is empty, 0 or
 //! `false` is left out, as Vault does it.
 
-use std::{borrow::Cow, cell::LazyCell, collections::BTreeMap, net::SocketAddr, ops::Range};
+use std::{borrow::Cow, collections::BTreeMap, net::SocketAddr, ops::Range, sync::Arc};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::HeaderMap;
+use quick_cache::sync::Cache;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -22,6 +23,9 @@ use super::{
 
 /// The data of a request, or of an answer, take at most so much of a record. What would take more is there as one hash.
 const MAX_DATA: usize = 1 << 20;
+/// Callers whose part of a record a device keeps, and the longest such part, bytes.
+const CALLERS: usize = 1024;
+const MAX_CALLER: usize = 2048;
 
 /// A request.
 #[derive(Clone, Copy, Default)]
@@ -46,6 +50,8 @@ pub struct Record<'a> {
     pub client_token: &'a str,
     /// Whose request it is. `None`: nobody's, or the token is not valid.
     pub auth: Option<Auth<'a>>,
+    /// Given where `auth` is that of `client_token`: the same key stands for the same `auth`.
+    pub auth_key: Option<&'a AuthKey>,
     /// Whether policies allow it; `None`: that was not asked.
     pub allowed: Option<bool>,
     /// The policies that allow it.
@@ -59,6 +65,9 @@ pub struct Record<'a> {
     /// Why it is refused, if that is already known.
     pub error: &'a str,
 }
+
+/// A token's name in storage, the log index of its last write, and that of the last change of rights.
+pub type AuthKey = (Arc<str>, u64, u64);
 
 /// A token: whose request it is, or what a login gives.
 #[derive(Clone, Copy, Default)]
@@ -160,14 +169,14 @@ pub fn operation(operation: Operation, creates: bool) -> &'static str {
 }
 
 /// What Vault counts clients by: the entity, or for a token without one its policies.
-fn client_id<'a>(auth: &Auth<'a>) -> Cow<'a, str> {
+fn client_id(auth: &Auth<'_>) -> String {
     if !auth.entity_id.is_empty() {
         return auth.entity_id.into();
     }
     let mut policies: Vec<_> = auth.policies.iter().map(String::as_str).collect();
     policies.sort_unstable();
     let text = [&policies.join("\x7f"), "\0root", auth.namespace].concat();
-    BASE64_STANDARD.encode(Sha256::digest(text)).into()
+    BASE64_STANDARD.encode(Sha256::digest(text))
 }
 
 impl<'a> Record<'a> {
@@ -186,9 +195,27 @@ impl<'a> Record<'a> {
 /// Writes records as one device wants them.
 pub(super) struct Writing<'d> {
     pub(super) hasher: &'d Hasher,
+    pub(super) callers: &'d Callers,
     pub(super) format: &'d Format,
     /// Names in lower case.
     pub(super) headers: &'d BTreeMap<String, Header>,
+}
+
+/// What one device writes of the callers that it has seen lately. No token is in there: a device that does not hash keeps nothing.
+pub(super) struct Callers(Cache<AuthKey, Arc<Caller>>);
+
+impl Default for Callers {
+    fn default() -> Self {
+        Self(Cache::new(CALLERS))
+    }
+}
+
+/// What is the same in all records of a token's requests.
+struct Caller {
+    /// Of `auth`.
+    fields: Vec<u8>,
+    client_id: String,
+    known: Known,
 }
 
 /// A record as one device gets it.
@@ -226,14 +253,23 @@ impl Writing<'_> {
                 "request"
             };
             out.text("type", kind);
-            // Of a login, whose it turned out to be.
-            let auth = record.auth.or(answer.and_then(|answer| answer.auth));
             let first = first.and_then(Text::caller_and_request);
-            let known = LazyCell::new(|| self.known(&auth.unwrap_or_default()));
+            let known = record.auth.as_ref().filter(|_| first.is_none());
+            let known = known.map(|auth| self.caller(auth, record.auth_key));
             out.object("auth", |out| {
-                caller = out.part(|out| match first {
-                    Some((caller, _)) if record.auth.is_some() => out.0.extend_from_slice(caller),
-                    Some(_) | None => self.caller(out, record, auth.as_ref(), &known),
+                caller = out.part(|out| match (&known, first) {
+                    (Some(known), _) => out.0.extend_from_slice(&known.fields),
+                    (None, Some((caller, _))) if record.auth.is_some() => {
+                        out.0.extend_from_slice(caller);
+                    }
+                    // Of a login, whose it turned out to be.
+                    (None, _) => match answer.and_then(|answer| answer.auth.as_ref()) {
+                        Some(auth) => {
+                            self.auth(out, auth, &self.known(auth));
+                            out.flag("entity_created", auth.entity_created);
+                        }
+                        None => out.text("token_type", "default"),
+                    },
                 });
                 if let Some(allowed) = record.allowed {
                     out.object("policy_results", |out| {
@@ -244,7 +280,7 @@ impl Writing<'_> {
             out.object("request", |out| {
                 request = out.part(|out| match first {
                     Some((_, request)) => out.0.extend_from_slice(request),
-                    None => self.request(out, record, &known),
+                    None => self.request(out, record, known.as_deref()),
                 });
             });
             if let Some(answer) = answer {
@@ -259,33 +295,41 @@ impl Writing<'_> {
         }
     }
 
-    fn caller(
-        &self,
-        out: &mut Object<'_>,
-        record: &Record<'_>,
-        auth: Option<&Auth<'_>>,
-        known: &Known<'_>,
-    ) {
-        self.auth(out, auth, known);
-        if let Some(auth) = auth {
-            let uses = if record.auth.is_some() { auth.uses } else { 0 };
-            out.number("remaining_uses", uses);
-            out.flag("entity_created", auth.entity_created);
+    fn caller(&self, auth: &Auth<'_>, key: Option<&AuthKey>) -> Arc<Caller> {
+        let key = key.filter(|_| !self.format.raw);
+        if let Some(caller) = key.and_then(|key| self.callers.0.get(key)) {
+            return caller;
         }
+        let known = self.known(auth);
+        let mut fields = Vec::with_capacity(512);
+        // As they stand at the beginning of an object.
+        fields.push(b'{');
+        let out = &mut Object(&mut fields);
+        self.auth(out, auth, &known);
+        out.number("remaining_uses", auth.uses);
+        out.flag("entity_created", auth.entity_created);
+        fields.remove(0);
+        let caller = Arc::new(Caller {
+            fields,
+            client_id: client_id(auth),
+            known,
+        });
+        if let Some(key) = key.filter(|_| caller.fields.len() <= MAX_CALLER) {
+            self.callers.0.insert(key.clone(), Arc::clone(&caller));
+        }
+        caller
     }
 
-    fn request(&self, out: &mut Object<'_>, record: &Record<'_>, known: &Known<'_>) {
+    fn request(&self, out: &mut Object<'_>, record: &Record<'_>, caller: Option<&Caller>) {
         out.text("id", record.id);
-        if let Some(auth) = &record.auth {
-            out.text("client_id", &client_id(auth));
+        if let Some(caller) = caller {
+            out.text("client_id", &caller.client_id);
         }
         out.text("operation", record.operation);
         let mount = record.mount.unwrap_or_default();
         mounted(out, &mount, record.namespace, "mount_running_version");
-        if record
-            .auth
-            .is_some_and(|auth| auth.client_token == record.client_token)
-        {
+        let is_shown = |auth: Auth<'_>| auth.client_token == record.client_token;
+        if let Some(Caller { known, .. }) = caller.filter(|_| record.auth.is_some_and(is_shown)) {
             out.text("client_token", &known.token);
             out.text("client_token_accessor", &known.accessor);
         } else {
@@ -321,7 +365,7 @@ impl Writing<'_> {
     fn response(&self, out: &mut Object<'_>, record: &Record<'_>, answer: &Answered<'_>) {
         if let (Some(auth), None) = (&answer.auth, &answer.wrapped) {
             out.object("auth", |out| {
-                self.auth(out, Some(auth), &self.known(auth));
+                self.auth(out, auth, &self.known(auth));
                 out.number("num_uses", auth.uses);
             });
         }
@@ -364,11 +408,7 @@ impl Writing<'_> {
         out.texts("warnings", answer.warnings);
     }
 
-    fn auth(&self, out: &mut Object<'_>, auth: Option<&Auth<'_>>, known: &Known<'_>) {
-        let Some(auth) = auth else {
-            out.text("token_type", "default");
-            return;
-        };
+    fn auth(&self, out: &mut Object<'_>, auth: &Auth<'_>, known: &Known) {
         out.text("client_token", &known.token);
         out.text("accessor", &known.accessor);
         out.text("display_name", auth.display_name);
@@ -424,10 +464,10 @@ impl Writing<'_> {
         }
     }
 
-    fn known<'a>(&self, auth: &Auth<'a>) -> Known<'a> {
+    fn known(&self, auth: &Auth<'_>) -> Known {
         Known {
-            token: self.secret(auth.client_token),
-            accessor: self.accessor(auth.accessor),
+            token: self.secret(auth.client_token).into_owned(),
+            accessor: self.accessor(auth.accessor).into_owned(),
         }
     }
 
@@ -448,9 +488,9 @@ impl Writing<'_> {
 }
 
 /// A token and its accessor, hashed once for all the places where they stand.
-struct Known<'a> {
-    token: Cow<'a, str>,
-    accessor: Cow<'a, str>,
+struct Known {
+    token: String,
+    accessor: String,
 }
 
 fn mounted(out: &mut Object<'_>, mount: &Mount<'_>, namespace: &str, version: &str) {

@@ -262,7 +262,7 @@ async fn a_full_queue_takes_no_more_and_loses_nothing_that_it_has_taken() {
         path: pipe.clone(),
         mode: None,
     };
-    let writer = Writer::start("pipe", target, Duration::from_millis(50)).unwrap();
+    let writer = Writer::start("pipe", target, Duration::from_secs(10)).unwrap();
     let record = format!(r#"{{"path":"{}"}}"#, "a".repeat(1 << 20));
     let mut tickets = Vec::new();
     for _ in 0..40 {
@@ -270,17 +270,20 @@ async fn a_full_queue_takes_no_more_and_loses_nothing_that_it_has_taken() {
     }
     assert_eq!(tickets.len(), 32);
     let reader = std::thread::spawn(|| check(&[pipe]));
-    assert!(!join_all(tickets).await.contains(&false));
+    assert!(
+        !join_all(tickets.iter().map(Ticket::is_written))
+            .await
+            .contains(&false)
+    );
     let again = writer.write(br#"{"path":"b"}"#).await.unwrap();
-    again.wake();
-    assert!(again.await);
+    assert!(again.is_written().await);
     drop(writer);
     let report = reader.join().unwrap();
     assert!(report.is_whole() && report.records == 33, "{report}");
 }
 
 #[tokio::test]
-async fn who_was_to_wake_the_device_does_so_even_if_its_client_goes() {
+async fn a_batch_is_written_although_the_client_that_began_it_has_gone() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
     let audit = Audit {
@@ -324,4 +327,29 @@ async fn a_device_that_came_meanwhile_gets_the_answer_with_its_own_hashes() {
     written.await.unwrap();
     let line = fs::read_to_string(&new).unwrap();
     assert!(line.contains(&device.hash("token")), "{line}");
+}
+
+#[tokio::test]
+async fn a_device_that_was_given_up_is_waited_for_again_and_loses_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = folder.path().join("pipe");
+    let made = std::process::Command::new("mkfifo").arg(&pipe).status();
+    assert!(made.unwrap().success());
+    let target = Target::File {
+        path: pipe.clone(),
+        mode: None,
+    };
+    let writer = Writer::start("pipe", target, Duration::from_secs(2)).unwrap();
+    let queue = async || writer.write(br#"{"path":"a"}"#).await.unwrap();
+    // The thread hangs in the first, and the second stays in the queue.
+    let first = queue().await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
+    let second = queue().await;
+    assert!(!first.is_written().await && !second.is_written().await);
+    let third = queue().await;
+    let reader = std::thread::spawn(|| check(&[pipe]));
+    assert!(third.is_written().await);
+    drop(writer);
+    let report = reader.join().unwrap();
+    assert!(report.is_whole() && report.records == 3, "{report}");
 }

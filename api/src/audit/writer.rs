@@ -1,77 +1,75 @@
-//! A device's queue, and the thread that writes what is in it: everything that waits, at once.
+//! A device's queue, and the thread that writes what is in it.
+//!
+//! Records that come together form a *batch*. A task for each batch wakes the thread, keeps the time, and tells those who wait: none of
+//! that is done for every request, or left undone when a client goes away.
 //!
 //! Invariants
 //! - The queue is bounded by the bytes in it.
 //! - A device that takes nothing any more holds up nobody for longer than one patience.
-//! - Queuing does not wake the thread, so that one waking serves many. Who waits for a record, or stops caring for it, sees to that.
 
 use std::{
+    collections::VecDeque,
     io, mem,
-    pin::Pin,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::{Context, Poll, ready},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread::{self, Thread},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use metrics::counter;
 use tokio::{
-    sync::{Notify, oneshot},
-    time::timeout,
+    sync::{Notify, SetOnce, oneshot},
+    time::{timeout, timeout_at},
 };
 
 use super::{settings::Target, sink::Sink};
 
 /// Bytes that may wait: a hundred times what a full batch has, and a few records of the largest size.
 const ROOM: usize = 32 << 20;
-/// Bytes that are written at once, if so much waits; and that a buffer keeps when it is empty.
+/// With so many bytes a batch is full; a buffer keeps twice as many when it is empty.
 pub(super) const BATCH: usize = 256 << 10;
-/// What a job takes besides its record, bytes, generously.
+/// What a record takes besides its text, bytes, generously.
 const OVERHEAD: usize = 256;
+/// For this part of the patience a batch takes more records, and room is waited for.
+const SHORT: u32 = 10;
 
 /// The near end of a device. The thread ends, after its last line, when this is dropped.
 pub(super) struct Writer {
     shared: Arc<Shared>,
     thread: Thread,
-    /// For room.
+    /// For a batch, from its first record on.
     patience: Duration,
 }
 
 #[derive(Default)]
 struct Shared {
     queue: Mutex<Queue>,
-    /// Told when jobs have left the queue.
+    /// Told when a batch has left the queue.
     room: Notify,
-    /// Somebody wakes the thread, or has, and it has not looked at the queue since.
-    is_called: AtomicBool,
 }
 
 #[derive(Default)]
 struct Queue {
-    waiting: Jobs,
-    /// Bytes of the jobs that wait or are being carried out.
+    waiting: VecDeque<Batch>,
+    /// Bytes of the batches that wait or are being written.
     held: usize,
+    /// An empty buffer for the next batch.
+    spare: Vec<u8>,
     /// Somebody has waited for room in vain, and nothing was written since.
     is_stuck: bool,
     is_closed: bool,
 }
 
-#[derive(Default)]
-struct Jobs {
-    /// Their records, one behind the other.
+struct Batch {
+    began: Instant,
+    /// Its records, one behind the other.
     text: Vec<u8>,
-    /// Each is answered when it is done, and dropped when it cannot be.
-    list: Vec<(What, oneshot::Sender<()>)>,
-}
-
-#[derive(Clone, Copy)]
-enum What {
-    /// The next so many bytes of the text.
-    Write(usize),
-    Reopen,
+    lengths: Vec<usize>,
+    /// It has none, and the file or connection is opened anew: that may block, and records that are written must not wait for it.
+    reopens: bool,
+    /// Tells its task how many of them are written.
+    done: oneshot::Sender<usize>,
+    /// The same as the task tells it; 0 if it took too long.
+    written: Arc<SetOnce<usize>>,
 }
 
 impl Shared {
@@ -80,54 +78,17 @@ impl Shared {
     }
 }
 
-/// A job in a queue. Dropped before it has an outcome, it wakes the thread.
+/// A record in a queue. It is written whether somebody waits for that or not.
 pub(super) struct Ticket {
-    done: oneshot::Receiver<()>,
-    outcome: Option<bool>,
-    shared: Arc<Shared>,
-    thread: Thread,
+    written: Arc<SetOnce<usize>>,
+    /// Records before it in its batch.
+    behind: usize,
 }
 
 impl Ticket {
-    /// Whether nobody else is going to wake the thread for this job: then the caller must.
-    pub(super) fn must_wake(&self) -> bool {
-        self.outcome.is_none() && !self.shared.is_called.swap(true, Ordering::SeqCst)
-    }
-
-    pub(super) fn wake(&self) {
-        self.thread.unpark();
-    }
-
-    /// Whether the job is done already.
-    pub(super) fn is_done(&mut self) -> bool {
-        if self.outcome.is_none() {
-            self.outcome = match self.done.try_recv() {
-                Ok(()) => Some(true),
-                Err(oneshot::error::TryRecvError::Closed) => Some(false),
-                Err(oneshot::error::TryRecvError::Empty) => None,
-            };
-        }
-        self.outcome == Some(true)
-    }
-}
-
-/// Whether the job was done; it may be asked again.
-impl Future for Ticket {
-    type Output = bool;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<bool> {
-        if self.outcome.is_none() {
-            self.outcome = Some(ready!(Pin::new(&mut self.done).poll(context)).is_ok());
-        }
-        Poll::Ready(self.outcome == Some(true))
-    }
-}
-
-impl Drop for Ticket {
-    fn drop(&mut self) {
-        if self.outcome.is_none() {
-            self.wake();
-        }
+    /// Whether the device has taken the record within its patience.
+    pub(super) async fn is_written(&self) -> bool {
+        *self.written.wait().await > self.behind
     }
 }
 
@@ -153,7 +114,10 @@ impl Writer {
 
     /// Puts a record into the queue; `None`: there is no room.
     pub(super) async fn write(&self, record: &[u8]) -> Option<Ticket> {
-        let ticket = self.send(What::Write(record.len()), record).await;
+        let ticket = match self.try_write(record) {
+            Some(ticket) => Some(ticket),
+            None => Box::pin(self.write_in_turn(record)).await,
+        };
         if ticket.is_none() {
             missed(1);
         }
@@ -162,57 +126,90 @@ impl Writer {
 
     /// Opens the file or connection anew, behind what is in the queue.
     pub(super) async fn reopen(&self) {
-        if let Some(ticket) = self.send(What::Reopen, &[]).await {
-            ticket.wake();
-            // Whether it worked is in the log, and the next record tries again.
-            let _ = timeout(self.patience, ticket).await;
-        }
+        let done = {
+            let mut queue = self.shared.queue();
+            // Not one more for every signal: the queue is bounded.
+            if let Some(last) = queue.waiting.back().filter(|last| last.reopens) {
+                Arc::clone(&last.written)
+            } else {
+                let mut batch = self.batch(Vec::new());
+                batch.reopens = true;
+                let done = Arc::clone(&batch.written);
+                queue.waiting.push_back(batch);
+                done
+            }
+        };
+        // Whether it worked is in the log, and the next record tries again.
+        let _ = timeout(self.patience / SHORT, done.wait()).await;
     }
 
-    async fn send(&self, what: What, record: &[u8]) -> Option<Ticket> {
-        if let Some(ticket) = self.try_send(what, record) {
-            return Some(ticket);
-        }
+    async fn write_in_turn(&self, record: &[u8]) -> Option<Ticket> {
         if self.shared.queue().is_stuck {
             return None;
         }
-        let in_turn = self.send_in_turn(what, record);
-        let ticket = Box::pin(timeout(self.patience, in_turn)).await.ok();
+        let in_turn = async {
+            loop {
+                let room = self.shared.room.notified();
+                if let Some(ticket) = self.try_write(record) {
+                    return ticket;
+                }
+                room.await;
+            }
+        };
+        let ticket = timeout(self.patience / SHORT, in_turn).await.ok();
         if ticket.is_none() {
             self.shared.queue().is_stuck = true;
         }
         ticket
     }
 
-    async fn send_in_turn(&self, what: What, record: &[u8]) -> Ticket {
-        loop {
-            let room = self.shared.room.notified();
-            if let Some(ticket) = self.try_send(what, record) {
-                return ticket;
-            }
-            // It may be full of records that nobody waits for yet.
-            self.thread.unpark();
-            room.await;
-        }
-    }
-
-    fn try_send(&self, what: What, record: &[u8]) -> Option<Ticket> {
-        let (answer, done) = oneshot::channel();
+    fn try_write(&self, record: &[u8]) -> Option<Ticket> {
         let mut queue = self.shared.queue();
         // The last one may be of any size, or small records would keep a large one out.
         if queue.held >= ROOM {
             return None;
         }
         queue.held += record.len() + OVERHEAD;
-        queue.waiting.text.extend_from_slice(record);
-        queue.waiting.list.push((what, answer));
-        drop(queue);
-        Some(Ticket {
+        let takes_more = |last: &Batch| {
+            !last.reopens && last.text.len() < BATCH && last.began.elapsed() < self.patience / SHORT
+        };
+        if !queue.waiting.back().is_some_and(takes_more) {
+            let batch = self.batch(mem::take(&mut queue.spare));
+            queue.waiting.push_back(batch);
+        }
+        let batch = queue.waiting.back_mut()?;
+        let behind = batch.lengths.len();
+        batch.text.extend_from_slice(record);
+        batch.lengths.push(record.len());
+        let written = Arc::clone(&batch.written);
+        Some(Ticket { written, behind })
+    }
+
+    /// An empty batch, with its task. To be queued under the lock that is held now: the thread is woken once.
+    fn batch(&self, text: Vec<u8>) -> Batch {
+        let (done, outcome) = oneshot::channel();
+        let batch = Batch {
+            began: Instant::now(),
+            text,
+            lengths: Vec::with_capacity(64),
+            reopens: false,
             done,
-            outcome: None,
-            shared: Arc::clone(&self.shared),
-            thread: self.thread.clone(),
-        })
+            written: Arc::default(),
+        };
+        let (thread, written) = (self.thread.clone(), Arc::clone(&batch.written));
+        let until = batch.began + self.patience;
+        tokio::spawn(async move {
+            // Other requests that are ready add their records first.
+            tokio::task::yield_now().await;
+            thread.unpark();
+            let count = match timeout_at(until.into(), outcome).await {
+                Ok(Ok(count)) => count,
+                Ok(Err(_)) | Err(_) => 0,
+            };
+            // Nobody else sets it.
+            let _ = written.set(count);
+        });
+        batch
     }
 }
 
@@ -239,81 +236,52 @@ struct Work {
 
 impl Work {
     fn run(mut self) {
-        let mut jobs = Jobs::default();
-        while self.take(&mut jobs) {
-            self.carry_out(&mut jobs);
-            jobs.text.clear();
-            jobs.text.shrink_to(BATCH);
-            jobs.list.shrink_to(BATCH / OVERHEAD);
+        while let Some(batch) = self.take() {
+            let written = if batch.reopens {
+                let result = self.sink.reopen();
+                self.tell(result);
+                0
+            } else {
+                self.write(&batch)
+            };
+            self.release(batch.text, batch.lengths.len());
+            // Its task may have given up.
+            let _ = batch.done.send(written);
         }
     }
 
-    /// Waits for jobs, and gives the queue the empty `jobs` for them; `false`: the writer is gone, and nothing is left.
-    fn take(&self, jobs: &mut Jobs) -> bool {
+    /// Waits for a batch; `None`: the writer is gone, and nothing is left.
+    fn take(&self) -> Option<Batch> {
         loop {
-            // First: who has found it set has queued before, and that is taken now.
-            self.shared.is_called.store(false, Ordering::SeqCst);
             let mut queue = self.shared.queue();
-            if !queue.waiting.list.is_empty() {
-                mem::swap(&mut queue.waiting, jobs);
-                return true;
-            }
-            if queue.is_closed {
-                return false;
+            if !queue.waiting.is_empty() || queue.is_closed {
+                return queue.waiting.pop_front();
             }
             drop(queue);
             thread::park();
         }
     }
 
-    fn carry_out(&mut self, jobs: &mut Jobs) {
-        let mut text = jobs.text.as_slice();
-        let (mut records, mut waiting, mut size) = (Vec::new(), Vec::new(), 0);
-        for (what, done) in jobs.list.drain(..) {
-            match what {
-                What::Write(length) => {
-                    let (record, rest) = text.split_at_checked(length).unwrap_or_default();
-                    text = rest;
-                    size += length;
-                    records.push(record);
-                    waiting.push(done);
-                    if size >= BATCH {
-                        self.write(&mut records, &mut waiting);
-                        size = 0;
-                    }
-                }
-                What::Reopen => {
-                    self.write(&mut records, &mut waiting);
-                    let result = self.sink.reopen();
-                    self.tell(result);
-                    self.release(OVERHEAD);
-                    let _ = done.send(());
-                }
-            }
-        }
-        self.write(&mut records, &mut waiting);
-    }
-
-    /// Leaves both empty.
-    fn write(&mut self, records: &mut Vec<&[u8]>, waiting: &mut Vec<oneshot::Sender<()>>) {
-        if records.is_empty() {
-            return;
-        }
-        let (written, result) = self.sink.write(records);
+    /// Gives how many of its records are written.
+    fn write(&mut self, batch: &Batch) -> usize {
+        let mut text = batch.text.as_slice();
+        let lengths = batch.lengths.iter();
+        let records = lengths.filter_map(|length| text.split_off(..*length));
+        let records: Vec<_> = records.collect();
+        let (written, result) = self.sink.write(&records);
         self.tell(result);
         missed(records.len() - written);
-        let held = records.drain(..).map(|record| record.len() + OVERHEAD);
-        self.release(held.sum());
-        for done in waiting.drain(..).take(written) {
-            // Nobody waits any more if another device was quicker.
-            let _ = done.send(());
-        }
+        written
     }
 
-    fn release(&self, bytes: usize) {
+    fn release(&self, mut text: Vec<u8>, records: usize) {
+        let bytes = text.len() + records * OVERHEAD;
+        text.clear();
+        text.shrink_to(2 * BATCH);
         let mut queue = self.shared.queue();
         queue.held = queue.held.saturating_sub(bytes);
         queue.is_stuck = false;
+        queue.spare = text;
         drop(queue);
         self.shared.room.notify_waiters();
     }

@@ -1,11 +1,11 @@
 //! Sends request and response records to the audit devices. Costs next to nothing without devices.
 
-use std::{net::SocketAddr, sync::OnceLock};
+use std::{borrow::Cow, net::SocketAddr, sync::OnceLock};
 
 use strongroom_kit::Answer;
 
 use crate::{
-    audit::{Answered, Audit, Auth, Begun, Mount, Queued, Record, Wrapped, operation},
+    audit::{Answered, Audit, Auth, AuthKey, Begun, Mount, Queued, Record, Wrapped, operation},
     http::{error::ApiError, request::ApiRequest},
     mounts,
     namespaces::Namespace,
@@ -23,7 +23,8 @@ pub(super) struct Trail<'a> {
     now_ms: u64,
     id: String,
     /// All that the caller's token has.
-    policies: Vec<String>,
+    policies: Cow<'a, [String]>,
+    auth_key: Option<AuthKey>,
     begun: OnceLock<Begun>,
 }
 
@@ -37,6 +38,19 @@ pub(super) struct Given<'a> {
     pub(super) wrapped: Option<&'a crate::http::response::Wrapped>,
     /// Why there is none.
     pub(super) error: &'a str,
+}
+
+/// Those of the token and of its entity, sorted.
+fn policies(caller: &Caller) -> Cow<'_, [String]> {
+    let own = caller.known.entry.policies.as_slice();
+    let more = caller.standing.identity_policies.as_slice();
+    if more.is_empty() && own.is_sorted_by(|one, next| one < next) {
+        return own.into();
+    }
+    let mut all = [own, more].concat();
+    all.sort_unstable();
+    all.dedup();
+    all.into()
 }
 
 impl<'a> Trail<'a> {
@@ -57,12 +71,10 @@ impl<'a> Trail<'a> {
             caller,
             now_ms,
             id: api.request_id.to_string(),
-            policies: caller.map_or_else(Vec::new, |caller| {
-                let own = caller.known.entry.policies.as_slice();
-                let mut all = [own, &caller.standing.identity_policies].concat();
-                all.sort_unstable();
-                all.dedup();
-                all
+            policies: caller.map(policies).unwrap_or_default(),
+            auth_key: caller.map(|caller| {
+                let (known, rights) = (&caller.known, caller.version().unwrap_or_default());
+                (known.id.clone(), known.mod_index, rights)
             }),
             begun: OnceLock::new(),
         })
@@ -110,6 +122,7 @@ impl<'a> Trail<'a> {
             wrap_ttl: self.api.wrap_ttl.unwrap_or_default(),
             client_token: token,
             auth,
+            auth_key: self.auth_key.as_ref(),
             mount,
             ..Record::default()
         }

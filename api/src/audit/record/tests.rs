@@ -21,6 +21,7 @@ fn write(format: &Format, record: &Record<'_>, answer: Option<&Answered<'_>>) ->
     ]);
     let writing = Writing {
         hasher: &Hasher::new("salt"),
+        callers: &Callers::default(),
         format,
         headers: &headers,
     };
@@ -32,6 +33,15 @@ fn write(format: &Format, record: &Record<'_>, answer: Option<&Answered<'_>>) ->
     let first = writing.record(&begins, None, None);
     let again = writing.record(record, answer, Some(&first)).bytes;
     assert_eq!(str::from_utf8(&again), str::from_utf8(&text));
+    let keyed = Record {
+        auth_key: Some(&AuthKey::default()),
+        ..*record
+    };
+    for _ in 0..2 {
+        assert_eq!(writing.record(&keyed, answer, None).bytes, text);
+    }
+    let is_kept = record.auth.is_some() && !format.raw;
+    assert_eq!(writing.callers.0.len(), usize::from(is_kept));
     serde_json::from_slice(&text).unwrap()
 }
 
@@ -101,6 +111,7 @@ fn again(recorded: &Value) -> [Value; 2] {
     headers.append("x-other", "four".parse().unwrap());
     let ip = text(request, "remote_address").parse::<IpAddr>().unwrap();
     let record = Record {
+        auth_key: None,
         time_ms: ms(recorded, "time"),
         id: text(request, "id"),
         operation: text(request, "operation"),
