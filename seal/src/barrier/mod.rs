@@ -15,7 +15,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use aes_gcm::{
     Aes256Gcm, KeyInit,
-    aead::{AeadInOut, Tag},
+    aead::{AeadInOut, Tag, inout::InOutBuf},
 };
 use zeroize::Zeroizing;
 
@@ -204,13 +204,14 @@ impl Barrier {
         let key = inner
             .key(parts.term)
             .ok_or(BarrierError::UnknownTerm(parts.term))?;
-        let mut plaintext = Zeroizing::new(parts.ciphertext.to_vec());
+        let mut plaintext = Zeroizing::new(vec![0; parts.ciphertext.len()]);
+        let buffers = InOutBuf::new(parts.ciphertext, &mut plaintext);
         let tag = Tag::<Aes256Gcm>::from(*parts.tag);
         key.cipher
             .decrypt_inout_detached(
                 &(*parts.nonce).into(),
                 &associated_data(parts.header, path),
-                plaintext.as_mut_slice().into(),
+                buffers.map_err(|_| BarrierError::Damaged)?,
                 &tag,
             )
             .map_err(|_| BarrierError::Damaged)?;
