@@ -31,6 +31,8 @@ BAO_PORT = 18300
 STRONGROOM_PORT = 18200
 RESTARTS = 5
 FAILOVERS = 10
+# With --scale so many times as often: two medians are compared, and they may differ by a fifth only.
+OFTEN = 5
 
 
 class Api:
@@ -430,10 +432,10 @@ def print_layers(rows):
         print(f"| {what} | {cells[0]} | {cells[1]} | {ratio:.2f} |")
 
 
-def measure_restarts(cluster, role):
+def measure_restarts(cluster, role, count=RESTARTS):
     """Milliseconds from starting the process to the first healthy answer, after an orderly stop."""
     times = []
-    for _ in range(RESTARTS):
+    for _ in range(count):
         wait_for("a leader", 30, cluster.find_leader)
         node = cluster.roles()[role]
         node.stop()
@@ -456,10 +458,10 @@ def first_write(cluster, node):
     sys.exit(f"{node.url} accepts no write")
 
 
-def measure_failovers(cluster, end_leader, again):
+def measure_failovers(cluster, end_leader, again, count=FAILOVERS):
     """Milliseconds from the leader's end to the first write that a follower accepts."""
     times = []
-    for _ in range(FAILOVERS):
+    for _ in range(count):
         wait_for("three voters", 90, lambda: cluster.voters_in_touch())
         roles = cluster.roles()
         # Connected and warm, as a client's connection is.
@@ -491,9 +493,9 @@ def measure_scale(args, cluster):
     """Prints what should not depend on the number of tokens and mounts."""
 
     def costs():
-        change = measure_failovers(cluster, lambda leader: step_down(cluster, leader), lambda _: None)
+        change = measure_failovers(cluster, lambda leader: step_down(cluster, leader), lambda _: None, OFTEN * FAILOVERS)
         memory = [node.resident_mib() for node in cluster.nodes]
-        return [statistics.median(values) for values in (change, measure_restarts(cluster, "follower"), memory)]
+        return [statistics.median(values) for values in (change, measure_restarts(cluster, "follower", OFTEN * RESTARTS), memory)]
 
     new = costs()
     # A node remembers its last 900,000 writes, whatever they were: that is not the tokens' cost.
