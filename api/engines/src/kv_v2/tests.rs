@@ -120,6 +120,7 @@ fn keys_of_earlier_builds_are_read_and_written_on() {
     store(&mount, "./versions/a.11", r#"{"n":11}"#);
     assert_eq!(version(&mount, 9), Ok(json!(9)));
     let versions = || mount.data(Read, "metadata/a", "{}").unwrap()["versions"].clone();
+    assert_eq!(versions()["9"]["created_time"], "1970-01-01T00:00:00.001Z");
     let destroyed = versions()["10"].clone();
     assert_eq!(destroyed["destroyed"], true);
     put(&mount, 12);
