@@ -102,7 +102,7 @@ pub(crate) fn store(cx: Cx<'_>, path: String) -> Result<(), Failure> {
     if cx.request.fields.is_empty() {
         return Err(Failure::bad("missing data fields"));
     }
-    let data = answer::text(&**cx.request.fields)?;
+    let data = answer::object_text(cx.request.fields)?;
     cx.store.write(path, Some(data), WRAPPED);
     Ok(())
 }

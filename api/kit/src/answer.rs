@@ -1,6 +1,9 @@
 //! A handler's return value, and how it becomes a response.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::BTreeMap,
+    io::{self, Write as _},
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -94,9 +97,23 @@ impl Answer {
 
 /// `value` as JSON.
 pub fn text(value: &impl Serialize) -> Result<Text, Failure> {
+    written(|json| Ok(serde_json::to_writer(json, value)?))
+}
+
+/// The same text as [`text`] gives. For what a client sent, whose strings may be long: `serde_json` looks at them byte by byte, which takes
+/// several times as long as encrypting them.
+pub fn value_text(value: &Value) -> Result<Text, Failure> {
+    written(|json| json.value(value))
+}
+
+/// As [`value_text`], of an object.
+pub fn object_text(fields: &Map<String, Value>) -> Result<Text, Failure> {
+    written(|json| json.object(fields))
+}
+
+fn written(write: impl FnOnce(&mut Growing) -> io::Result<()>) -> Result<Text, Failure> {
     let mut json = Growing(Zeroizing::new(Vec::with_capacity(Growing::SLACK)));
-    serde_json::to_writer(&mut json, value)
-        .map_err(|_| Failure::Internal("an answer is no JSON".to_owned()))?;
+    write(&mut json).map_err(|_| Failure::Internal("an answer is no JSON".to_owned()))?;
     Ok(json.0)
 }
 
@@ -116,6 +133,67 @@ impl Growing {
         self.0.clear();
         self.0 = larger;
     }
+
+    /// How deep it is was bounded when it was parsed.
+    fn value(&mut self, value: &Value) -> io::Result<()> {
+        match value {
+            Value::String(text) => self.string(text),
+            Value::Object(fields) => self.object(fields),
+            Value::Array(items) => {
+                self.write_all(b"[")?;
+                for (at, item) in items.iter().enumerate() {
+                    self.write_all(if at == 0 { b"" } else { b"," })?;
+                    self.value(item)?;
+                }
+                self.write_all(b"]")
+            }
+            Value::Null | Value::Bool(_) | Value::Number(_) => {
+                Ok(serde_json::to_writer(self, value)?)
+            }
+        }
+    }
+
+    fn object(&mut self, fields: &Map<String, Value>) -> io::Result<()> {
+        self.write_all(b"{")?;
+        for (at, (name, value)) in fields.iter().enumerate() {
+            self.write_all(if at == 0 { b"" } else { b"," })?;
+            self.string(name)?;
+            self.write_all(b":")?;
+            self.value(value)?;
+        }
+        self.write_all(b"}")
+    }
+
+    fn string(&mut self, text: &str) -> io::Result<()> {
+        self.write_all(b"\"")?;
+        let mut rest = text.as_bytes();
+        while let Some((plain, [byte, behind @ ..])) = rest.split_at_checked(plain_len(rest)) {
+            self.write_all(plain)?;
+            match byte {
+                b'"' | b'\\' => self.write_all(&[b'\\', *byte]),
+                b'\n' => self.write_all(br"\n"),
+                b'\r' => self.write_all(br"\r"),
+                b'\t' => self.write_all(br"\t"),
+                0x08 => self.write_all(br"\b"),
+                0x0c => self.write_all(br"\f"),
+                _ => write!(self, r"\u{byte:04x}"),
+            }?;
+            rest = behind;
+        }
+        self.write_all(rest)?;
+        self.write_all(b"\"")
+    }
+}
+
+/// How many bytes at the beginning of `text` need no escape in JSON.
+fn plain_len(text: &[u8]) -> usize {
+    let is_plain = |byte: &u8| (*byte >= b' ') & (*byte != b'"') & (*byte != b'\\');
+    let (blocks, _) = text.as_chunks::<32>();
+    // Without an early end inside a block, so that its bytes are looked at at once.
+    let all_plain = |block: &&[u8; 32]| block.iter().fold(true, |all, byte| all & is_plain(byte));
+    let whole = 32 * blocks.iter().take_while(all_plain).count();
+    let rest = text.get(whole..).unwrap_or_default();
+    whole + rest.iter().take_while(|byte| is_plain(byte)).count()
 }
 
 impl io::Write for Growing {
@@ -307,8 +385,34 @@ impl Reply for Grant {
 #[cfg(test)]
 mod tests {
     use proptest::{collection::vec, prelude::*};
+    use serde_json::{Map, Value};
+
+    fn string() -> impl Strategy<Value = String> {
+        r#"([a-z/é]{0,70}[\x00-\x20"\\\x7f]{0,2}){0,4}"#
+    }
+
+    fn value() -> impl Strategy<Value = Value> {
+        let leaf = prop_oneof![
+            Just(Value::Null),
+            any::<bool>().prop_map(Value::from),
+            any::<f64>().prop_map(Value::from),
+            string().prop_map(Value::from),
+        ];
+        leaf.prop_recursive(3, 20, 4, |inner| {
+            prop_oneof![
+                vec(inner.clone(), 0..4).prop_map(Value::from),
+                vec((string(), inner), 0..4).prop_map(|fields| Map::from_iter(fields).into()),
+            ]
+        })
+    }
 
     proptest! {
+        #[test]
+        fn what_was_sent_is_written_as_serde_json_does_it(value in value()) {
+            let text = String::from_utf8(super::value_text(&value).unwrap().to_vec());
+            prop_assert_eq!(text.unwrap(), value.to_string());
+        }
+
         #[test]
         fn a_text_is_the_same_however_often_it_has_grown(lengths in vec(0..3000_usize, 0..8)) {
             let strings: Vec<_> = lengths.iter().map(|len| "\"é".repeat(len % 7) + &"x".repeat(*len)).collect();

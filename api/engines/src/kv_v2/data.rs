@@ -182,7 +182,7 @@ pub(super) async fn put(cx: Cx<'_>, Any { path, .. }: Any<Place, Sent>) -> Resul
     if !is_secret(&path) {
         return Err(Failure::bad("missing path"));
     }
-    let data = answer::text(sent(cx)?)?;
+    let data = answer::value_text(sent(cx)?)?;
     let config = Config::of(cx).await?;
     let key = Key::find(cx, &path).await?.unwrap_or_default();
     check(cx, &config, &key)?;
@@ -208,7 +208,7 @@ pub(super) async fn patch(
     let data = match changes.as_object() {
         Some(changes) => {
             let new = Fields::from(merged(&*parse(&old)?, changes));
-            answer::text(&*new)?
+            answer::object_text(&new)?
         }
         None => answer::text(changes)?,
     };
