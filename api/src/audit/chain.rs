@@ -50,7 +50,7 @@ impl Link {
 }
 
 fn digest(text: &[u8]) -> Digits {
-    digits(&Sha256::digest(text))
+    digits(&Sha256::digest(text).into())
 }
 
 /// What a line says of itself.

@@ -5,6 +5,8 @@ use memchr::memchr2;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
+const PREFIX: &str = "hmac-sha256:";
+
 /// Keyed with a device's salt. Who has the salt can find out by trial what a hash stands for, if it is easy to guess.
 #[derive(Clone)]
 pub(super) struct Hasher(Hmac<Sha256>);
@@ -16,10 +18,13 @@ impl Hasher {
     }
 
     pub(super) fn hash(&self, secret: &[u8]) -> String {
+        [PREFIX, shown(&self.digits(secret))].concat()
+    }
+
+    fn digits(&self, secret: &[u8]) -> Digits {
         let mut mac = self.0.clone();
         mac.update(secret);
-        let digits = digits(&mac.finalize().into_bytes());
-        ["hmac-sha256:", shown(&digits)].concat()
+        digits(&mac.finalize().into_bytes().into())
     }
 }
 
@@ -63,9 +68,9 @@ pub(super) fn rewrite(
         }
         let stays = is_name || *stay.last()?;
         if let Some(hasher) = hasher.filter(|_| !stays) {
-            let hash = hasher.hash(unescaped(text, &mut space)?);
             out.push(b'"');
-            out.extend_from_slice(hash.as_bytes());
+            out.extend_from_slice(PREFIX.as_bytes());
+            out.extend_from_slice(&hasher.digits(unescaped(text, &mut space)?));
             out.push(b'"');
         } else {
             out.extend_from_slice(text);
@@ -78,11 +83,13 @@ pub(super) fn rewrite(
 /// A SHA-256 hash in hex.
 pub(super) type Digits = [u8; 64];
 
-/// Much quicker than `hex::encode`, which makes a text character by character.
-pub(super) fn digits(hash: &[u8]) -> Digits {
-    let mut digits = [b'0'; 64];
-    // It fails for other lengths only.
-    let _ = hex::encode_to_slice(hash, &mut digits);
+/// Without a table, so that many bytes are done at once: every line has two hashes or more.
+pub(super) fn digits(hash: &[u8; 32]) -> Digits {
+    let digit = |half: u8| half + if half < 10 { b'0' } else { b'a' - 10 };
+    let mut digits = [0; 64];
+    for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(hash) {
+        *pair = [digit(byte >> 4), digit(byte & 15)];
+    }
     digits
 }
 

@@ -11,7 +11,7 @@ use quick_cache::sync::Cache;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
-use strongroom_kit::{Fields, Operation};
+use strongroom_kit::{Fields, Operation, answer::object_text};
 use zeroize::Zeroizing;
 
 use super::{
@@ -221,6 +221,8 @@ struct Caller {
 /// A record as one device gets it.
 pub(super) struct Text {
     pub(super) bytes: Vec<u8>,
+    /// Where the value of `time` is.
+    time: Range<usize>,
     /// Where the fields are that say whose request it is.
     caller: Range<usize>,
     /// Where the fields of `request` are.
@@ -244,15 +246,20 @@ impl Writing<'_> {
     ) -> Text {
         let mut bytes = Vec::with_capacity(2048);
         bytes.extend_from_slice(self.format.prefix.as_bytes());
-        let (mut caller, mut request) = (0..0, 0..0);
+        let (mut time_at, mut caller, mut request) = (0..0, 0..0, 0..0);
         object(&mut bytes, |out| {
-            out.text("time", &time(record.time_ms));
+            out.name("time");
+            // Both records have the time at which the request came.
+            time_at = match first.and_then(|first| first.bytes.get(first.time.clone())) {
+                Some(time) => out.part(|out| out.0.extend_from_slice(time)),
+                None => out.part(|out| out.quoted(&time(record.time_ms))),
+            };
             let kind = if answer.is_some() {
                 "response"
             } else {
                 "request"
             };
-            out.text("type", kind);
+            out.word("type", kind);
             let first = first.and_then(Text::caller_and_request);
             let known = record.auth.as_ref().filter(|_| first.is_none());
             let known = known.map(|auth| self.caller(auth, record.auth_key));
@@ -290,6 +297,7 @@ impl Writing<'_> {
         });
         Text {
             bytes,
+            time: time_at,
             caller,
             request,
         }
@@ -349,7 +357,7 @@ impl Writing<'_> {
         out.text("path", record.path);
         if let Some(fields) = record.fields.filter(|fields| !fields.is_empty()) {
             // A map of JSON values is always one.
-            let json = Zeroizing::new(serde_json::to_vec(&**fields).unwrap_or_default());
+            let json = object_text(fields).unwrap_or_default();
             self.data(out, &json, mount.plain_request_keys);
         }
         if let Some(client) = record.client {
@@ -503,7 +511,7 @@ fn mounted(out: &mut Object<'_>, mount: &Mount<'_>, namespace: &str, version: &s
     out.text(version, mount.version);
     let local = mount.path.strip_prefix(namespace);
     let is_auth = local.is_some_and(|path| path.starts_with("auth/"));
-    out.text("mount_class", if is_auth { "auth" } else { "secret" });
+    out.word("mount_class", if is_auth { "auth" } else { "secret" });
 }
 
 fn allowed_by(out: &mut Object<'_>, allowed: bool, policies: &[String]) {
@@ -574,16 +582,31 @@ impl Object<'_> {
         let _ = serde_json::to_writer(&mut *self.0, value);
     }
 
+    #[inline(always)]
     fn text(&mut self, name: &str, text: &str) {
-        if text.is_empty() {
-            return;
+        if !text.is_empty() {
+            self.name(name);
+            self.quoted(text);
         }
+    }
+
+    /// `word` needs no escapes.
+    #[inline(always)]
+    fn word(&mut self, name: &str, word: &'static str) {
+        self.name(name);
+        self.0.push(b'"');
+        self.0.extend_from_slice(word.as_bytes());
+        self.0.push(b'"');
+    }
+
+    fn quoted(&mut self, text: &str) {
         // Without an early end, so that many bytes are looked at at once.
         let is_plain = |all, byte| all & (byte >= b' ') & (byte != b'"') & (byte != b'\\');
         if !text.bytes().fold(true, is_plain) {
-            return self.value(name, &text);
+            // Writing to a `Vec` cannot fail.
+            let _ = serde_json::to_writer(&mut *self.0, text);
+            return;
         }
-        self.name(name);
         self.0.push(b'"');
         self.0.extend_from_slice(text.as_bytes());
         self.0.push(b'"');
