@@ -807,7 +807,10 @@ impl Finish<'_> {
             // What it has written, wrong passwords for one, is kept all the same.
             (Some(failure), _) => failure.into_answer(false),
             (None, Some(wrapped)) => response::Answer::wrapped(wrapped)?,
-            (None, None) => response::Answer::of(answer, &id)?,
+            (None, None) if batch.changes() || self.trail.is_some() => {
+                response::Answer::of(answer, &id)?
+            }
+            (None, None) => response::Answer::taking(answer, &id)?,
         };
         let done = if batch.changes() {
             // Who deletes the namespace clears away what is in it, and would miss this.

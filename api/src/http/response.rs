@@ -1,6 +1,9 @@
 //! Answers: Vault's envelope, its variants and its headers.
 
 use std::{
+    array,
+    convert::Infallible,
+    mem,
     pin::Pin,
     task::{Context, Poll},
 };
@@ -11,7 +14,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::Full;
 use serde::Serialize;
 use serde_json::{Map, Value};
-use strongroom_kit::{self as kit, Envelope, Secret, answer::text};
+use strongroom_kit::{self as kit, Envelope, Secret, Text, answer::text};
 use zeroize::Zeroizing;
 
 use super::error::ApiError;
@@ -31,6 +34,8 @@ const PLAIN: [&[u8]; 3] = [
     br#"","lease_id":"","renewable":false,"lease_duration":0,"data":"#,
     b",\"wrap_info\":null,\"warnings\":null,\"auth\":null}\n",
 ];
+/// From so many bytes on, copying data costs more than sending a body in parts.
+const LONG: usize = 8 << 10;
 const ID_LEN: usize = uuid::fmt::Hyphenated::LENGTH;
 
 /// A serialisable struct as the object it is in JSON.
@@ -132,48 +137,60 @@ impl Answer {
 
     /// What a client gets.
     pub(crate) fn of(answer: &kit::Answer, request_id: &str) -> Result<Self, ApiError> {
-        let status = match answer.status {
-            Some(status) => StatusCode::from_u16(status)
-                .map_err(|_| ApiError::Internal("no such status".to_owned()))?,
-            None => StatusCode::OK,
-        };
         let says_nothing = answer.data.is_none()
             && answer.auth.is_none()
             && answer.warnings.is_empty()
             && answer.lease_id.is_empty();
         if says_nothing {
-            let status = answer.status.map_or(StatusCode::NO_CONTENT, |_| status);
-            let mut finished = Self::empty(status);
-            finished.add(&answer.headers)?;
-            return Ok(finished);
+            return Self::head(answer, StatusCode::NO_CONTENT);
         }
-        let mut finished = Self::empty(status);
-        finished.add(&answer.headers)?;
+        let mut finished = Self::head(answer, StatusCode::OK)?;
         finished.body = match (answer.envelope, &answer.data) {
             (Envelope::None, Some(data)) => [data.as_slice(), b"\n"].concat().into(),
             (Envelope::Raw(kind), Some(data)) => {
                 finished.header(header::CONTENT_TYPE, HeaderValue::from_static(kind));
                 Bytes::copy_from_slice(data)
             }
-            _ => enveloped(answer, request_id, None)?.into(),
+            _ => enveloped(answer, request_id, None)?.0.into(),
         };
         Ok(finished)
+    }
+
+    /// As [`Answer::of`], for an answer that is only sent, not remembered or wrapped: long data are taken out of it instead of copied.
+    pub(crate) fn taking(answer: &mut kit::Answer, request_id: &str) -> Result<Self, ApiError> {
+        let is_long = |data: &&mut Text| data.len() >= LONG && answer.envelope == Envelope::Usual;
+        let Some(data) = answer.data.as_mut().filter(is_long).map(mem::take) else {
+            return Self::of(answer, request_id);
+        };
+        let mut finished = Self::head(answer, StatusCode::OK)?;
+        let (envelope, hole) = enveloped(answer, request_id, None)?;
+        let mut before = Bytes::from(envelope);
+        let behind = before.split_off(hole);
+        let parts = [before, Bytes::from_owner(Sent(data)), behind];
+        finished.stream = Some(Stream::new(Parts(parts.into_iter())));
+        Ok(finished)
+    }
+
+    /// Status and headers; `usual` if the answer names no status.
+    fn head(answer: &kit::Answer, usual: StatusCode) -> Result<Self, ApiError> {
+        let status = answer.status.map_or(Ok(usual), StatusCode::from_u16);
+        let status = status.map_err(|_| ApiError::Internal("no such status".to_owned()))?;
+        let mut head = Self::empty(status);
+        for (name, value) in &answer.headers {
+            let value = HeaderValue::from_str(value);
+            let value = value.map_err(|_| ApiError::Internal("no such header".to_owned()))?;
+            head.headers.append(*name, value);
+        }
+        Ok(head)
     }
 
     /// What a client gets whose answer is wrapped.
     pub(crate) fn wrapped(wrapped: &Wrapped) -> Result<Self, ApiError> {
         let mut finished = Self::empty(StatusCode::OK);
-        finished.body = enveloped(&kit::Answer::default(), "", Some(wrapped))?.into();
+        finished.body = enveloped(&kit::Answer::default(), "", Some(wrapped))?
+            .0
+            .into();
         Ok(finished)
-    }
-
-    fn add(&mut self, headers: &[(&'static str, String)]) -> Result<(), ApiError> {
-        for (name, value) in headers {
-            let value = HeaderValue::from_str(value);
-            let value = value.map_err(|_| ApiError::Internal("no such header".to_owned()))?;
-            self.headers.append(*name, value);
-        }
-        Ok(())
     }
 
     /// What is kept of the answer, for a repetition of the request: status, headers that not every answer has, body.
@@ -274,12 +291,12 @@ fn plain(body: &[u8]) -> Option<[&[u8]; 2]> {
     Some([id, rest.strip_prefix(between)?.strip_suffix(behind)?])
 }
 
-/// Vault's envelope around an answer, written by hand: reading a secret neither parses nor writes it.
+/// Vault's envelope around an answer, written by hand: reading a secret neither parses nor writes it. And where in it the data end.
 fn enveloped(
     answer: &kit::Answer,
     request_id: &str,
     wrapped: Option<&Wrapped>,
-) -> Result<Vec<u8>, ApiError> {
+) -> Result<(Vec<u8>, usize), ApiError> {
     let null: &[u8] = b"null";
     let data = answer.data.as_ref().map_or(null, |data| data.as_slice());
     let auth = answer.auth.as_ref().map_or(null, |auth| auth.as_slice());
@@ -326,7 +343,12 @@ fn enveloped(
         lease.as_bytes(),
         br#","data":"#,
         data,
-        br#","wrap_info":"#,
+    ] {
+        body.extend_from_slice(part);
+    }
+    let end = body.len();
+    for part in [
+        br#","wrap_info":"#.as_slice(),
         wrapped,
         br#","warnings":"#,
         warnings,
@@ -336,7 +358,46 @@ fn enveloped(
     ] {
         body.extend_from_slice(part);
     }
-    Ok(body)
+    Ok((body, end))
+}
+
+/// Data on their way to a client; wiped when they are sent.
+struct Sent(Text);
+
+impl AsRef<[u8]> for Sent {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Sent {
+    fn drop(&mut self) {
+        // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
+        self.0.clear();
+    }
+}
+
+/// A body in three parts, whose length is known.
+struct Parts(array::IntoIter<Bytes, 3>);
+
+impl Body for Parts {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.next().map(Frame::data).map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.as_slice().is_empty()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(self.0.as_slice().iter().map(|part| part.len() as u64).sum())
+    }
 }
 
 /// An answer's body.
@@ -381,6 +442,7 @@ impl Body for Payload {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::BodyExt as _;
     use serde_json::json;
 
     use super::*;
@@ -388,6 +450,32 @@ mod tests {
     fn body(answer: kit::Answer) -> String {
         let answer = Answer::of(&answer, "id").unwrap();
         String::from_utf8(answer.body.to_vec()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn long_data_go_out_the_same_without_a_copy() {
+        for (length, envelope, is_taken) in [
+            (10, Envelope::Usual, false),
+            (LONG, Envelope::Usual, true),
+            (LONG, Envelope::AlsoAtTop, false),
+            (LONG, Envelope::None, false),
+        ] {
+            let mut answer = kit::Answer {
+                envelope,
+                status: Some(202),
+                headers: vec![("link", "x".to_owned())],
+                ..of(&json!({ "a": "x".repeat(length) }).to_string()).warn("w")
+            };
+            let want = Answer::of(&answer, "id").unwrap();
+            let (head, body) = Answer::taking(&mut answer, "id")
+                .unwrap()
+                .into_http()
+                .into_parts();
+            assert_eq!(answer.data.unwrap().is_empty(), is_taken);
+            assert_eq!((head.status, head.headers), (want.status, want.headers));
+            assert_eq!(body.size_hint().exact(), Some(want.body.len() as u64));
+            assert_eq!(body.collect().await.unwrap().to_bytes(), want.body);
+        }
     }
 
     fn of(data: &str) -> kit::Answer {
