@@ -43,7 +43,7 @@ pub use crate::{
         plan::{Autopilot, UpgradeStatus},
         reconcile::Pace,
     },
-    net::{ALPN, IncomingStream, role::Role},
+    net::{ALPN, IncomingStream, PeerStream, ReadAhead, role::Role},
     node::{MemberStatus, Next, Options, Raft, Status, Usage, start::Transport},
     process::fail::point as fail_point,
     types::{

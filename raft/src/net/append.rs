@@ -28,7 +28,7 @@ use prost::Message;
 use tokio::time::{Instant, Sleep};
 
 use super::{
-    frame::{FIRST, Frame, Kind},
+    frame::{self, FIRST, Kind},
     peer::Connection,
     wire::{Append, AppendReply},
 };
@@ -152,18 +152,18 @@ where
                     self.lane.seq += 1;
                     self.term = request.vote.leader_id.term;
                     let seq = self.lane.seq;
-                    let body = Append::from(&request).encode_to_vec();
+                    let body = Append::from(&request);
+                    let length = body.encoded_len();
                     if self.in_flight.is_empty() {
                         self.deadline.as_mut().reset(Instant::now() + self.silence);
                     }
-                    self.in_flight.push_back((seq, body.len()));
-                    self.bytes += body.len();
-                    Pin::new(&mut *connection).start_send(Frame {
-                        kind: Kind::Append,
-                        flags: if seq == self.first { FIRST } else { 0 },
-                        seq,
-                        body: body.into(),
-                    })?;
+                    self.in_flight.push_back((seq, length));
+                    self.bytes += length;
+                    let flags = if seq == self.first { FIRST } else { 0 };
+                    // Not by way of a `Frame`, which would copy the entries once more.
+                    let buffer = connection.write_buffer_mut();
+                    frame::begin(Kind::Append, flags, seq, length, buffer)?;
+                    body.encode(buffer)?;
                 }
             }
         }

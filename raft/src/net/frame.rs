@@ -130,22 +130,31 @@ impl Encoder<Frame> for FrameCodec {
     type Error = io::Error;
 
     fn encode(&mut self, frame: Frame, dst: &mut BytesMut) -> io::Result<()> {
-        let length = HEADER + frame.body.len();
-        let Ok(prefix) = u32::try_from(length) else {
-            return Err(invalid(format!("a frame of {length} bytes")));
-        };
-        if length > MAX_FRAME {
-            return Err(invalid(format!("a frame of {length} bytes")));
-        }
-        dst.reserve(LENGTH + length);
-        dst.put_u32(prefix);
-        dst.put_u8(frame.kind.number());
-        dst.put_u8(frame.flags);
-        dst.put_u16(0);
-        dst.put_u64(frame.seq);
+        begin(frame.kind, frame.flags, frame.seq, frame.body.len(), dst)?;
         dst.extend_from_slice(&frame.body);
         Ok(())
     }
+}
+
+/// Adds the header of a frame to `dst`, and makes room for the `body` bytes that must follow.
+pub(crate) fn begin(
+    kind: Kind,
+    flags: u8,
+    seq: u64,
+    body: usize,
+    dst: &mut BytesMut,
+) -> io::Result<()> {
+    let length = HEADER + body;
+    let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= MAX_FRAME) else {
+        return Err(invalid(format!("a frame of {length} bytes")));
+    };
+    dst.reserve(LENGTH + length);
+    dst.put_u32(prefix);
+    dst.put_u8(kind.number());
+    dst.put_u8(flags);
+    dst.put_u16(0);
+    dst.put_u64(seq);
+    Ok(())
 }
 
 fn invalid(what: String) -> io::Error {

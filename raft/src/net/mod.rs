@@ -12,6 +12,7 @@ mod frame;
 mod handshakes;
 mod network;
 mod peer;
+mod read_ahead;
 pub(crate) mod role;
 mod server;
 mod snapshot;
@@ -25,4 +26,8 @@ pub(crate) use self::{
     snapshot::{Incoming, Receiver},
     wire::{Call, FailedCheck, HealthReply, ProposeCall, ProposeReply, Proposed, Reply},
 };
-pub use self::{peer::ALPN, server::IncomingStream};
+pub use self::{
+    peer::{ALPN, PeerStream},
+    read_ahead::ReadAhead,
+    server::IncomingStream,
+};

@@ -26,6 +26,7 @@ use x509_parser::{extensions::GeneralName, prelude::FromDer};
 
 use super::{
     frame::{Frame, FrameCodec, Kind},
+    read_ahead::ReadAhead,
     wire::{Hello, PROTOCOL, Purpose, Welcome},
 };
 use crate::{
@@ -42,7 +43,10 @@ use crate::{
 pub const ALPN: &str = "strongroom-raft/1";
 
 /// A framed connection after the handshake.
-pub(crate) type Connection = Framed<TlsStream<TcpStream>, FrameCodec>;
+pub(crate) type Connection = Framed<PeerStream, FrameCodec>;
+
+/// A connection between two nodes, both of which have proved who they are.
+pub type PeerStream = TlsStream<ReadAhead<TcpStream>>;
 
 /// The DNS name in node `raft_id`'s certificate.
 pub(crate) fn dns_name(cluster_id: &[u8; 16], raft_id: u64) -> String {
@@ -224,7 +228,7 @@ impl Dialer {
         &self,
         id: u64,
         alpn: &'static str,
-    ) -> Result<TlsStream<TcpStream>, DialError> {
+    ) -> Result<PeerStream, DialError> {
         let addr = self
             .directory
             .address(id)
@@ -241,6 +245,7 @@ impl Dialer {
             .map_err(|_| DialError::TimedOut(id))?
             .map_err(failed)?;
         tcp.set_nodelay(true).map_err(failed)?;
+        let tcp = ReadAhead::new(tcp);
         let tls = timeout(self.step, self.connector(alpn).connect(name, tcp))
             .await
             .map_err(|_| DialError::TimedOut(id))?

@@ -26,13 +26,16 @@ use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
 };
-use tokio_rustls::{TlsAcceptor, TlsStream};
+use tokio_rustls::TlsAcceptor;
 use tokio_util::{codec::Framed, sync::CancellationToken};
 
 use super::{
     frame::{FIRST, Frame, FrameCodec, Kind},
     handshakes::{Handshakes, Place},
-    peer::{ALPN, Connection, Directory, certificate_identity, feed, flush, frame, send},
+    peer::{
+        ALPN, Connection, Directory, PeerStream, certificate_identity, feed, flush, frame, send,
+    },
+    read_ahead::ReadAhead,
     snapshot::Receiver,
     wire::{
         Append, AppendReply, Call, CallMessage, Hello, PROTOCOL, Purpose, Reply, ReplyMessage,
@@ -64,7 +67,7 @@ pub struct IncomingStream {
     /// The member's Raft id, proved by its certificate.
     pub from: u64,
     /// The connection, after the TLS handshake.
-    pub stream: TlsStream<TcpStream>,
+    pub stream: PeerStream,
 }
 
 impl std::fmt::Debug for IncomingStream {
@@ -158,7 +161,7 @@ impl<H: Host> Server<H> {
         let handshake = async {
             // A peer speaks at once.
             timeout(self.step / 3, tcp.peek(&mut [0])).await??;
-            timeout(self.step, self.acceptor.accept(tcp)).await?
+            timeout(self.step, self.acceptor.accept(ReadAhead::new(tcp))).await?
         };
         let tls = place.hold(handshake).await?;
         let (_, session) = tls.get_ref();
@@ -206,12 +209,7 @@ impl<H: Host> Server<H> {
         token
     }
 
-    async fn pass_on(
-        &self,
-        from: u64,
-        alpn: &[u8],
-        stream: TlsStream<TcpStream>,
-    ) -> io::Result<()> {
+    async fn pass_on(&self, from: u64, alpn: &[u8], stream: PeerStream) -> io::Result<()> {
         if !self.directory.contains(from) {
             tracing::warn!(node = from, "a node that is no member was turned away");
             return Err(io::Error::other(PeerError::NotMember));

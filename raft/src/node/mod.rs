@@ -28,7 +28,6 @@ use openraft::{
     errors::{InitializeError as CoreInitializeError, RaftError},
 };
 use tokio::{sync::watch, time::timeout_at};
-use tokio_rustls::TlsStream;
 use tokio_util::task::TaskTracker;
 
 use crate::{
@@ -48,15 +47,11 @@ use crate::{
         transfer::transfer,
     },
     net::{
-        Dialer,
+        Dialer, PeerStream,
         cluster::{Cluster, known_leader},
         role::{Role, Timing, dial_leader},
     },
-    process::{
-        lock, now,
-        runtime::{TcpStream, spawn_blocking},
-        tasks::Tasks,
-    },
+    process::{lock, now, runtime::spawn_blocking, tasks::Tasks},
     reads::{ReadIndex, batcher::ProbeError, local::Reads},
     types::{
         Metrics, PeerInfo, age,
@@ -477,7 +472,7 @@ impl Raft {
         &self,
         leader: u64,
         alpn: &'static str,
-    ) -> Result<TlsStream<TcpStream>, DialError> {
+    ) -> Result<PeerStream, DialError> {
         let dialer = self.0.dialer.as_ref().ok_or(DialError::NoNetwork)?;
         dial_leader(self.watch(), leader, dialer.connect(leader, alpn)).await
     }
@@ -490,7 +485,7 @@ impl Raft {
         &self,
         member: u64,
         alpn: &'static str,
-    ) -> Result<TlsStream<TcpStream>, DialError> {
+    ) -> Result<PeerStream, DialError> {
         let dialer = self.0.dialer.as_ref().ok_or(DialError::NoNetwork)?;
         dialer.connect(member, alpn).await
     }

@@ -35,12 +35,8 @@ use strongroom_api::{
     Connection, Service,
     ports::{ForwardError, Stream},
 };
-use strongroom_raft::{IncomingStream, Raft, Role};
-use tokio::{
-    net::TcpStream,
-    sync::{mpsc, watch},
-};
-use tokio_rustls::TlsStream;
+use strongroom_raft::{IncomingStream, PeerStream, Raft, Role};
+use tokio::sync::{mpsc, watch};
 
 use crate::server::process::chain;
 
@@ -325,7 +321,7 @@ where
 }
 
 /// HTTP/2 over a connection between nodes.
-async fn speak<B>(stream: TlsStream<TcpStream>) -> Result<SendRequest<B>, String>
+async fn speak<B>(stream: PeerStream) -> Result<SendRequest<B>, String>
 where
     B: Body<Data: Send, Error: Into<Box<dyn std::error::Error + Send + Sync>>>
         + Send

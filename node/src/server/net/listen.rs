@@ -41,6 +41,7 @@ use strongroom_api::{
     alarm::{Alarm, Alarms},
     places::Places,
 };
+use strongroom_raft::ReadAhead;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -432,7 +433,7 @@ fn shown<S>(stream: &tokio_rustls::server::TlsStream<S>) -> Certificates {
 
 enum Either {
     Plain(Begun<TcpStream>),
-    Tls(Box<tokio_rustls::server::TlsStream<Begun<TcpStream>>>),
+    Tls(Box<tokio_rustls::server::TlsStream<ReadAhead<Begun<TcpStream>>>>),
 }
 
 async fn accept(listener: &TcpListener) -> Option<(TcpStream, IpAddr)> {
@@ -456,7 +457,7 @@ async fn handshake(stream: Begun<TcpStream>, acceptor: Option<TlsAcceptor>) -> O
     let Some(acceptor) = acceptor else {
         return Some(Either::Plain(stream));
     };
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(ReadAhead::new(stream))).await {
         Ok(Ok(stream)) => Some(Either::Tls(Box::new(stream))),
         Ok(Err(error)) => {
             tracing::debug!(%error, "a client's TLS handshake failed");

@@ -1,0 +1,172 @@
+//! A buffer between a socket and TLS: rustls asks for 4 KiB at a time, which makes five system calls for one record.
+//!
+//! Invariants
+//! - Memory is held only while there are bytes in it: a connection that waits costs nothing.
+//! - Short messages are not copied: nothing is read ahead before a read has filled the reader's buffer.
+
+use std::{
+    io::{self, IoSlice},
+    pin::{Pin, pin},
+    task::{Context, Poll, ready},
+};
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
+
+/// Bytes read at once: two of the longest records of TLS, nearly.
+const AHEAD: usize = 32 << 10;
+
+/// A stream that is read in pieces of up to 32 KiB while much is coming. Writes pass through.
+#[derive(Debug)]
+pub struct ReadAhead<S> {
+    stream: S,
+    held: Bytes,
+    /// The last read gave as much as was asked for.
+    expects_more: bool,
+}
+
+impl<S> ReadAhead<S> {
+    /// Nothing is read yet.
+    pub fn new(stream: S) -> Self {
+        Self {
+            stream,
+            held: Bytes::new(),
+            expects_more: false,
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for ReadAhead<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if this.held.is_empty() {
+            if !this.expects_more {
+                ready!(Pin::new(&mut this.stream).poll_read(context, into))?;
+                this.expects_more = into.remaining() == 0;
+                return Poll::Ready(Ok(()));
+            }
+            let mut piece = Vec::with_capacity(AHEAD);
+            let length = ready!(pin!(this.stream.read_buf(&mut piece)).poll(context))?;
+            this.expects_more = length == AHEAD;
+            this.held = piece.into();
+        }
+        into.put((&mut this.held).take(into.remaining()));
+        if this.held.is_empty() {
+            this.held = Bytes::new();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ReadAhead<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, bytes)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::VecDeque, task::Waker};
+
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    /// What has arrived, burst by burst; there is a pause at an empty one.
+    struct Socket {
+        bursts: VecDeque<Bytes>,
+        reads: usize,
+    }
+
+    impl AsyncRead for Socket {
+        fn poll_read(
+            mut self: Pin<&mut Self>,
+            _: &mut Context<'_>,
+            into: &mut ReadBuf<'_>,
+        ) -> Poll<io::Result<()>> {
+            match self.bursts.pop_front() {
+                Some(pause) if pause.is_empty() => return Poll::Pending,
+                Some(mut burst) => {
+                    self.reads += 1;
+                    into.put_slice(&burst.split_to(burst.len().min(into.remaining())));
+                    if !burst.is_empty() {
+                        self.bursts.push_front(burst);
+                    }
+                }
+                None => {}
+            }
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    /// Reads bursts of these lengths, `step` bytes at a time; gives how often the socket was read.
+    fn reads(lengths: &[usize], step: usize) -> usize {
+        let mut bytes = (0..251).cycle();
+        let burst = |length: &usize| bytes.by_ref().take(*length).collect();
+        let bursts: VecDeque<Bytes> = lengths.iter().map(burst).collect();
+        let sent: Vec<u8> = bursts.iter().flatten().copied().collect();
+        let mut stream = ReadAhead::new(Socket { bursts, reads: 0 });
+        let (mut got, mut room) = (Vec::new(), vec![0; step]);
+        loop {
+            let mut into = ReadBuf::new(&mut room);
+            let context = &mut Context::from_waker(Waker::noop());
+            match Pin::new(&mut stream).poll_read(context, &mut into) {
+                Poll::Pending => assert!(stream.held.is_empty() && into.filled().is_empty()),
+                Poll::Ready(_) if into.filled().is_empty() => break,
+                Poll::Ready(_) => got.extend_from_slice(into.filled()),
+            }
+        }
+        assert!(got == sent);
+        stream.stream.reads
+    }
+
+    #[test]
+    fn a_long_message_takes_few_reads() {
+        for (lengths, want) in [
+            (&[300, 0, 300][..], 2),
+            (&[17_000], 2),
+            (&[17_000, 0, 17_000], 4),
+            (&[4096 + 3 * AHEAD], 4),
+        ] {
+            assert_eq!(reads(lengths, 4096), want, "{lengths:?}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn bytes_come_as_they_were_sent(
+            lengths in vec(prop_oneof![Just(0), Just(AHEAD), 1..2 * AHEAD], 0..6),
+            step in prop_oneof![Just(AHEAD), 100..2 * AHEAD],
+        ) {
+            reads(&lengths, step);
+        }
+    }
+}
