@@ -11,6 +11,7 @@ import argparse
 import base64
 import contextlib
 import http.client
+import itertools
 import json
 import os
 import re
@@ -33,6 +34,8 @@ RESTARTS = 5
 FAILOVERS = 10
 # With --scale so many times as often: two medians are compared, and they may differ by a fifth only.
 OFTEN = 5
+# With --scale there are two more clusters of Strongroom, and none of OpenBao.
+SCALE_PORTS = (18300, 18400)
 
 
 class Api:
@@ -165,11 +168,11 @@ def slow_hsm(args, directory):
     return {"CHAOS_MODULE": lib[1], "CHAOS_CTL": str(order)}
 
 
-def strongroom_cluster(args, work):
+def strongroom_cluster(args, work, port=STRONGROOM_PORT):
     """Made by deploy/try-it, then taken over, so that both clusters are started in the same way."""
     directory = work / "strongroom"
     try_it = [str(args.repository / "deploy" / "try-it")]
-    environment = {**os.environ, "STRONGROOM_DEMO_DIR": str(directory), "STRONGROOM_DEMO_PORT": str(STRONGROOM_PORT)}
+    environment = {**os.environ, "STRONGROOM_DEMO_DIR": str(directory), "STRONGROOM_DEMO_PORT": str(port)}
     environment["STRONGROOM_DEMO_BINARY"] = str(args.binary.resolve())
     try:
         subprocess.run(try_it, check=True, env=environment, stdout=subprocess.DEVNULL)
@@ -180,7 +183,7 @@ def strongroom_cluster(args, work):
         Node(
             [str(args.binary), "server", f"-config={directory}/node-{n}/strongroom.hcl"],
             {"SOFTHSM2_CONF": f"{directory}/hsm/node-{n}.conf", **slow},
-            f"https://127.0.0.1:{STRONGROOM_PORT + 10 * n}",
+            f"https://127.0.0.1:{port + 10 * n}",
             directory / f"node-{n}" / "log",
         )
         for n in (1, 2, 3)
@@ -489,33 +492,33 @@ def mount_times(cluster, numbers):
     return times
 
 
-def measure_scale(args, cluster):
-    """Prints what should not depend on the number of tokens and mounts."""
-
-    def costs():
-        change = measure_failovers(cluster, lambda leader: step_down(cluster, leader), lambda _: None, OFTEN * FAILOVERS)
-        memory = [node.resident_mib() for node in cluster.nodes]
-        return [statistics.median(values) for values in (change, measure_restarts(cluster, "follower", OFTEN * RESTARTS), memory)]
-
-    new = costs()
+def measure_scale(args, new, used, large):
+    """Prints what should not depend on the number of tokens and mounts. The three clusters take turns, sample by sample."""
     # A node remembers its last 900,000 writes, whatever they were: that is not the tokens' cost.
     writes = 0
     while writes < args.tokens:
-        writes += load(args, cluster, cluster.find_leader(), "plain", "put", 64)["requests"]
-    few = costs()
-    what, tokens = ["", "auth/approle/login", "post", login_body(cluster, cluster.find_leader().url)], 0
+        writes += load(args, used, used.find_leader(), "plain", "put", 64)["requests"]
+    what, tokens = ["", "auth/approle/login", "post", login_body(large, large.find_leader().url)], 0
     while tokens < args.tokens:
-        result = wrk(args, cluster.find_leader(), 64, "2", what)
+        result = wrk(args, large.find_leader(), 64, "2", what)
         assert not result["failed"], result
         tokens += result["requests"]
-    many = costs()
-    times = mount_times(cluster, range(10_000))
-    for before in (new, few):
-        before.append(statistics.median(times[:50]))
-    many.append(statistics.median(times[-50:]))
+
+    def in_turns(count, samples):
+        taken = [[samples(cluster) for cluster in (new, used, large)] for _ in range(count)]
+        return [statistics.median(sum(column, [])) for column in zip(*taken)]
+
+    def change(cluster):
+        return measure_failovers(cluster, lambda leader: step_down(cluster, leader), lambda _: None, 1)
+
+    rows = {"change of leader, ms": in_turns(OFTEN * FAILOVERS, change)}
+    rows["resident memory, MiB"] = in_turns(1, lambda cluster: [node.resident_mib() for node in cluster.nodes])
+    rows["restart, ms"] = in_turns(OFTEN * RESTARTS, lambda cluster: measure_restarts(cluster, "follower", 1))
+    mount_times(large, range(10_000))
+    numbers = itertools.count(10_000)
+    rows["a new mount and its first write, ms"] = in_turns(10, lambda cluster: mount_times(cluster, itertools.islice(numbers, 5)))
     print(f"| | new | after {writes:,} writes | {tokens:,} tokens, 10,000 mounts | ratio to the second |\n|---|---|---|---|---|")
-    names = ("change of leader, ms", "restart, ms", "resident memory, MiB", "a new mount and its first write, ms")
-    for name, first, before, after in zip(names, new, few, many):
+    for name, (first, before, after) in rows.items():
         print(f"| {name} | {first:.1f} | {before:.1f} | {after:.1f} | {after / before:.2f} |")
 
 
@@ -687,7 +690,11 @@ def run(args):
     try:
         strongroom, tls = strongroom_cluster(args, work)
         clusters.append(strongroom)
-        if not args.train:
+        if args.scale:
+            for port in SCALE_PORTS:
+                (work / str(port)).mkdir()
+                clusters.append(strongroom_cluster(args, work / str(port), port)[0])
+        elif not args.train:
             bao = bao_cluster(args, work, tls)
             clusters.append(bao)
         for cluster in clusters:
@@ -698,8 +705,7 @@ def run(args):
             train(args, strongroom, work)
             return
         if args.scale:
-            bao.stop()
-            measure_scale(args, strongroom)
+            measure_scale(args, *clusters)
             return
         if args.layers:
             print_layers(measure_layers(args, strongroom, bao, work))
