@@ -50,7 +50,7 @@ fn descriptors() -> Vec<ColumnFamilyDescriptor> {
         .map(|name| {
             let mut options = Options::default();
             // All are flushed when one is full: remembered answers should not be what fills the first.
-            let buffer = if *name == CF_META { 8 << 20 } else { 16 << 20 };
+            let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
             options.set_write_buffer_size(buffer);
             options.set_level_zero_file_num_compaction_trigger(FLUSHED_FILES);
             options.set_level_zero_slowdown_writes_trigger(3 * FLUSHED_FILES);
@@ -90,8 +90,10 @@ fn table(family: &str) -> BlockBasedOptions {
     table.set_block_cache(&BLOCKS);
     // The index of every file is in memory. Keys in one folder begin alike, and so are stored as differences.
     table.set_index_block_restart_interval(16);
-    // Read by key; the remembered outcomes are read in ranges.
-    if family != CF_META {
+    if family == CF_META {
+        // Remembered outcomes are read in ranges, at a start: fewer reads then, and an eighth of the index.
+        table.set_block_size(32 << 10);
+    } else {
         table.set_bloom_filter(10.0, false);
     }
     table
@@ -101,8 +103,14 @@ fn table(family: &str) -> BlockBasedOptions {
 pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     manifest::check(path, true)?;
     let mut options = options();
-    // Table files go past the page cache: what a node writes is rarely read again soon, and new pages cost more than the disk.
-    options.set_use_direct_io_for_flush_and_compaction(has_direct_io(path));
+    // Table files go past the page cache: what a node writes is rarely read again soon, what it merges is deleted next, and new pages
+    // cost more than the disk.
+    if has_direct_io(path) {
+        options.set_use_direct_io_for_flush_and_compaction(true);
+        // The crate has no setter for it.
+        let direct = options.get_options_from_string("use_direct_io_for_compaction_reads=true");
+        options = direct.map_err(|error| open_error(path, error))?;
+    }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     DB::open_cf_descriptors(&options, path, descriptors()).map_err(|error| open_error(path, error))
@@ -157,18 +165,23 @@ pub struct DatabaseSize {
 
 /// Asks RocksDB; a number it does not give counts as 0.
 pub(crate) fn size(db: &DB) -> DatabaseSize {
-    let sum = |property: &str| {
-        let families = FAMILIES.iter();
-        families
-            .filter_map(|name| db.cf_handle(name))
-            .filter_map(|family| db.property_int_value_cf(family, property).ok().flatten())
-            .sum()
-    };
     DatabaseSize {
-        files: sum("rocksdb.total-sst-files-size"),
-        memory: sum("rocksdb.cur-size-all-mem-tables"),
-        keys: sum("rocksdb.estimate-num-keys"),
+        files: sum(db, "rocksdb.total-sst-files-size"),
+        memory: memory(db),
+        keys: sum(db, "rocksdb.estimate-num-keys"),
     }
+}
+
+/// [`DatabaseSize::memory`].
+pub(crate) fn memory(db: &DB) -> u64 {
+    sum(db, "rocksdb.cur-size-all-mem-tables")
+}
+
+fn sum(db: &DB, property: &str) -> u64 {
+    let families = FAMILIES.iter().filter_map(|name| db.cf_handle(name));
+    families
+        .filter_map(|family| db.property_int_value_cf(family, property).ok().flatten())
+        .sum()
 }
 
 /// Makes sure that the database is this node's. A new one (no format key) is claimed by the caller.

@@ -1,6 +1,7 @@
 //! When this node takes a snapshot, and how much of its log it keeps behind one.
 //!
-//! In: how far the state is, how much log there is, how far the members are. Out: snapshots, purged log, free disk.
+//! In: how far the state is, how much log there is, how far the members are. Out: snapshots, purged log, free disk; free memory when
+//! a load has ended.
 //!
 //! Invariants
 //! - What is purged is covered by a snapshot on this disk (openraft checks that as well).
@@ -39,6 +40,10 @@ const SHORTEST_GAP: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_secs(15);
 /// At most this long between two looks whether a member still needs the log before the same snapshot.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// A load has ended when fewer than [`FEW`] entries were applied in this time.
+const QUIET: Duration = Duration::from_secs(2);
+const FEW: u64 = 100;
 
 /// When a node takes a snapshot, and how much log it keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +131,7 @@ pub(crate) async fn run(
         not_before: Instant::now(),
         purged_for: None,
         purge_again: Instant::now(),
+        counted: (Instant::now(), state.applied()),
         cluster,
         vitals,
         state,
@@ -159,6 +165,8 @@ struct Task {
     /// The snapshot behind which the log was purged last, and when to look at that again.
     purged_for: Option<u64>,
     purge_again: Instant,
+    /// When entries were last counted for [`QUIET`], and the index then.
+    counted: (Instant, u64),
 }
 
 impl Task {
@@ -176,6 +184,24 @@ impl Task {
         if let Err(error) = self.log.reclaim(has_room).await {
             tracing::warn!(%error, "the disk that purged log entries took was not given back");
         }
+        // A flush that finds the disk full stops the state.
+        if self.is_quiet() && has_room {
+            let state = Arc::clone(&self.state);
+            if let Err(error) = snapshot::blocking(move || state.release_memory()).await {
+                tracing::warn!(%error, "flushing the state after a load failed");
+            }
+        }
+    }
+
+    /// `true` at most once in [`QUIET`].
+    fn is_quiet(&mut self) -> bool {
+        let (since, before) = self.counted;
+        if since.elapsed() < QUIET {
+            return false;
+        }
+        let applied = self.state.applied();
+        self.counted = (Instant::now(), applied);
+        applied.saturating_sub(before) < FEW
     }
 
     fn facts(&self) -> Facts {

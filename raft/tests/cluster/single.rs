@@ -8,7 +8,7 @@ use strongroom_raft::{
     StateError, Stores,
 };
 
-use crate::harness::{CLUSTER, check, put, solo, soon, until_ready};
+use crate::harness::{CLUSTER, Cluster, check, put, solo, soon, until_ready};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_keeps_what_it_acknowledged() {
@@ -271,4 +271,18 @@ async fn a_stopped_nodes_stores_can_be_inspected() {
         Identity::load(dir.path()).unwrap().unwrap().cluster_id,
         CLUSTER
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn memory_is_given_back_when_a_load_has_ended() {
+    let cluster = Cluster::new().await;
+    let memory = |cluster: &Cluster| cluster.nodes[0].raft.usage().state.memory;
+    let value = "x".repeat(256 << 10);
+    for number in 0..24 {
+        cluster.write(put(&format!("k{number}"), &value)).await;
+    }
+    cluster
+        .until("a flush", |cluster| memory(cluster) < 4 << 20)
+        .await;
+    cluster.shutdown().await;
 }

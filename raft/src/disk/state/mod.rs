@@ -75,6 +75,8 @@ use crate::{
 
 /// After this many applied entries the state is flushed in the background: bounds the replay after a crash.
 const FLUSH_EVERY: u64 = 30_000;
+/// Bytes. Smaller files would have the rest merged again too often.
+const WORTH_FLUSHING: u64 = 4 << 20;
 
 /// How far the state is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -473,6 +475,15 @@ impl State {
     pub(crate) fn size(&self) -> rocks::DatabaseSize {
         self.db()
             .map_or_else(|_| Default::default(), |db| rocks::size(&db))
+    }
+
+    /// Begins a flush if the memtables hold [`WORTH_FLUSHING`] bytes or more. Blocks while RocksDB has too many files to merge.
+    pub(crate) fn release_memory(&self) -> io::Result<()> {
+        let db = self.db().map_err(io::Error::other)?;
+        if rocks::memory(&db) < WORTH_FLUSHING {
+            return Ok(());
+        }
+        flush(&db, false)
     }
 
     pub(crate) fn position(&self) -> watch::Receiver<Position> {
