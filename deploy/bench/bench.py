@@ -481,6 +481,7 @@ def measure_failovers(cluster, end_leader, again, count=FAILOVERS):
 def mount_times(cluster, numbers):
     """Milliseconds for enabling each of these mounts and writing to it once, over one connection."""
     connection = http.client.HTTPSConnection(cluster.find_leader().url.removeprefix("https://"), context=cluster.api.tls)
+    connection.connect()
     times = []
     for number in numbers:
         started = time.monotonic()
@@ -675,7 +676,7 @@ def main():
     parser.add_argument("--quick", action="store_true", help="only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="also write flame graphs of the leader under load there")
     args = parser.parse_args()
-    if not (args.bao or args.train):
+    if not (args.bao or args.train or args.scale):
         parser.error("--bao is needed")
     if args.profile and not all(map(shutil.which, ("perf", "inferno-collapse-perf", "inferno-flamegraph"))):
         parser.error("--profile needs perf (package linux-perf) and inferno (`cargo install inferno`)")

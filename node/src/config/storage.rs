@@ -34,7 +34,7 @@ settings! {
     /// largest entry of the log, bytes; at most 4194304
     MAX_ENTRY_SIZE: u64 = Setting::new("max_entry_size", 1 << 20);
     /// bytes to keep free; below it the node takes no writes ([operations.md](operations.md), "A full disk"). Our own
-    DISK_RESERVE = Setting::described("disk_reserve", "2 % of the disk, 64 MiB to 1 GiB");
+    DISK_RESERVE = Setting::described("disk_reserve", "2 % of the disk, 96 MiB to 1 GiB");
     /// join without a vote; later `operator raft promote` and `demote` decide
     RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
     /// do not lead while another voter can: never chosen at a hand-over, waits 10 election time-outs before it campaigns, gives

@@ -107,6 +107,8 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     // cost more than the disk.
     if has_direct_io(path) {
         options.set_use_direct_io_for_flush_and_compaction(true);
+        // A buffer for each file that is merged, in locked memory; 2 MiB otherwise.
+        options.set_compaction_readahead_size(512 << 10);
         // The crate has no setter for it.
         let direct = options.get_options_from_string("use_direct_io_for_compaction_reads=true");
         options = direct.map_err(|error| open_error(path, error))?;
@@ -165,23 +167,18 @@ pub struct DatabaseSize {
 
 /// Asks RocksDB; a number it does not give counts as 0.
 pub(crate) fn size(db: &DB) -> DatabaseSize {
+    let sum = |property: &str| {
+        let families = FAMILIES.iter();
+        families
+            .filter_map(|name| db.cf_handle(name))
+            .filter_map(|family| db.property_int_value_cf(family, property).ok().flatten())
+            .sum()
+    };
     DatabaseSize {
-        files: sum(db, "rocksdb.total-sst-files-size"),
-        memory: memory(db),
-        keys: sum(db, "rocksdb.estimate-num-keys"),
+        files: sum("rocksdb.total-sst-files-size"),
+        memory: sum("rocksdb.cur-size-all-mem-tables"),
+        keys: sum("rocksdb.estimate-num-keys"),
     }
-}
-
-/// [`DatabaseSize::memory`].
-pub(crate) fn memory(db: &DB) -> u64 {
-    sum(db, "rocksdb.cur-size-all-mem-tables")
-}
-
-fn sum(db: &DB, property: &str) -> u64 {
-    let families = FAMILIES.iter().filter_map(|name| db.cf_handle(name));
-    families
-        .filter_map(|family| db.property_int_value_cf(family, property).ok().flatten())
-        .sum()
 }
 
 /// Makes sure that the database is this node's. A new one (no format key) is claimed by the caller.

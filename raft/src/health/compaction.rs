@@ -24,7 +24,7 @@ use crate::{
     health::vitals::{Room, Vitals},
     net::cluster::Cluster,
     process::{
-        now_ms,
+        SIMULATED, now_ms,
         runtime::{Instant, random},
     },
     types::age,
@@ -41,9 +41,11 @@ const RETRY: Duration = Duration::from_secs(15);
 /// At most this long between two looks whether a member still needs the log before the same snapshot.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
-/// A load has ended when fewer than [`FEW`] entries were applied in this time.
+/// A load has ended when the memtables have grown by less than [`LITTLE`] bytes in this time.
 const QUIET: Duration = Duration::from_secs(2);
-const FEW: u64 = 100;
+const LITTLE: u64 = 64 << 10;
+/// Bytes of memtables that are flushed then. Smaller files would have the rest merged again too often.
+const WORTH_FLUSHING: u64 = 4 << 20;
 
 /// When a node takes a snapshot, and how much log it keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -131,7 +133,7 @@ pub(crate) async fn run(
         not_before: Instant::now(),
         purged_for: None,
         purge_again: Instant::now(),
-        counted: (Instant::now(), state.applied()),
+        measured: (Instant::now(), 0),
         cluster,
         vitals,
         state,
@@ -143,6 +145,11 @@ pub(crate) async fn run(
         sleep(tick).await;
         task.tick().await;
     }
+}
+
+/// Whether memtables that had `before` bytes [`QUIET`] ago, and have `now`, are to be flushed.
+fn has_ended(before: u64, now: u64) -> bool {
+    now >= WORTH_FLUSHING && now.abs_diff(before) < LITTLE
 }
 
 /// Between once and twice `interval`.
@@ -165,8 +172,8 @@ struct Task {
     /// The snapshot behind which the log was purged last, and when to look at that again.
     purged_for: Option<u64>,
     purge_again: Instant,
-    /// When entries were last counted for [`QUIET`], and the index then.
-    counted: (Instant, u64),
+    /// When the memtables were last measured, and their bytes then.
+    measured: (Instant, u64),
 }
 
 impl Task {
@@ -184,24 +191,27 @@ impl Task {
         if let Err(error) = self.log.reclaim(has_room).await {
             tracing::warn!(%error, "the disk that purged log entries took was not given back");
         }
-        // A flush that finds the disk full stops the state.
-        if self.is_quiet() && has_room {
-            let state = Arc::clone(&self.state);
-            if let Err(error) = snapshot::blocking(move || state.release_memory()).await {
-                tracing::warn!(%error, "flushing the state after a load failed");
-            }
+        // A flush that finds the disk full stops the state; and RocksDB's threads are not simulated.
+        if has_room && !SIMULATED && self.measured.0.elapsed() >= QUIET {
+            self.release_memory().await;
         }
     }
 
-    /// `true` at most once in [`QUIET`].
-    fn is_quiet(&mut self) -> bool {
-        let (since, before) = self.counted;
-        if since.elapsed() < QUIET {
-            return false;
-        }
-        let applied = self.state.applied();
-        self.counted = (Instant::now(), applied);
-        applied.saturating_sub(before) < FEW
+    /// Has the memtables flushed if a load has ended.
+    async fn release_memory(&mut self) {
+        let (state, before) = (Arc::clone(&self.state), self.measured.1);
+        let flushed = snapshot::blocking(move || {
+            let memory = state.size().memory;
+            if has_ended(before, memory) {
+                state.begin_flush()?;
+            }
+            Ok(memory)
+        });
+        let memory = flushed.await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "flushing the state after a load failed");
+            0
+        });
+        self.measured = (Instant::now(), memory);
     }
 
     fn facts(&self) -> Facts {
@@ -419,5 +429,18 @@ mod tests {
                 .all(|wait| (interval..=interval * 2).contains(wait))
         );
         assert!(waits.windows(2).any(|two| two[0] != two[1]));
+    }
+
+    #[test]
+    fn only_much_that_has_stopped_growing_is_flushed() {
+        for (before, now, want) in [
+            (9 << 20, 9 << 20, true),
+            (9 << 20, (9 << 20) + 2048, true),
+            (1 << 20, 1 << 20, false),
+            (4 << 20, 9 << 20, false),
+            (30 << 20, 9 << 20, false),
+        ] {
+            assert_eq!(has_ended(before, now), want, "{before} {now}");
+        }
     }
 }

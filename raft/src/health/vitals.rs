@@ -71,10 +71,10 @@ pub(crate) fn room(before: Room, free: u64, reserve: u64) -> Room {
     }
 }
 
-/// Bytes to keep free on a disk of `size` bytes when the operator has not said: 2 %, at least 64 MiB (what log and
-/// state may still have to write), at most 1 GiB.
+/// Bytes to keep free on a disk of `size` bytes when the operator has not said: 2 %, at least 96 MiB (half of it takes what log and
+/// state may still have to write: full memtables are 40 MiB), at most 1 GiB.
 pub(crate) fn default_reserve(size: u64) -> u64 {
-    (size / 50).clamp(64 << 20, 1 << 30)
+    (size / 50).clamp(96 << 20, 1 << 30)
 }
 
 /// Why a proposal is refused before it is made.
@@ -272,7 +272,7 @@ mod tests {
     #[test]
     fn the_reserve_follows_the_disk_within_bounds() {
         for (size, want) in [
-            (0, 64 << 20),
+            (0, 96 << 20),
             (10 << 30, (10u64 << 30) / 50),
             (1 << 40, 1 << 30),
         ] {

@@ -75,7 +75,7 @@ pub struct Options {
     pub multiplier: u32,
     /// Largest encoded command, bytes; at most 4 MiB.
     pub max_entry_size: usize,
-    /// Bytes to keep free on the data directory's disk; `None`: 2 % of it, 64 MiB to 1 GiB.
+    /// Bytes to keep free on the data directory's disk; `None`: 2 % of it, 96 MiB to 1 GiB.
     pub min_free_disk: Option<u64>,
     /// When to take snapshots, and how much log to keep.
     pub snapshots: SnapshotOptions,

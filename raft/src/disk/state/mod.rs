@@ -75,8 +75,6 @@ use crate::{
 
 /// After this many applied entries the state is flushed in the background: bounds the replay after a crash.
 const FLUSH_EVERY: u64 = 30_000;
-/// Bytes. Smaller files would have the rest merged again too often.
-const WORTH_FLUSHING: u64 = 4 << 20;
 
 /// How far the state is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -477,12 +475,9 @@ impl State {
             .map_or_else(|_| Default::default(), |db| rocks::size(&db))
     }
 
-    /// Begins a flush if the memtables hold [`WORTH_FLUSHING`] bytes or more. Blocks while RocksDB has too many files to merge.
-    pub(crate) fn release_memory(&self) -> io::Result<()> {
+    /// Has the memtables flushed in the background. Blocks while RocksDB has too many files to merge.
+    pub(crate) fn begin_flush(&self) -> io::Result<()> {
         let db = self.db().map_err(io::Error::other)?;
-        if rocks::memory(&db) < WORTH_FLUSHING {
-            return Ok(());
-        }
         flush(&db, false)
     }
 
