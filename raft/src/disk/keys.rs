@@ -63,6 +63,7 @@ pub(crate) const META_RESTORED: &[u8] = b"restored";
 pub(crate) const META_STAGING: &[u8] = b"staging";
 
 const REQUEST_AT: u8 = b'i';
+const ANSWERS_AT: u8 = b'B';
 const ANSWER_AT: u8 = b'A';
 
 /// Name of a segment inside [`LOG_DIR`].
@@ -76,12 +77,22 @@ pub(crate) fn segment_number(name: &str) -> Option<u64> {
     (segment_file(number) == name).then_some(number)
 }
 
-/// State meta CF: request id and outcome of the command at `index`.
+/// State meta CF: request ids and outcomes of the run of commands that ends at `index`.
 pub(crate) fn request_at(index: u64) -> [u8; 9] {
     at(REQUEST_AT, index)
 }
 
-/// State meta CF: answer of the command at `index`; absent if it is empty.
+/// Sorts after every [`request_at`] and before [`META_INSTALLED`], which has the same first byte and length.
+pub(crate) fn requests_end() -> [u8; 9] {
+    request_at(1 << 62)
+}
+
+/// State meta CF: answers of the run of commands that ends at `index`; absent if all are empty.
+pub(crate) fn answers_at(index: u64) -> [u8; 9] {
+    at(ANSWERS_AT, index)
+}
+
+/// State meta CF: answer of the command at `index`, as earlier builds have written it.
 pub(crate) fn answer_at(index: u64) -> [u8; 9] {
     at(ANSWER_AT, index)
 }

@@ -173,9 +173,7 @@ impl Changes {
     }
 
     /// Ids of the batch's requests in log order, with what repetitions of them get.
-    pub(crate) fn remembered_requests(
-        &self,
-    ) -> impl Iterator<Item = (&[u8; 16], &Applied)> + Clone {
+    pub(crate) fn remembered_requests(&self) -> impl Iterator<Item = (&[u8; 16], &Applied)> {
         self.list.iter().filter_map(|change| {
             let Change::Remember { request, applied } = change else {
                 return None;

@@ -1,20 +1,22 @@
 //! Outcomes and answers of recent commands by request id: rows on disk, and an index of them in memory.
 //!
-//! On disk there is one row per command, by log index: rows are written in ascending order and leave in ranges, which
-//! costs the database least. Every command is looked up by its id before it is applied, so half of each id is in memory,
-//! with the index of its row; only a command that is a repetition (or looks like one) costs a read. An answer has a row of its own,
-//! so that a start, which reads all the others, does not read answers.
+//! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is one row per run, under its last
+//! index: rows are written in ascending order and leave in ranges, which costs the database least. Every command is looked up by its id
+//! before it is applied, so half of each id is in memory, with its log index; only a command that is a repetition (or looks like one)
+//! costs a read. The answers of a run have a row of their own, so that a start, which reads all the others, does not read answers.
 //!
 //! Invariants
-//! - Whether a row counts is for the reader to say (`apply.rs`): forgotten ones may still be here.
+//! - Whether a command counts is for the reader to say (`apply.rs`): forgotten ones may still be here.
+//! - Runs differ between nodes; what is found for a request does not.
 //! - Only rows that no later entry can remember are removed, in the batch that moves the state past them.
-//! - Opening a state does not wait for its rows to be read; the first command does.
+//! - Opening a state does not wait for its rows to be read; the first command does. If that fails, so does every look-up: who went on
+//!   without them would apply a request twice.
 
-use std::{collections::HashMap, io, sync::Arc, thread::JoinHandle};
+use std::{collections::HashMap, io, ops::RangeInclusive, sync::Arc, thread::JoinHandle};
 
 use bytes::Bytes;
 use quick_cache::DefaultHashBuilder;
-use rocksdb::{DB, WriteBatch};
+use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
 use super::{apply::REMEMBERED_ENTRIES, damaged};
 use crate::{
@@ -25,6 +27,10 @@ use crate::{
 /// Forgotten rows are removed whenever this many entries have been applied.
 const SWEEP_EVERY: u64 = 1 << 14;
 const ID: usize = 16;
+/// Bytes of a command in its run's row; see [`encode`].
+const RECORD: usize = ID + 5;
+/// Commands of a run at most: a repetition reads the answers of all.
+const LONGEST_RUN: usize = 64;
 
 /// First half of a request id → lower half of the log index of the last command with such an id. Twelve bytes without padding: there are
 /// up to a million.
@@ -38,6 +44,8 @@ pub(super) struct Outcomes {
     newest: u64,
     /// Reads the rows that were there when the state was opened.
     loading: Option<JoinHandle<io::Result<Index>>>,
+    /// Why they could not be read.
+    failed: Option<(io::ErrorKind, String)>,
 }
 
 /// No entry behind `applied` remembers a command before this index.
@@ -80,17 +88,25 @@ impl Outcomes {
             index: Index::default(),
             newest: applied,
             loading: Some(loading),
+            failed: None,
         })
     }
 
     fn loaded(&mut self) -> io::Result<&mut Index> {
         if let Some(loading) = self.loading.take() {
-            let loaded = loading.join().map_err(|_| panicked())??;
-            // What has been remembered meanwhile is newer.
-            let newer = std::mem::replace(&mut self.index, loaded);
-            self.index.extend(newer);
+            match loading.join().unwrap_or_else(|_| Err(panicked())) {
+                Ok(loaded) => {
+                    // What has been remembered meanwhile is newer.
+                    let newer = std::mem::replace(&mut self.index, loaded);
+                    self.index.extend(newer);
+                }
+                Err(error) => self.failed = Some((error.kind(), error.to_string())),
+            }
         }
-        Ok(&mut self.index)
+        match &self.failed {
+            Some((kind, why)) => Err(io::Error::new(*kind, why.clone())),
+            None => Ok(&mut self.index),
+        }
     }
 
     /// Log index of the last command with this id, or with one that begins like it; for [`get`].
@@ -119,7 +135,7 @@ impl Outcomes {
         let newest = self.newest;
         self.loaded()?
             .retain(|_, index| whole(*index, newest) >= oldest);
-        for row_at in [keys::request_at, keys::answer_at] {
+        for row_at in [keys::request_at, keys::answers_at, keys::answer_at] {
             batch.delete_range_cf(cf(db, CF_META)?, row_at(0), row_at(oldest));
         }
         Ok(())
@@ -130,19 +146,33 @@ impl Outcomes {
 pub(super) fn put<'a>(
     db: &DB,
     batch: &mut WriteBatch,
-    all: impl Iterator<Item = (&'a [u8; ID], &'a Applied)> + Clone,
+    all: impl Iterator<Item = (&'a [u8; ID], &'a Applied)>,
 ) -> io::Result<()> {
     let meta = cf(db, CF_META)?;
-    // One kind of rows after the other: RocksDB does not search for the place of a row that follows the one before.
-    for (request, applied) in all.clone() {
-        let row = encode(request, applied.outcome);
-        batch.put_cf(meta, keys::request_at(applied.index), row);
-    }
-    for (_, applied) in all {
-        let answer = applied.first_answer.as_ref();
-        if let Some(answer) = answer.filter(|answer| !answer.is_empty()) {
-            batch.put_cf(meta, keys::answer_at(applied.index), answer);
+    let all: Vec<_> = all.collect();
+    let runs = all.chunk_by(|(_, one), (_, next)| one.index + 1 == next.index);
+    let mut row = Vec::new();
+    for run in runs.flat_map(|run| run.chunks(LONGEST_RUN)) {
+        let Some((_, last)) = run.last() else {
+            continue;
+        };
+        row.clear();
+        for (request, applied) in run {
+            encode(request, applied.outcome, &mut row);
         }
+        batch.put_cf(meta, keys::request_at(last.index), &row);
+        let answers = run.iter().map(|(_, applied)| &applied.first_answer);
+        let answers = answers.map(|answer| answer.as_deref().unwrap_or_default());
+        if answers.clone().all(<[u8]>::is_empty) {
+            continue;
+        }
+        row.clear();
+        for answer in answers {
+            let len = u32::try_from(answer.len()).map_err(io::Error::other)?;
+            row.extend_from_slice(&len.to_be_bytes());
+            row.extend_from_slice(answer);
+        }
+        batch.put_cf(meta, keys::answers_at(last.index), &row);
     }
     Ok(())
 }
@@ -151,16 +181,28 @@ pub(super) fn put<'a>(
 /// whoever reads while entries are applied has to look afterwards: the answer may have gone meanwhile.
 pub(super) fn get(db: &DB, request: &[u8; ID], index: u64) -> io::Result<Option<Applied>> {
     let meta = cf(db, CF_META)?;
-    let row = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
-    let Some(found) = row(keys::request_at(index))? else {
+    let rows = runs_from(db, index, ReadOptions::default())?;
+    let Some((key, row)) = rows.item() else {
+        return rows.status().map(|()| None).map_err(io::Error::other);
+    };
+    let (indexes, records) = run(key, row)?;
+    let position = index.checked_sub(*indexes.start());
+    let position = position.and_then(|position| usize::try_from(position).ok());
+    let Some((position, record)) = position.and_then(|at| Some((at, records.get(at)?))) else {
         return Ok(None);
     };
-    let (id, outcome) = decode(&found)?;
+    let (id, outcome) = decode(record)?;
     if id != *request {
         return Ok(None);
     }
-    let answer = row(keys::answer_at(index))?;
-    let answer = answer.map_or_else(Bytes::new, |answer| Bytes::copy_from_slice(&answer));
+    let row = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
+    let answer = match row(keys::answers_at(*indexes.end()))? {
+        Some(answers) => {
+            let answer = nth_answer(&answers, position);
+            Bytes::copy_from_slice(answer.ok_or_else(|| damaged("a remembered answer"))?)
+        }
+        None => Bytes::copy_from_slice(row(keys::answer_at(index))?.as_deref().unwrap_or_default()),
+    };
     Ok(Some(Applied {
         index,
         outcome,
@@ -168,180 +210,194 @@ pub(super) fn get(db: &DB, request: &[u8; ID], index: u64) -> io::Result<Option<
     }))
 }
 
-/// The rows from index `from` to index `applied`, nearly a million after long work: half of them are read by another thread.
+/// `answers`: `length u32 BE | answer` for each command of a run.
+fn nth_answer(mut answers: &[u8], position: usize) -> Option<&[u8]> {
+    let mut each = std::iter::from_fn(|| {
+        let (len, rest) = answers.split_first_chunk()?;
+        let (answer, rest) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
+        answers = rest;
+        Some(answer)
+    });
+    each.nth(position)
+}
+
+/// The commands from index `from` to index `applied`, nearly a million after long work.
 fn load(db: &DB, from: u64, applied: u64) -> io::Result<Index> {
-    let end = applied.saturating_add(1);
-    let middle = from.midpoint(end);
-    std::thread::scope(|scope| {
-        let newer = || {
-            let mut found = Vec::new();
-            read(db, middle, end, |id, index| {
-                found.push((half(&id), lower(index)))
-            })?;
-            io::Result::Ok(found)
-        };
-        let other = std::thread::Builder::new()
-            .name("raft-outcomes-2".to_owned())
-            .spawn_scoped(scope, newer);
-        let rows = usize::try_from(end.saturating_sub(from)).unwrap_or(0);
-        let mut found = Index::with_capacity_and_hasher(rows, DefaultHashBuilder::default());
-        read(db, from, middle, |id, index| {
+    let wanted = from..=applied;
+    let most = usize::try_from(applied.saturating_sub(from)).unwrap_or(0);
+    let mut found = Index::with_capacity_and_hasher(most, DefaultHashBuilder::default());
+    let mut rows = runs_from(db, from, rocks::once())?;
+    while let Some((key, row)) = rows.item() {
+        let (indexes, records) = run(key, row)?;
+        let commands = indexes.zip(records);
+        for (index, record) in commands.filter(|(index, _)| wanted.contains(index)) {
+            let (id, _) = decode(record)?;
             found.insert(half(&id), lower(index));
-        })?;
-        found.extend(match other {
-            Ok(other) => other.join().map_err(|_| panicked())??,
-            // No more threads: it takes longer.
-            Err(_) => newer()?,
-        });
-        Ok(found)
-    })
+        }
+        rows.next();
+    }
+    rows.status().map_err(io::Error::other)?;
+    Ok(found)
+}
+
+/// The rows of runs, from the first that ends at `index` or later.
+fn runs_from(db: &DB, index: u64, mut options: ReadOptions) -> io::Result<DBRawIterator<'_>> {
+    options.set_iterate_upper_bound(keys::requests_end());
+    let mut rows = db.raw_iterator_cf_opt(cf(db, CF_META)?, options);
+    rows.seek(keys::request_at(index));
+    Ok(rows)
+}
+
+/// The log indexes of a run's commands, and their records.
+fn run<'a>(key: &[u8], row: &'a [u8]) -> io::Result<(RangeInclusive<u64>, &'a [[u8; RECORD]])> {
+    let last = keys::request_index(key).ok_or_else(|| damaged("a request's index"))?;
+    let (records, rest) = row.as_chunks();
+    let before = (records.len() as u64).checked_sub(1);
+    match before.and_then(|before| last.checked_sub(before)) {
+        Some(first) if rest.is_empty() => Ok((first..=last, records)),
+        Some(_) | None => Err(damaged("a remembered outcome")),
+    }
 }
 
 fn panicked() -> io::Error {
     io::Error::other("reading remembered requests panicked")
 }
 
-/// Gives `take` the request id and the log index of every row from index `from` on and before `end`, in order.
-fn read(db: &DB, from: u64, end: u64, mut take: impl FnMut([u8; ID], u64)) -> io::Result<()> {
-    let end = keys::request_at(end);
-    // None is copied.
-    let mut rows = db.raw_iterator_cf_opt(cf(db, CF_META)?, rocks::once());
-    rows.seek(keys::request_at(from));
-    while let Some((key, row)) = rows.item().filter(|(key, _)| *key < &end[..]) {
-        let index = keys::request_index(key).ok_or_else(|| damaged("a request's index"))?;
-        let (id, _) = decode(row)?;
-        take(id, index);
-        rows.next();
-    }
-    rows.status().map_err(io::Error::other)
-}
-
-/// The row of a command, under its log index: `request id 16 | outcome u8 | op u32 BE`.
-fn encode(request: &[u8; ID], outcome: Outcome) -> Vec<u8> {
+/// Adds the record of a command to `row`: `request id 16 | outcome u8 | op u32 BE`.
+fn encode(request: &[u8; ID], outcome: Outcome, row: &mut Vec<u8>) {
     let (kind, op) = match outcome {
         Outcome::Applied => (0u8, 0),
         Outcome::CheckFailed { op } => (1, op),
         Outcome::Superseded => (2, 0),
         Outcome::Expired => (3, 0),
     };
-    [&request[..], &[kind], &op.to_be_bytes()].concat()
+    row.extend_from_slice(request);
+    row.push(kind);
+    row.extend_from_slice(&op.to_be_bytes());
 }
 
-fn decode(row: &[u8]) -> io::Result<([u8; ID], Outcome)> {
-    let parts = row
-        .split_first_chunk::<ID>()
-        .and_then(|(id, rest)| Some((id, rest.split_first_chunk::<1>()?)))
-        .and_then(|(id, (kind, op))| Some((id, kind, <[u8; 4]>::try_from(op).ok()?)));
-    let Some((id, [kind], op)) = parts else {
-        return Err(damaged("a remembered outcome"));
-    };
+fn decode(record: &[u8; RECORD]) -> io::Result<([u8; ID], Outcome)> {
+    let [id @ .., kind, a, b, c, d] = *record;
     let outcome = match kind {
         0 => Outcome::Applied,
         1 => Outcome::CheckFailed {
-            op: u32::from_be_bytes(op),
+            op: u32::from_be_bytes([a, b, c, d]),
         },
         2 => Outcome::Superseded,
         3 => Outcome::Expired,
         _ => return Err(damaged("a remembered outcome")),
     };
-    Ok((*id, outcome))
+    Ok((id, outcome))
 }
 
 #[cfg(test)]
 mod tests {
+    use proptest::{collection::vec, prelude::*};
+
     use super::*;
     use crate::disk::state::without_wal;
 
-    #[test]
-    fn a_row_survives_and_nothing_else_is_taken_for_one() {
-        for outcome in [
-            Outcome::Applied,
-            Outcome::CheckFailed { op: 77 },
-            Outcome::Superseded,
-            Outcome::Expired,
-        ] {
-            let row = encode(&[7; 16], outcome);
-            assert_eq!(decode(&row).unwrap(), ([7; 16], outcome));
-            for len in 0..row.len() {
-                assert!(decode(&row[..len]).is_err());
-            }
-            assert!(decode(&[&row[..], &[0]].concat()).is_err());
-        }
-        assert!(decode(&[&[0; 16][..], &[4, 0, 0, 0, 0]].concat()).is_err());
+    fn id(index: u64) -> [u8; ID] {
+        u128::from(index).reverse_bits().to_be_bytes()
     }
 
-    #[test]
-    fn a_request_gets_its_own_outcome_and_answer() {
-        let dir = tempfile::tempdir().unwrap();
-        let db = rocks::open(dir.path()).unwrap();
-        let applied = |index, outcome, answer: &'static str| Applied {
+    fn applied(index: u64, outcome: Outcome, answer: &[u8]) -> Applied {
+        let first_answer = Some(Bytes::copy_from_slice(answer));
+        Applied {
             index,
             outcome,
-            first_answer: Some(Bytes::from_static(answer.as_bytes())),
-        };
-        let all = [
-            applied(3, Outcome::Applied, "an answer"),
-            applied(4, Outcome::Applied, ""),
-            applied(5, Outcome::CheckFailed { op: 1 }, ""),
-        ];
-        let mut batch = WriteBatch::default();
-        put(
-            &db,
-            &mut batch,
-            [[0; ID], [1; ID], [2; ID]].iter().zip(&all),
-        )
-        .unwrap();
-        db.write_opt(batch, &without_wal()).unwrap();
-        for (id, applied) in (0..).zip(all) {
-            let index = applied.index;
-            assert_eq!(get(&db, &[id; ID], index).unwrap(), Some(applied));
-            assert_eq!(get(&db, &[9; ID], index).unwrap(), None);
+            first_answer,
         }
-        assert_eq!(get(&db, &[0; ID], 6).unwrap(), None);
+    }
+
+    /// As one batch.
+    fn write(db: &DB, all: &[Applied]) {
+        let ids: Vec<_> = all.iter().map(|applied| id(applied.index)).collect();
+        let mut batch = WriteBatch::default();
+        put(db, &mut batch, ids.iter().zip(all)).unwrap();
+        db.write_opt(batch, &without_wal()).unwrap();
+    }
+
+    fn outcome() -> impl Strategy<Value = Outcome> {
+        prop_oneof![
+            Just(Outcome::Applied),
+            any::<u32>().prop_map(|op| Outcome::CheckFailed { op }),
+            Just(Outcome::Superseded),
+            Just(Outcome::Expired),
+        ]
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        /// Entries that are not remembered make gaps.
+        #[test]
+        fn a_request_gets_its_own_outcome_and_answer_whatever_the_batches(
+            entries in vec(proptest::option::weighted(0.98, (outcome(), vec(any::<u8>(), 0..3))), 0..200),
+            together in prop_oneof![1usize..4, 60usize..200],
+            from in 0u64..200,
+        ) {
+            let dir = tempfile::tempdir().unwrap();
+            let db = rocks::open(dir.path()).unwrap();
+            // A neighbour of their rows.
+            db.put_cf(cf(&db, CF_META).unwrap(), keys::META_INSTALLED, "an id").unwrap();
+            let entry = |(index, entry): (u64, Option<(Outcome, Vec<u8>)>)| {
+                entry.map(|(outcome, answer)| applied(index, outcome, &answer))
+            };
+            let all: Vec<_> = (0..).zip(entries).filter_map(entry).collect();
+            all.chunks(together).for_each(|batch| write(&db, batch));
+            for index in 0..=200 {
+                let want = all.iter().find(|applied| applied.index == index).cloned();
+                prop_assert_eq!(get(&db, &id(index), index).unwrap(), want);
+                prop_assert_eq!(get(&db, &id(index + 1), index).unwrap(), None);
+            }
+            let indexes = all.iter().map(|applied| applied.index);
+            let wanted = indexes.filter(|index| (from..=180).contains(index));
+            let want: Index = wanted.map(|index| (half(&id(index)), lower(index))).collect();
+            prop_assert_eq!(load(&db, from, 180).unwrap(), want);
+        }
     }
 
     #[test]
-    fn every_row_is_loaded_once_whichever_half_it_lies_in() {
+    fn rows_of_earlier_builds_are_read_and_damaged_ones_refused() {
         let dir = tempfile::tempdir().unwrap();
         let db = rocks::open(dir.path()).unwrap();
         let meta = cf(&db, CF_META).unwrap();
-        // Each id five times over, in both halves: the last one counts.
-        let id = |index: u64| u128::from(index % 200).reverse_bits().to_be_bytes();
-        for index in 50..1000 {
-            let row = encode(&id(index), Outcome::Applied);
-            db.put_cf_opt(meta, keys::request_at(index), row, &without_wal())
-                .unwrap();
+        let record = [&id(1)[..], &[1, 0, 0, 0, 7]].concat();
+        db.put_cf(meta, keys::request_at(1), &record).unwrap();
+        db.put_cf(meta, keys::answer_at(1), "an answer").unwrap();
+        let want = applied(1, Outcome::CheckFailed { op: 7 }, b"an answer");
+        assert_eq!(get(&db, &id(1), 1).unwrap(), Some(want));
+        for answers in [&[][..], &[0, 0, 0], &[0, 0, 0, 2, 7]] {
+            db.put_cf(meta, keys::answers_at(1), answers).unwrap();
+            assert!(get(&db, &id(1), 1).is_err(), "{answers:?}");
         }
-        for (from, applied) in [
-            (0, 999),
-            (100, 899),
-            (950, 960),
-            (7, 7),
-            (0, 2000),
-            (5000, 4999),
+        let no_outcome = [&id(1)[..], &[4, 0, 0, 0, 0]].concat();
+        let too_long = [&record[..], &[0]].concat();
+        let before_the_log = record.repeat(3);
+        for row in [
+            &[][..],
+            &record[1..],
+            &too_long,
+            &no_outcome,
+            &before_the_log,
         ] {
-            let want: Index = (from.max(50)..=applied.min(999))
-                .map(|index| (half(&id(index)), lower(index)))
-                .collect();
-            assert_eq!(load(&db, from, applied).unwrap(), want, "{from} {applied}");
+            db.put_cf(meta, keys::request_at(1), row).unwrap();
+            assert!(load(&db, 0, 1).is_err(), "{row:?}");
         }
-        db.put_cf_opt(meta, keys::request_at(700), b"short", &without_wal())
-            .unwrap();
-        assert!(load(&db, 0, 999).is_err());
-        assert!(load(&db, 0, 699).is_ok());
+        let mut outcomes = Outcomes::open(&Arc::new(db), 1).unwrap();
+        assert!(outcomes.find(&id(1)).is_err());
+        assert!(outcomes.find(&id(1)).is_err(), "only the first is told");
     }
 
     #[test]
     fn log_indexes_are_found_and_forgotten_across_the_end_of_32_bits() {
         let dir = tempfile::tempdir().unwrap();
         let db = Arc::new(rocks::open(dir.path()).unwrap());
-        let id = |index: u64| u128::from(index).reverse_bits().to_be_bytes();
         let edge = 3 << 32;
         let all = [edge - 2, edge - 1, edge, edge + 1];
         // The first one is from before a restart.
-        let row = encode(&id(all[0]), Outcome::Applied);
-        let meta = cf(&db, CF_META).unwrap();
-        db.put_cf(meta, keys::request_at(all[0]), row).unwrap();
+        write(&db, &[applied(all[0], Outcome::Applied, b"")]);
         let mut outcomes = Outcomes::open(&db, all[0]).unwrap();
         assert_eq!(outcomes.find(&id(all[0])).unwrap(), Some(all[0]));
         for index in &all[1..] {
@@ -362,22 +418,18 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let db = Arc::new(rocks::open(dir.path()).unwrap());
         let mut outcomes = Outcomes::open(&db, 0).unwrap();
-        for index in 1..=1000u64 {
-            let id = u128::from(index).reverse_bits().to_be_bytes();
-            let applied = Applied {
-                index,
-                outcome: Outcome::Applied,
-                first_answer: Some(Bytes::from_static(b"an answer")),
-            };
-            let mut batch = WriteBatch::default();
-            put(&db, &mut batch, [(&id, &applied)].into_iter()).unwrap();
-            db.write_opt(batch, &without_wal()).unwrap();
-            outcomes.remember(&id, index);
+        let all = (1..=1000).map(|index| applied(index, Outcome::Applied, b"an answer"));
+        for run in all.collect::<Vec<_>>().chunks(7) {
+            write(&db, run);
         }
-        let answers = || {
+        for index in 1..=1000 {
+            outcomes.remember(&id(index), index);
+        }
+        let on_disk = || {
             let meta = cf(&db, CF_META).unwrap();
-            let kept = |index: &u64| db.get_cf(meta, keys::answer_at(*index)).unwrap().is_some();
-            (1..=1000).filter(kept).count()
+            let has = |key| db.get_cf(meta, key).unwrap().is_some();
+            let rows = |at: fn(u64) -> [u8; 9]| (1..=1000).filter(|index| has(at(*index))).count();
+            [rows(keys::request_at), rows(keys::answers_at)]
         };
         let far = REMEMBERED_ENTRIES + 399;
         // Not looked for between two entries that are so near.
@@ -385,7 +437,8 @@ mod tests {
             let mut batch = WriteBatch::default();
             outcomes.sweep(&db, &mut batch, before, after).unwrap();
             db.write_opt(batch, &without_wal()).unwrap();
-            assert_eq!((outcomes.index.len(), answers()), (left, left));
+            assert_eq!(outcomes.index.len(), left);
+            assert_eq!(on_disk(), [left.div_ceil(7); 2]);
             assert_eq!(load(&db, 0, far).unwrap(), outcomes.index);
         }
     }
