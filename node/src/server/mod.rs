@@ -60,6 +60,9 @@ use crate::{
 /// to answer (the log is written on a thread of its own). More than cores cost: with three on two a request takes a twentieth
 /// more time.
 const MIN_WORKERS: usize = 2;
+/// Threads for the disk end when they have had no work for so long. They take turns at what is done every second, so with tokio's
+/// 10 s all that a burst has started would stay, with their stacks and the allocator's caches.
+const IDLE_THREADS: Duration = Duration::from_secs(1);
 /// Open requests get this long to end at shutdown.
 const DRAIN: Duration = Duration::from_secs(15);
 /// The same, when there is nothing left that could answer them.
@@ -75,6 +78,7 @@ pub(crate) fn run(config: Arc<Config>, development: Option<Development<'_>>) -> 
     let workers = std::thread::available_parallelism().map_or(MIN_WORKERS, usize::from);
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers.max(MIN_WORKERS))
+        .thread_keep_alive(IDLE_THREADS)
         .enable_all()
         .build()
     {

@@ -94,6 +94,8 @@ fn table(family: &str) -> BlockBasedOptions {
         // Remembered outcomes are read in ranges, at a start: fewer reads then, and an eighth of the index.
         table.set_block_size(32 << 10);
     } else {
+        // A start loads every index, and they stay in memory: a quarter of what they are with 4 KiB.
+        table.set_block_size(16 << 10);
         table.set_bloom_filter(10.0, false);
     }
     table

@@ -147,9 +147,14 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether memtables that had `before` bytes [`QUIET`] ago, and have `now`, are to be flushed.
+/// Whether little was written to memtables that had `before` bytes [`QUIET`] ago, and have `now`.
+fn is_quiet(before: u64, now: u64) -> bool {
+    now.abs_diff(before) < LITTLE
+}
+
+/// Whether such memtables are to be flushed.
 fn has_ended(before: u64, now: u64) -> bool {
-    now >= WORTH_FLUSHING && now.abs_diff(before) < LITTLE
+    now >= WORTH_FLUSHING && is_quiet(before, now)
 }
 
 /// Between once and twice `interval`.
@@ -197,7 +202,7 @@ impl Task {
         }
     }
 
-    /// Has the memtables flushed if a load has ended.
+    /// Has the memtables flushed, and the log's tail dropped, if a load has ended.
     async fn release_memory(&mut self) {
         let (state, before) = (Arc::clone(&self.state), self.measured.1);
         let flushed = snapshot::blocking(move || {
@@ -211,6 +216,9 @@ impl Task {
             tracing::warn!(%error, "flushing the state after a load failed");
             0
         });
+        if is_quiet(before, memory) {
+            self.log.release_memory();
+        }
         self.measured = (Instant::now(), memory);
     }
 

@@ -43,7 +43,7 @@ use self::{
     recover::{Recovered, recover},
     segments::{Appender, Segments},
     sizes::Sizes,
-    tail::{Tail, cost},
+    tail::{QUIET_TAIL_BYTES, TAIL_BYTES, Tail, cost},
     witness::Witness,
 };
 use crate::{
@@ -121,8 +121,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Takes note of what has become durable.
-    fn settle(&mut self, durable: u64) {
+    /// Takes note of what has become durable, and keeps at most `tail_bytes` of that in memory.
+    fn settle(&mut self, durable: u64, tail_bytes: usize) {
         while let Some((index, _)) = self
             .pending
             .front()
@@ -131,6 +131,7 @@ impl Writer {
             self.durable = self.durable.max(Some(*index));
             self.pending.pop_front();
         }
+        self.tail.shrink(tail_bytes, self.durable);
     }
 }
 
@@ -282,6 +283,26 @@ impl LogStore {
         Ok(entries.first().map(|entry| entry.log_id))
     }
 
+    /// Id of the last entry of each leader, from entry `first` to entry `last`, by bisection. Blocks.
+    fn last_of_each_leader(&self, first: LogId, last: LogId) -> io::Result<Vec<LogId>> {
+        let (mut found, mut spans) = (Vec::new(), vec![(first, last)]);
+        while let Some((low, high)) = spans.pop() {
+            if low.leader_id == high.leader_id {
+                continue;
+            }
+            let index = low.index.midpoint(high.index);
+            if index == low.index {
+                found.push(low);
+                continue;
+            }
+            let gone = || io::Error::other(format!("log entry {index} is missing"));
+            let middle = self.id_at(index)?.ok_or_else(gone)?;
+            spans.extend([(middle, high), (low, middle)]);
+        }
+        found.push(last);
+        Ok(found)
+    }
+
     /// Whether there is neither an entry nor a vote.
     pub(crate) fn is_pristine(&self) -> bool {
         let writer = lock(&self.0.writer);
@@ -351,10 +372,14 @@ impl LogStore {
             let bytes = cost(&entry) as u64 + std::mem::take(&mut overhead);
             writer.sizes.append(entry.log_id.index, bytes);
         }
-        writer.settle(durable);
-        let durable = writer.durable;
-        writer.tail.shrink(durable);
+        writer.settle(durable, TAIL_BYTES);
         Ok(())
+    }
+
+    /// Keeps few entries in memory until more are appended; who needs others reads them from the disk.
+    pub(crate) fn release_memory(&self) {
+        let durable = self.0.flusher.progress().borrow().batches;
+        lock(&self.0.writer).settle(durable, QUIET_TAIL_BYTES);
     }
 
     fn save_vote(&self, vote: &Vote) -> io::Result<oneshot::Receiver<io::Result<()>>> {

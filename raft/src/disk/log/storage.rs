@@ -3,7 +3,7 @@
 use std::{
     fmt::Debug,
     io,
-    ops::{Bound, RangeBounds},
+    ops::{Bound, RangeBounds, RangeInclusive},
 };
 
 use futures_util::{Stream, stream};
@@ -13,7 +13,10 @@ use openraft::{
 };
 
 use super::{CHUNK_BYTES, LogStore};
-use crate::types::{Entry, LogId, TypeConfig, Vote};
+use crate::{
+    process::runtime::spawn_blocking,
+    types::{Entry, LogId, TypeConfig, Vote},
+};
 
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let start = match range.start_bound() {
@@ -55,6 +58,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start, end, CHUNK_BYTES).await
+    }
+
+    /// At a start. openraft's own search would hand each of a hundred reads to another thread, and wait for its turn each time.
+    async fn get_key_log_ids(&mut self, range: RangeInclusive<LogId>) -> io::Result<Vec<LogId>> {
+        let (log, (first, last)) = (self.clone(), range.into_inner());
+        let found = spawn_blocking(move || log.last_of_each_leader(first, last));
+        found.await.map_err(io::Error::other)?
     }
 
     /// In chunks, so that applying a long range does not hold all of it in memory.

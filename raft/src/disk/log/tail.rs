@@ -8,6 +8,8 @@ use crate::types::Entry;
 
 /// Bytes of recent entries kept in memory: replication and apply normally never touch the disk.
 pub(super) const TAIL_BYTES: usize = 8 << 20;
+/// The same while little is written.
+pub(super) const QUIET_TAIL_BYTES: usize = 256 << 10;
 
 /// The newest entries, contiguous up to the last.
 #[derive(Default)]
@@ -36,9 +38,9 @@ impl Tail {
         self.entries.make_contiguous()
     }
 
-    /// Lets go of what is too much, as far as it is on the disk.
-    pub(super) fn shrink(&mut self, durable: Option<u64>) {
-        while self.bytes > TAIL_BYTES
+    /// Lets go of what is more than `bytes`, as far as it is on the disk.
+    pub(super) fn shrink(&mut self, bytes: usize, durable: Option<u64>) {
+        while self.bytes > bytes
             && self.entries.len() > 1
             && self.first().is_some_and(|first| Some(first) <= durable)
         {

@@ -13,7 +13,6 @@ use proptest::prelude::*;
 use super::{
     record::{HEAD, PAGE},
     segments::SEGMENT,
-    tail::TAIL_BYTES,
     *,
 };
 use crate::types::{LeaderId, command::Encoded, log_id};
@@ -298,6 +297,51 @@ async fn a_disk_that_hangs_fills_memory_up_to_a_bound() {
     let mut log = open(dir.path()).unwrap();
     assert_eq!(log.try_get_log_entries(0..99).await.unwrap().len(), 61);
     log.close();
+}
+
+#[tokio::test]
+async fn entries_that_have_left_memory_are_read_from_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = open(dir.path()).unwrap();
+    log.blocking_append((0..5000).map(entry)).await.unwrap();
+    log.barrier().await.unwrap();
+    let kept = |log: &LogStore| lock(&log.0.writer).tail.bytes();
+    assert!(kept(&log) > QUIET_TAIL_BYTES);
+    log.release_memory();
+    assert!(kept(&log) <= QUIET_TAIL_BYTES);
+    let entries = log.try_get_log_entries(..).await.unwrap();
+    assert_eq!(entries, (0..5000).map(entry).collect::<Vec<_>>());
+    log.close();
+}
+
+#[tokio::test]
+async fn a_start_finds_the_last_entry_of_each_leader() {
+    for lengths in [
+        &[1][..],
+        &[9],
+        &[1, 1],
+        &[1, 1, 1, 50],
+        &[50, 1, 2, 1],
+        &[7, 30, 8],
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(dir.path()).unwrap();
+        let (mut next, mut want) = (0, Vec::new());
+        for (term, length) in (1..).zip(lengths) {
+            let entries = (next..next + length).map(|index| Entry {
+                log_id: log_id(term, 1, index),
+                ..entry(index)
+            });
+            log.blocking_append(entries).await.unwrap();
+            next += length;
+            want.extend(log.last());
+        }
+        let all = log_id(1, 1, 0)..=log.last().unwrap();
+        log.close();
+        let mut log = open(dir.path()).unwrap();
+        assert_eq!(log.get_key_log_ids(all).await.unwrap(), want, "{lengths:?}");
+        log.close();
+    }
 }
 
 /// Oldest first.
