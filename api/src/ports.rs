@@ -182,6 +182,9 @@ pub trait Store: Send + Sync + 'static {
         Ok(self.get(key).await?.map(|stored| stored.mod_index))
     }
 
+    /// A hint: the caller keeps the value under `key` in memory itself, and will ask only for [`Store::mod_index`].
+    fn release(&self, key: &[u8]);
+
     /// As [`Store::commit`], on any node: one that does not lead has the leader commit the batch.
     async fn commit_anywhere(
         &self,

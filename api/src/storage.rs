@@ -37,6 +37,8 @@ use crate::{
 
 /// Memory for unwrapped (still barrier-encrypted) values, bytes.
 const CACHE_BYTES: u64 = 32 << 20;
+/// From this length on, bytes, the store need not cache a value as well that is cached unwrapped.
+const WORTH_RELEASING: usize = 4 << 10;
 /// Memory for parsed values, bytes.
 const PARSED_BYTES: u64 = 32 << 20;
 /// How many times its text a parsed value takes, roughly.
@@ -429,6 +431,15 @@ impl Storage {
         key: &[u8],
         layer: Option<Layer>,
     ) -> Result<Option<Entry>, StorageError> {
+        let is_wrapped = layer.is_some_and(|layer| layer != Layer::Barrier);
+        // Without the stored value, which the store may not have in memory any more.
+        if is_wrapped
+            && let Some((mod_index, ciphertext)) = self.caches.unwrapped.get(key)
+            && self.store.mod_index(key).await? == Some(mod_index)
+        {
+            let value = self.decrypt(path, &ciphertext).await?;
+            return Ok(Some(Entry { value, mod_index }));
+        }
         let Some(stored) = self.store.get(key).await? else {
             return Ok(None);
         };
@@ -447,6 +458,9 @@ impl Storage {
                             self.wrap.unwrap(path, &stored.value).await?
                         };
                         self.keep_unwrapped(key.to_vec(), mod_index, &ciphertext);
+                        if is_wrapped {
+                            self.release(key, ciphertext.len());
+                        }
                         ciphertext
                     }
                 }
@@ -660,14 +674,12 @@ impl Storage {
         if !(batch.puts.is_empty() && batch.answer.is_empty()) {
             batch.checks.extend(condition);
         }
-        let envelopes: Vec<_> = batch
-            .puts
-            .iter()
-            .filter(|(key, _)| unwrapped.contains_key(key))
-            .cloned()
-            .collect();
-        for (_, envelope) in &envelopes {
-            self.refuse_older(envelope, seal_key)?;
+        let mut envelopes = 0;
+        for (key, value) in &batch.puts {
+            if unwrapped.contains_key(key) {
+                self.refuse_older(value, seal_key)?;
+                envelopes += 1;
+            }
         }
         let committed = match self.send(batch, deadline).await {
             // It may have been the keys, and whoever decides again needs the new ones.
@@ -678,19 +690,11 @@ impl Storage {
             sent => sent?,
         };
         request_id.mark_changed();
-        // This node may not have applied it yet, and would ask its disk for what was there before.
-        if self.guard.is_some() {
-            return Ok(committed);
-        }
-        // Just written is often read next: saves the HSM a decryption. A repeated request may have been applied with
-        // the first copy's envelopes, so only what is really there is taken.
-        for (key, envelope) in envelopes {
-            // Whatever goes wrong here, the write is done.
-            if let (Some(ciphertext), Ok(Some(stored))) =
-                (unwrapped.get(&key), self.store.get(&key).await)
-                && stored.value == envelope
-            {
-                self.keep_unwrapped(key, stored.mod_index, ciphertext);
+        // Just written is often read next: saves the HSM a decryption. Only what is surely there: a repeated request was applied with
+        // the first copy's envelopes, and of two values for one key only one counts. Who reads next seldom comes to the same follower.
+        if committed.first.is_none() && envelopes == unwrapped.len() && self.guard.is_none() {
+            for (key, ciphertext) in unwrapped {
+                self.keep_unwrapped(key, committed.index, &ciphertext);
             }
         }
         Ok(committed)
@@ -858,6 +862,14 @@ impl Storage {
         let cache = &self.caches.unwrapped;
         if cache.peek(&key).is_none_or(|(known, _)| known < mod_index) {
             cache.insert(key, (mod_index, ciphertext.clone()));
+        }
+    }
+
+    /// Spares the store its copy of a value of `len` bytes that is cached unwrapped.
+    fn release(&self, key: &[u8], len: usize) {
+        // What does not all fit here is better found in the store's cache, which is larger, than on the disk.
+        if len >= WORTH_RELEASING && self.caches.unwrapped.weight() < CACHE_BYTES / 4 * 3 {
+            self.store.release(key);
         }
     }
 

@@ -386,6 +386,30 @@ async fn a_slow_reader_of_an_old_value_leaves_the_newest_cached() {
 }
 
 #[tokio::test]
+async fn a_long_wrapped_value_is_cached_once_and_never_stale() {
+    let (cluster, nodes, token) = Cluster::start(2).await;
+    let send = |node: usize, method, path, body: &str| {
+        nodes[node].send(request(method, path, &token, body))
+    };
+    send(0, "PUT", "sys/mounts/wrapped", WRAPPED).await;
+    // Released once, by the node that has to unwrap it, unless it is short.
+    for (value, released) in [
+        ("a".repeat(5000), 1),
+        ("b".repeat(5000), 2),
+        ("c".into(), 2),
+    ] {
+        send(0, "PUT", "wrapped/a", &format!(r#"{{"a":"{value}"}}"#)).await;
+        for node in [0, 1, 0, 1] {
+            let answer = send(node, "GET", "wrapped/a", "").await;
+            assert_eq!(answer.json()["data"]["a"], value);
+        }
+        assert_eq!(cluster.released.lock().unwrap().len(), released);
+    }
+    send(0, "DELETE", "wrapped/a", "").await;
+    assert_eq!(send(1, "GET", "wrapped/a", "").await.code(), 404);
+}
+
+#[tokio::test]
 async fn with_the_hsm_away_everything_that_does_not_need_it_goes_on() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     for (path, body) in [

@@ -672,7 +672,13 @@ pub(crate) async fn authorise(
 pub(crate) fn gather(rows: &MountRows<'_>, gathered: Gathered) -> Batch {
     let mut batch = rows.batch();
     let mut writes = gathered.writes;
-    if writes.len() > 1 {
+    // A few paths are compared sooner than hashed.
+    let all_differ = match writes.as_slice() {
+        [] | [_] => true,
+        [one, other] => one.path != other.path,
+        _ => false,
+    };
+    if !all_differ {
         // The last one to each path counts; in a command removals come last, whatever their place.
         let mut later = HashSet::new();
         writes.reverse();

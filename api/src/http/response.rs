@@ -5,6 +5,7 @@ use std::{
     convert::Infallible,
     mem,
     pin::Pin,
+    sync::LazyLock,
     task::{Context, Poll},
 };
 
@@ -195,9 +196,9 @@ impl Answer {
 
     /// What is kept of the answer, for a repetition of the request: status, headers that not every answer has, body.
     pub(crate) fn to_remember(&self) -> Zeroizing<Vec<u8>> {
-        let usual = Self::empty(self.status).headers;
+        static USUAL: LazyLock<HeaderMap> = LazyLock::new(|| Answer::empty(StatusCode::OK).headers);
         let own = self.headers.iter();
-        let own = own.filter(|(name, value)| usual.get(*name) != Some(*value));
+        let own = own.filter(|(name, value)| USUAL.get(*name) != Some(*value));
         let mut kept = Zeroizing::new(Vec::with_capacity(self.body.len() + 2));
         kept.extend_from_slice(&self.status.as_u16().to_be_bytes());
         for (name, value) in own {

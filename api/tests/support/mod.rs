@@ -121,6 +121,8 @@ pub(crate) struct Cluster {
     pub(crate) overtake: Mutex<Option<Vec<u8>>>,
     /// Reading the value under this stored key writes something, as that of a token with limited uses will.
     pub(crate) counted: Mutex<Option<Vec<u8>>>,
+    /// Keys that a node has released, in order.
+    pub(crate) released: Mutex<Vec<Vec<u8>>>,
     /// Stored without a value, one after the other, as soon as a key has been looked for by prefix.
     pub(crate) meanwhile: Mutex<Vec<Vec<u8>>>,
     /// This node sees nothing that is stored until it has asked for the newest state.
@@ -186,6 +188,7 @@ impl Cluster {
             key_checks: AtomicUsize::new(0),
             overtake: Mutex::default(),
             counted: Mutex::default(),
+            released: Mutex::default(),
             meanwhile: Mutex::default(),
             lags: Mutex::default(),
             forwards: AtomicUsize::new(0),
@@ -352,6 +355,10 @@ struct TestStore {
 
 #[async_trait]
 impl Store for TestStore {
+    fn release(&self, key: &[u8]) {
+        self.cluster.released.lock().unwrap().push(key.to_vec());
+    }
+
     async fn linearize(&self, deadline: Instant) -> Result<(), StoreError> {
         self.cluster.notices(self.id);
         self.cluster.behind.lock().unwrap().remove(&self.id);

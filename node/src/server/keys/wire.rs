@@ -126,6 +126,10 @@ impl Store for StorePort {
         self.propose(batch, propose).await
     }
 
+    fn release(&self, key: &[u8]) {
+        self.state.release(key);
+    }
+
     async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StoreError> {
         let found = self.raft.mod_index(key).await.map_err(state_error)?;
         // Asked afterwards: whatever was found is of the data known here if they are still the same.

@@ -286,6 +286,13 @@ impl State {
         self.read(None, |live, _| Ok(live.rows.mod_index(key).into()))
     }
 
+    /// Says that the caller keeps the value under `key` in memory itself: until it is read or written again, only its index is cached.
+    pub fn release(&self, key: &[u8]) {
+        if let Some(generation) = self.live.load().as_ref() {
+            generation.rows.release(key);
+        }
+    }
+
     /// What became of the last command with this request id, and its answer, as a repetition would get them; `None` if this node has
     /// applied none, or so long ago that it is forgotten.
     ///

@@ -35,6 +35,9 @@ const CAPACITY: u64 = 64 << 20;
 /// Of a larger value only the index of its write is kept: it would take the place of hundreds, and handing a read to another thread is
 /// the least of what it costs.
 const LARGEST: usize = 64 << 10;
+/// A larger value is copied here only when it is read: not when it is written, or its index is asked for. Copies that are made in a burst
+/// of writes lie scattered among the buffers of its requests, whose memory the allocator then cannot give back.
+const LARGEST_UNASKED: usize = 4 << 10;
 /// What a row takes besides key and value, bytes, roughly.
 const OVERHEAD: usize = 192;
 /// Readers wait for a writer in one of them; a bit each in [`Writing`].
@@ -64,17 +67,17 @@ struct Shard {
 enum Known {
     /// Nothing too: clients ask again for what is not there yet.
     Is(Row),
-    /// The log index of the write of a large value.
-    Large(u64),
+    /// The log index of the write of a value that is large, or was released.
+    Index(u64),
     /// In the batch that is being written.
     Changing,
 }
 
 impl Known {
-    /// A copy: `value` is a piece of a block, or of an entry's megabytes.
-    fn of(row: Option<(u64, &[u8])>) -> Self {
+    /// A copy, up to `largest` bytes: `value` is a piece of a block, or of an entry's megabytes.
+    fn of(row: Option<(u64, &[u8])>, largest: usize) -> Self {
         match row {
-            Some((index, value)) if value.len() > LARGEST => Self::Large(index),
+            Some((index, value)) if value.len() > largest => Self::Index(index),
             row => Self::Is(row.map(|(index, value)| (index, Bytes::copy_from_slice(value)))),
         }
     }
@@ -86,7 +89,7 @@ impl Weighter<Box<[u8]>, Known> for Weight {
     fn weight(&self, key: &Box<[u8]>, known: &Known) -> u64 {
         let value = match known {
             Known::Is(Some((_, value))) => value.len(),
-            Known::Is(None) | Known::Large(_) | Known::Changing => 0,
+            Known::Is(None) | Known::Index(_) | Known::Changing => 0,
         };
         (key.len() + value + OVERHEAD)
             .try_into()
@@ -102,9 +105,14 @@ pub(super) enum Look<T> {
     Elsewhere(Ticket),
 }
 
-/// [`Shard::writes`] when a reader looked; `None`: what it finds is not to be kept.
+/// What of a reader's find may be kept.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Ticket(Option<u64>);
+pub(super) struct Ticket {
+    /// [`Shard::writes`] when it looked; `None`: nothing is to be kept.
+    writes: Option<u64>,
+    /// Of a value with more bytes, only the index.
+    largest: usize,
+}
 
 /// A batch that is being written.
 #[must_use]
@@ -147,30 +155,33 @@ impl Rows {
         (at, &self.shards[at])
     }
 
-    /// `take`: what is wanted of what is known, if that is enough.
-    fn look<T>(&self, key: &[u8], take: impl FnOnce(&Known) -> Option<T>) -> Look<T> {
+    /// `take`: what is wanted of what is known, if that is enough. `largest`: see [`Ticket`].
+    fn look<T>(
+        &self,
+        key: &[u8],
+        largest: usize,
+        take: impl FnOnce(&Known) -> Option<T>,
+    ) -> Look<T> {
         let (_, shard) = self.shard(key);
         let shard = shard.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(known) = shard.rows.get(key) else {
-            let writes = Some(shard.writes).filter(|writes| writes.is_multiple_of(2));
-            return Look::Elsewhere(Ticket(writes));
-        };
-        take(known).map_or(Look::Elsewhere(Ticket(None)), Look::Here)
+        let writes = Some(shard.writes).filter(|writes| writes.is_multiple_of(2));
+        let found = shard.rows.get(key).and_then(take);
+        found.map_or(Look::Elsewhere(Ticket { writes, largest }), Look::Here)
     }
 
     /// The row under `key`.
     pub(super) fn get(&self, key: &[u8]) -> Look<Row> {
-        self.look(key, |known| match known {
+        self.look(key, LARGEST, |known| match known {
             Known::Is(row) => Some(row.clone()),
-            Known::Large(_) | Known::Changing => None,
+            Known::Index(_) | Known::Changing => None,
         })
     }
 
     /// Log index of the last write of `key`; `None`: nothing is stored there.
     pub(super) fn mod_index(&self, key: &[u8]) -> Look<Option<u64>> {
-        self.look(key, |known| match known {
+        self.look(key, LARGEST_UNASKED, |known| match known {
             Known::Is(row) => Some(row.as_ref().map(|(index, _)| *index)),
-            Known::Large(index) => Some(Some(*index)),
+            Known::Index(index) => Some(Some(*index)),
             Known::Changing => None,
         })
     }
@@ -184,12 +195,22 @@ impl Rows {
         row: Option<(u64, &[u8])>,
         is_live: impl FnOnce() -> bool,
     ) {
-        let Some(writes) = ticket.0 else { return };
-        let known = Known::of(row);
+        let Some(writes) = ticket.writes else { return };
+        let known = Known::of(row, ticket.largest);
         let (_, shard) = self.shard(key);
         let mut shard = write(shard);
         if shard.writes == writes && is_live() {
             shard.rows.insert(key.into(), known);
+        }
+    }
+
+    /// Keeps only the index of the row under `key`, until it is written or its value is read again.
+    pub(super) fn release(&self, key: &[u8]) {
+        let (_, shard) = self.shard(key);
+        if let Some(mut known) = write(shard).rows.peek_mut(key)
+            && let Known::Is(Some((index, _))) = *known
+        {
+            *known = Known::Index(index);
         }
     }
 
@@ -234,7 +255,10 @@ impl Rows {
             let Some((key, row)) = change.and_then(|change| after(change, live)) else {
                 continue;
             };
-            let known = Known::of(row.map(|(index, value)| (index, &value[..])));
+            let known = Known::of(
+                row.map(|(index, value)| (index, &value[..])),
+                LARGEST_UNASKED,
+            );
             let (_, shard) = self.shard(key);
             let mut shard = write(shard);
             if shard.rows.peek(&key[..]) == Some(&Known::Changing) {

@@ -56,14 +56,17 @@ fn what_was_read_once_is_here_and_kept_up_to_date() {
     ];
     let writing = rows.begin(&batch, CF_KV, false);
     for key in ["a", "none", "never read"] {
-        assert_eq!(ticket(rows.get(key.as_bytes())), Ticket(None));
+        assert_eq!(ticket(rows.get(key.as_bytes())).writes, None);
     }
     rows.end(&batch, CF_KV, writing);
     assert_eq!(rows.get(b"a"), Look::Here(row(3, b"three")));
     assert_eq!(rows.get(b"none"), Look::Here(row(2, b"some")));
     assert!(matches!(
         rows.get(b"never read"),
-        Look::Elsewhere(Ticket(Some(_)))
+        Look::Elsewhere(Ticket {
+            writes: Some(_),
+            ..
+        })
     ));
 
     let batch = vec![Change::Delete {
@@ -80,7 +83,7 @@ fn of_a_large_value_the_index_is_kept() {
     let rows = Rows::default();
     let large = vec![7; LARGEST + 1];
     learn(&rows, "a", row(1, &large));
-    assert_eq!(ticket(rows.get(b"a")), Ticket(None));
+    ticket(rows.get(b"a"));
     assert_eq!(rows.mod_index(b"a"), Look::Here(Some(1)));
     let write = |value: &[u8], index| {
         let batch = [
@@ -90,11 +93,36 @@ fn of_a_large_value_the_index_is_kept() {
         let writing = rows.begin(&batch, CF_KV, false);
         rows.end(&batch, CF_KV, writing);
     };
-    write(&large[1..], 2);
-    assert_eq!(rows.get(b"a"), Look::Here(row(2, &large[1..])));
-    write(&large, 3);
-    assert_eq!(ticket(rows.get(b"a")), Ticket(None));
+    let (kept, read_first) = (&large[..LARGEST_UNASKED], &large[..=LARGEST_UNASKED]);
+    write(kept, 2);
+    assert_eq!(rows.get(b"a"), Look::Here(row(2, kept)));
+    write(read_first, 3);
     assert_eq!(rows.mod_index(b"a"), Look::Here(Some(3)));
+    learn(&rows, "a", row(3, read_first));
+    assert_eq!(rows.get(b"a"), Look::Here(row(3, read_first)));
+    let for_index = ticket(rows.mod_index(b"b"));
+    rows.keep(b"b", &for_index, Some((4, read_first)), || true);
+    assert_eq!(rows.mod_index(b"b"), Look::Here(Some(4)));
+    ticket(rows.get(b"b"));
+}
+
+#[test]
+fn a_released_value_takes_no_room_until_it_is_read_again() {
+    let rows = Rows::default();
+    let value = vec![7; 10_000];
+    learn(&rows, "a", row(1, &value));
+    rows.release(b"a");
+    assert!(weight(&rows) < 1000);
+    assert_eq!(rows.mod_index(b"a"), Look::Here(Some(1)));
+    learn(&rows, "a", row(1, &value));
+    assert_eq!(rows.get(b"a"), Look::Here(row(1, &value)));
+
+    // Not in the place of what is being written.
+    let batch = [put(CF_KV, "a", 2, b"two")];
+    let writing = rows.begin(&batch, CF_KV, false);
+    rows.release(b"a");
+    rows.end(&batch, CF_KV, writing);
+    assert_eq!(rows.get(b"a"), Look::Here(row(2, b"two")));
 }
 
 fn weight(rows: &Rows) -> u64 {
@@ -130,14 +158,14 @@ fn as_much_is_kept_as_there_is_room_for() {
 #[test]
 fn rows_that_grow_push_others_out() {
     let rows = Rows::default();
-    let keys: Vec<_> = (0..4_000).map(|n| format!("key {n}")).collect();
+    let keys: Vec<_> = (0..30_000).map(|n| format!("key {n}")).collect();
     for key in &keys {
         learn(&rows, key, None);
     }
     for (keys, index) in keys.chunks(100).zip(1..) {
         let batch: Vec<_> = keys
             .iter()
-            .map(|key| put(CF_KV, key, index, &[7; LARGEST]))
+            .map(|key| put(CF_KV, key, index, &[7; LARGEST_UNASKED]))
             .collect();
         let writing = rows.begin(&batch, CF_KV, false);
         rows.end(&batch, CF_KV, writing);
@@ -164,6 +192,7 @@ enum Step {
     Read(usize),
     /// … and keeps what it has found.
     Keep(usize),
+    Release(usize),
     Begin(Vec<(usize, Written)>),
     BeginRestore,
     /// The batch goes on: it is written, a restore makes the other family live, and it ends.
@@ -189,6 +218,7 @@ fn step() -> impl Strategy<Value = Step> {
         6 => (key(), any::<bool>()).prop_map(|(key, overtaken)| Step::Look(key, overtaken)),
         6 => (0..4usize).prop_map(Step::Read),
         6 => (0..4usize).prop_map(Step::Keep),
+        2 => key().prop_map(Step::Release),
         4 => vec((key(), written), 1..6).prop_map(Step::Begin),
         1 => Just(Step::BeginRestore),
         10 => Just(Step::Go),
@@ -244,6 +274,7 @@ proptest! {
                         rows.keep(key, &reader.ticket, parts(&found), || reader.family == live);
                     }
                 }
+                Step::Release(key) => rows.release(format!("key {key}").as_bytes()),
                 Step::Begin(written) if batch.is_none() => {
                     let list = written.into_iter().map(|(key, written)| {
                         index += 1;
