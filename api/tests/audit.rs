@@ -156,6 +156,26 @@ async fn only_the_headers_that_were_asked_for_are_written() {
     );
 }
 
+#[tokio::test]
+async fn the_first_record_of_a_new_device_has_its_headers_on_every_node() {
+    for (node, method) in [(0, "GET"), (1, "GET"), (1, "PUT")] {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("audit.log");
+        let lab = Lab::new(2).await;
+        let header = "sys/config/auditing/request-headers/X-Plain";
+        lab.set(header, json!({ "hmac": false })).await;
+        let device = json!({ "type": "file", "options": { "file_path": file } });
+        lab.set("sys/audit/file", device).await;
+        let mut asked = request(method, "kv/a", &lab.root, r#"{"v":2}"#);
+        asked.headers_mut().insert("x-plain", "v".parse().unwrap());
+        assert!(lab.nodes[node].send(asked).await.status.is_success());
+        let text = std::fs::read_to_string(&file).unwrap();
+        let last: Value = serde_json::from_str(text.lines().last().unwrap()).unwrap();
+        let headers = &last["request"]["headers"];
+        assert_eq!(*headers, json!({ "x-plain": ["v"] }), "{method} on {node}");
+    }
+}
+
 /// Enables a device, and puts a file where its folder was: `logs`.
 async fn break_the_only_device(lab: &Lab) -> tempfile::TempDir {
     let top = tempfile::tempdir().unwrap();

@@ -117,7 +117,7 @@ impl<'a> Trail<'a> {
             namespace: self.namespace.path(),
             namespace_id: self.namespace.id(),
             fields: Some(&self.api.fields),
-            headers: self.api.headers.as_ref(),
+            headers: Some(&self.api.headers),
             client: Some(SocketAddr::new(self.api.client.ip(), 0)),
             wrap_ttl: self.api.wrap_ttl.unwrap_or_default(),
             client_token: token,

@@ -439,10 +439,6 @@ impl Server {
             } else {
                 Bytes::new()
             },
-            headers: core
-                .as_ref()
-                .filter(|core| core.audit().is_on())
-                .map(|_| head.headers.clone()),
             wants_help,
             wrap_ttl: request::wrap_ttl(&head.headers)?,
             token,
@@ -458,6 +454,7 @@ impl Server {
             request_id: id,
             deadline,
             label,
+            headers: head.headers,
         };
         if facts.runs == Where::Here {
             return Box::pin(dispatch::for_itself(&self.node, &api)).await;
@@ -466,7 +463,7 @@ impl Server {
         if !self.from_follower {
             dispatch::limit(&self.node, &core, &api, facts).await?;
         }
-        let mut wanted = request::wanted(&head.headers)?;
+        let mut wanted = request::wanted(&api.headers)?;
         if api.caller.is_none() {
             // Strangers do not wait for what they say they have seen.
             wanted.index = None;
@@ -480,17 +477,8 @@ impl Server {
         // The token has ended with an earlier copy of the request: this one is for its answer.
         let is_over = self.from_follower && api.caller.is_none() && api.token.is_some();
         let here = !is_over && (only_reads || (wanted.stale && !api.operation.is_write()));
-        let mut whole = Request::from_parts(head, body);
         let leaders = if here && !wanted.stale && !self.from_follower && self.node.falls_behind() {
-            // Should it write something there and come back unanswered: it is the same request then.
-            let headers = whole.headers_mut();
-            headers.insert(
-                request::REQUEST_ID,
-                header_value(&api.request_id.passed_on())?,
-            );
-            headers.insert(&CLIENT, client.header()?);
-            certificate::pass_on(&api.certificates, headers)?;
-            Box::pin(self.read_at_leader(&api, &whole)).await
+            Box::pin(self.read_at_leader(&api, &body)).await
         } else {
             // Was not asked.
             Err(ApiError::NotLeader)
@@ -515,8 +503,8 @@ impl Server {
                         api.request_id = api.request_id.again();
                     }
                     // A write is never stale.
-                    whole.headers_mut().remove(&CONSISTENCY);
-                    Box::pin(self.write(&core, api, whole, facts, perhaps_applied)).await?
+                    api.headers.remove(&CONSISTENCY);
+                    Box::pin(self.write(&core, api, body, facts, perhaps_applied)).await?
                 }
                 outcome => fresh.mark(outcome?),
             }
@@ -526,7 +514,7 @@ impl Server {
             ));
         } else {
             // Boxed, or every read would carry its size around.
-            Box::pin(self.write(&core, api, whole, facts, false)).await?
+            Box::pin(self.write(&core, api, body, facts, false)).await?
         };
         if let Some(value) = vault_index(&core, core.storage().applied()) {
             answer.headers.entry(&VAULT_INDEX).or_insert(value);
@@ -593,7 +581,7 @@ impl Server {
         &self,
         core: &Arc<Core>,
         mut api: ApiRequest,
-        mut whole: Request<Bytes>,
+        body: Bytes,
         facts: Facts,
         mut perhaps_applied: bool,
     ) -> Result<Answer, ApiError> {
@@ -614,19 +602,13 @@ impl Server {
             }
         }
         let mut first = is_first && !perhaps_applied;
-        whole.headers_mut().insert(&CLIENT, api.client.header()?);
-        certificate::pass_on(&api.certificates, whole.headers_mut())?;
         loop {
             // The first copy is known since it arrives at the leader, however far this node was behind; from then on, since it came here.
             let id = if first {
-                api.request_id.passed_on_first()
+                RequestId::passed_on_first
             } else {
-                api.request_id.passed_on()
+                RequestId::passed_on
             };
-            whole
-                .headers_mut()
-                .insert(request::REQUEST_ID, header_value(&id)?);
-            let whole = &whole;
             let role = self.node.role();
             first &= matches!(role, Role::Leader);
             let outcome = match role {
@@ -639,13 +621,13 @@ impl Server {
                     return Err(ApiError::OutcomeUnknown);
                 }
                 Role::Follower { leader_api_addr } if api.no_forwarding => {
-                    let target = whole.uri().path_and_query().map_or("/", |p| p.as_str());
+                    let target = api.label.uri.path_and_query().map_or("/", |p| p.as_str());
                     let leader = leader_api_addr.trim_end_matches('/');
                     return Ok(redirect(&format!("{leader}{target}"), None));
                 }
                 // Who leads is known: what takes long there, a removal of much data for one, is waited for.
-                Role::Follower { .. } => self.forward(whole, before(api.deadline)).await,
-                Role::NoLeader => self.forward(whole, until).await,
+                Role::Follower { .. } => self.forward(&api, &body, id, before(api.deadline)).await,
+                Role::NoLeader => self.forward(&api, &body, id, until).await,
             };
             let again = match &outcome {
                 Err(ApiError::NotLeader | ApiError::NoLeader) => true,
@@ -750,15 +732,13 @@ impl Server {
     ///
     /// # Errors
     /// `OutcomeUnknown`: it may have written something there. Others: there is no answer, or this node leads.
-    async fn read_at_leader(
-        &self,
-        api: &ApiRequest,
-        whole: &Request<Bytes>,
-    ) -> Result<Answer, ApiError> {
+    async fn read_at_leader(&self, api: &ApiRequest, body: &Bytes) -> Result<Answer, ApiError> {
         if api.no_forwarding || !matches!(self.node.role(), Role::Follower { .. }) {
             return Err(ApiError::NotLeader);
         }
-        let answer = self.forward(whole, hold(api.deadline)).await?;
+        // Should it write something there and come back unanswered: it is the same request then.
+        let id = RequestId::passed_on;
+        let answer = self.forward(api, body, id, hold(api.deadline)).await?;
         // A leader that cannot answer now is no better than this node.
         if is_temporary(answer.status) {
             return Err(ApiError::NotLeader);
@@ -766,9 +746,23 @@ impl Server {
         Ok(answer)
     }
 
-    /// Sends the request to the leader. `NotLeader`, `NoLeader`: nothing was written.
-    async fn forward(&self, whole: &Request<Bytes>, until: Instant) -> Result<Answer, ApiError> {
-        forwarded(self.node.forward(clone_request(whole), until).await)
+    /// Sends the request to the leader, with its id as `id` writes it. `NotLeader`, `NoLeader`: nothing was written.
+    async fn forward(
+        &self,
+        api: &ApiRequest,
+        body: &Bytes,
+        id: fn(&RequestId) -> String,
+        until: Instant,
+    ) -> Result<Answer, ApiError> {
+        let mut headers = api.headers.clone();
+        headers.insert(request::REQUEST_ID, header_value(&id(&api.request_id))?);
+        headers.insert(&CLIENT, api.client.header()?);
+        certificate::pass_on(&api.certificates, &mut headers)?;
+        let mut request = Request::new(body.clone());
+        *request.method_mut() = api.label.method.clone();
+        *request.uri_mut() = api.label.uri.clone();
+        *request.headers_mut() = headers;
+        forwarded(self.node.forward(request, until).await)
     }
 
     /// Authenticates, authorises and answers, here and now.
@@ -893,14 +887,6 @@ fn usable(now: Instant, deadline: Instant) -> Duration {
 
 fn header_value(text: &str) -> Result<HeaderValue, ApiError> {
     HeaderValue::from_str(text).map_err(|error| ApiError::Internal(error.to_string()))
-}
-
-fn clone_request(request: &Request<Bytes>) -> Request<Bytes> {
-    let mut copy = Request::new(request.body().clone());
-    *copy.method_mut() = request.method().clone();
-    *copy.uri_mut() = request.uri().clone();
-    *copy.headers_mut() = request.headers().clone();
-    copy
 }
 
 /// Log index `applied` as Vault's clients carry it around.

@@ -54,8 +54,8 @@ pub(crate) struct ApiRequest {
     pub(crate) fields: Fields,
     /// The body as it came, for endpoints that take bytes; empty for others.
     pub(crate) body: Bytes,
-    /// For audit devices, if there are any.
-    pub(crate) headers: Option<HeaderMap>,
+    /// For the leader and for audit devices.
+    pub(crate) headers: HeaderMap,
     /// `?help=1`.
     pub(crate) wants_help: bool,
     /// Seconds for which the answer shall be wrapped: `X-Vault-Wrap-TTL`.
