@@ -8,7 +8,7 @@
 //! - The reader names the layer, never the stored bytes: else whoever knows the barrier's keys could take the HSM's layer
 //!   off a value by storing one without it.
 //! - A cached value has the log index it was written at. With its key that names one immutable value, and is compared with
-//!   what is stored, so an entry is never wrong and never needs to be invalidated.
+//!   what is stored, so an entry is never wrong and never needs to be invalidated. That nothing is stored is compared too.
 //! - Of seal-wrapped values only barrier ciphertext is cached. What is cached parsed holds no secret.
 
 use std::{
@@ -41,8 +41,6 @@ const CACHE_BYTES: u64 = 32 << 20;
 const WORTH_RELEASING: usize = 4 << 10;
 /// Memory for parsed values, bytes.
 const PARSED_BYTES: u64 = 32 << 20;
-/// How many times its text a parsed value takes, roughly.
-const PARSED_FACTOR: usize = 3;
 /// Stored keys that are remembered.
 const FREQUENT_KEYS: usize = 1024;
 /// What a cache itself takes for one of them, bytes, roughly.
@@ -259,10 +257,10 @@ where
 #[derive(Clone)]
 struct Known {
     stored_key: Arc<[u8]>,
-    mod_index: u64,
-    value: Parsed,
-    /// Of its text, bytes.
-    len: usize,
+    /// With the log index of its write. `None`: nothing is there, as with settings that nobody has changed.
+    found: Option<(Parsed, u64)>,
+    /// What the value takes, bytes.
+    memory: usize,
 }
 
 /// In bytes.
@@ -277,7 +275,7 @@ impl Weighter<Vec<u8>, (u64, Bytes)> for Weight {
 
 impl Weighter<String, Known> for Weight {
     fn weight(&self, path: &String, known: &Known) -> u64 {
-        (path.len() + known.stored_key.len() + PARSED_FACTOR * known.len + CACHE_OVERHEAD) as u64
+        (path.len() + known.stored_key.len() + known.memory + CACHE_OVERHEAD) as u64
     }
 }
 
@@ -396,32 +394,41 @@ impl Storage {
         self.read(path, &self.stored_key(path)?, None).await
     }
 
-    /// What `parse` makes of the value that [`Storage::get_either`] gives, and the log index of its write.
+    /// What `parse` makes of the value that [`Storage::get_either`] gives, and the log index of its write; and the stored key of `path`.
+    /// `keep_absence`: whether it is cached too that nothing is there.
     pub(crate) async fn parsed(
         &self,
-        path: String,
+        path: &str,
         parse: Parse,
-    ) -> Result<Option<(Parsed, u64)>, StorageError> {
+        keep_absence: bool,
+    ) -> Result<(Option<(Parsed, u64)>, Arc<[u8]>), StorageError> {
         let cache = &self.caches.parsed;
-        if let Some(known) = cache.get(&path) {
-            if self.mod_index(&known.stored_key).await? == Some(known.mod_index) {
-                return Ok(Some((known.value, known.mod_index)));
+        let stored_key = match cache.get(path) {
+            Some(known) => {
+                let written_at = known.found.as_ref().map(|(_, index)| *index);
+                if self.mod_index(&known.stored_key).await? == written_at {
+                    return Ok((known.found, known.stored_key));
+                }
+                cache.remove(path);
+                known.stored_key
             }
-            cache.remove(&path);
-        }
-        let key = self.stored_key(&path)?;
-        let Some(Entry { value, mod_index }) = Box::pin(self.read(&path, &key, None)).await? else {
-            return Ok(None);
+            None => self.stored_key(path)?.into(),
         };
-        let parsed = parse(&value).map_err(StorageError::Malformed)?;
+        let (found, memory) = match Box::pin(self.read(path, &stored_key, None)).await? {
+            Some(Entry { value, mod_index }) => {
+                let (parsed, memory) = parse(&value).map_err(StorageError::Malformed)?;
+                (Some((parsed, mod_index)), memory)
+            }
+            None if keep_absence => (None, 0),
+            None => return Ok((None, stored_key)),
+        };
         let known = Known {
-            stored_key: key.into(),
-            mod_index,
-            value: Arc::clone(&parsed),
-            len: value.len(),
+            stored_key,
+            found,
+            memory,
         };
-        cache.insert(path, known);
-        Ok(Some((parsed, mod_index)))
+        cache.insert(path.to_owned(), known.clone());
+        Ok((known.found, known.stored_key))
     }
 
     /// [`Storage::get`], or without a `layer` [`Storage::get_either`]. `key`: the stored key of `path`.

@@ -49,8 +49,8 @@ pub use self::{
     request::{Caller, Cx, Identities, Lockout, Mount, Mounts, Operation, Request, Rights},
     settings::TokenSettings,
     store::{
-        Gathered, Kept, Name, Rows, Stored, Transaction, Write, change, exists, names, remove,
-        show, show_or_default,
+        Gathered, Kept, Name, Rows, Storable, Stored, Transaction, Write, change, exists, names,
+        remove, show, show_or_default,
     },
     table::{Endpoint, Endpoints, Row, Where, Who, delete, list, patch, read, write},
 };

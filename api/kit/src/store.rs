@@ -27,8 +27,8 @@ pub struct Stored {
 
 /// A parsed value that requests share.
 pub type Parsed = Arc<dyn Any + Send + Sync>;
-/// Parses what is stored; an error is the kind of entry that is malformed.
-pub type Parse = fn(&[u8]) -> Result<Parsed, &'static str>;
+/// Parses what is stored, and says how many bytes of memory that takes; an error is the kind of entry that is malformed.
+pub type Parse = fn(&[u8]) -> Result<(Parsed, usize), &'static str>;
 
 /// The mount's data as they are. Paths are relative to the mount.
 #[async_trait]
@@ -37,12 +37,19 @@ pub trait Rows: Send + Sync {
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure>;
 
     /// What `parse` makes of the value at `path`, which is not wrapped, and the log index of its write. It may have been parsed for
-    /// an earlier request, so a path has one `parse` only.
-    async fn parsed(&self, path: &str, parse: Parse) -> Result<Option<(Parsed, u64)>, Failure> {
+    /// an earlier request, so a path has one `parse` only. `is_fixed`: no client has chosen the path, so it is worth remembering if
+    /// nothing is there.
+    async fn parsed(
+        &self,
+        path: &str,
+        parse: Parse,
+        is_fixed: bool,
+    ) -> Result<Option<(Parsed, u64)>, Failure> {
+        let _ = is_fixed;
         let Some(stored) = self.get(path, false).await? else {
             return Ok(None);
         };
-        let parsed = parse(&stored.value).map_err(malformed)?;
+        let (parsed, _) = parse(&stored.value).map_err(malformed)?;
         Ok(Some((parsed, stored.written_at)))
     }
 
@@ -90,7 +97,7 @@ pub struct Transaction<'a> {
     gathered: Mutex<Gathered>,
 }
 
-/// A type of value and the folder that holds all of them: nothing else is ever written there.
+/// A type of value that is stored as JSON, and the folder that holds all of them: nothing else is ever written there.
 pub trait Kept: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// No slash at the end.
     const FOLDER: &'static str;
@@ -98,7 +105,41 @@ pub trait Kept: Serialize + DeserializeOwned + Send + Sync + 'static {
     const WRAPPED: bool = false;
 }
 
-fn place<T: Kept>(name: &str) -> String {
+/// What a [`Transaction`] can store: whatever is [`Kept`], and the rare type that is written so often that it has an encoding of its own.
+pub trait Storable: Sized + Send + Sync + 'static {
+    /// As [`Kept::FOLDER`].
+    const FOLDER: &'static str;
+    /// As [`Kept::WRAPPED`].
+    const WRAPPED: bool;
+
+    /// What is stored of it.
+    fn encode(&self) -> Result<Text, Failure>;
+
+    /// `None`: `stored` is malformed.
+    fn decode(stored: &[u8]) -> Option<Self>;
+
+    /// Bytes of memory that it takes, roughly, having been decoded from `stored_len` bytes.
+    fn memory(&self, stored_len: usize) -> usize;
+}
+
+impl<T: Kept> Storable for T {
+    const FOLDER: &'static str = T::FOLDER;
+    const WRAPPED: bool = T::WRAPPED;
+
+    fn encode(&self) -> Result<Text, Failure> {
+        answer::text(self)
+    }
+
+    fn decode(stored: &[u8]) -> Option<Self> {
+        serde_json::from_slice(stored).ok()
+    }
+
+    fn memory(&self, stored_len: usize) -> usize {
+        3 * stored_len
+    }
+}
+
+fn place<T: Storable>(name: &str) -> String {
     if name.is_empty() {
         return T::FOLDER.to_owned();
     }
@@ -200,27 +241,29 @@ impl<'a> Transaction<'a> {
     }
 
     /// The `T` of this name, or (`""`) the only one.
-    pub async fn get<T: Kept>(&self, name: &str) -> Result<Option<T>, Failure> {
-        let Some(json) = self.read(&place::<T>(name), T::WRAPPED).await? else {
+    pub async fn get<T: Storable>(&self, name: &str) -> Result<Option<T>, Failure> {
+        let Some(stored) = self.read(&place::<T>(name), T::WRAPPED).await? else {
             return Ok(None);
         };
-        let value = serde_json::from_slice(&json);
-        value.map(Some).map_err(|_| malformed(T::FOLDER))
+        let value = T::decode(&stored).ok_or_else(|| malformed(T::FOLDER))?;
+        Ok(Some(value))
     }
 
     /// As [`Transaction::get`], for what is read far more often than written and holds no secret: it stays in memory, parsed, until it is
     /// written again.
-    pub async fn shared<T: Kept>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
+    pub async fn shared<T: Storable>(&self, name: &str) -> Result<Option<Arc<T>>, Failure> {
         const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
         let path = place::<T>(name);
-        let parse: Parse = |json| match serde_json::from_slice::<T>(json) {
-            Ok(value) => Ok(Arc::new(value)),
-            Err(_) => Err(T::FOLDER),
+        let parse: Parse = |stored| {
+            let value = T::decode(stored).ok_or(T::FOLDER)?;
+            let memory = value.memory(stored.len());
+            Ok((Arc::new(value), memory))
         };
         let found = match self.own(&path) {
-            Some(own) => own.map(|json| parse(&json).ok()),
+            Some(own) => own.map(|stored| parse(&stored).ok().map(|(parsed, _)| parsed)),
             None => {
-                let (found, written_at) = self.rows.parsed(&path, parse).await?.unzip();
+                let found = self.rows.parsed(&path, parse, name.is_empty()).await?;
+                let (found, written_at) = found.unzip();
                 self.gathered().reads.push((path, written_at));
                 found.map(Some)
             }
@@ -231,24 +274,23 @@ impl<'a> Transaction<'a> {
     }
 
     /// As [`Transaction::get`]; 404 if there is none.
-    pub async fn need<T: Kept>(&self, name: &str) -> Result<T, Failure> {
+    pub async fn need<T: Storable>(&self, name: &str) -> Result<T, Failure> {
         self.get(name).await?.ok_or(Failure::NotFound)
     }
 
     /// Stores a `T`.
-    pub fn put<T: Kept>(&self, name: &str, value: &T) -> Result<(), Failure> {
-        let json = answer::text(value)?;
-        self.write(place::<T>(name), Some(json), T::WRAPPED);
+    pub fn put<T: Storable>(&self, name: &str, value: &T) -> Result<(), Failure> {
+        self.write(place::<T>(name), Some(value.encode()?), T::WRAPPED);
         Ok(())
     }
 
     /// Removes a `T`, if there is one.
-    pub fn remove<T: Kept>(&self, name: &str) {
+    pub fn remove<T: Storable>(&self, name: &str) {
         self.write(place::<T>(name), None, T::WRAPPED);
     }
 
     /// Names of `T`s in a folder below their own, or (`""`) in that.
-    pub async fn names<T: Kept>(&self, folder: &str) -> Result<Vec<String>, Failure> {
+    pub async fn names<T: Storable>(&self, folder: &str) -> Result<Vec<String>, Failure> {
         self.list(&place::<T>(folder.trim_matches('/'))).await
     }
 }

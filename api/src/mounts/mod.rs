@@ -494,8 +494,18 @@ impl Rows for MountRows<'_> {
         }))
     }
 
-    async fn parsed(&self, path: &str, parse: Parse) -> Result<Option<(Parsed, u64)>, ApiError> {
-        Ok(self.storage.parsed(self.at(path), parse).await?)
+    async fn parsed(
+        &self,
+        path: &str,
+        parse: Parse,
+        is_fixed: bool,
+    ) -> Result<Option<(Parsed, u64)>, ApiError> {
+        let path = self.at(path);
+        let (found, key) = self.storage.parsed(&path, parse, is_fixed).await?;
+        if let Some(mut known) = self.known() {
+            known.add(path, key.to_vec());
+        }
+        Ok(found)
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<String>, ApiError> {

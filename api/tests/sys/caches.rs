@@ -43,6 +43,25 @@ async fn every_change_of_a_versioned_secret_is_read_at_once() {
 }
 
 #[tokio::test]
+async fn the_first_settings_of_a_versioned_mount_hold_at_once_and_later_ones_too() {
+    let lab = Lab::new(2).await;
+    let mount = json!({ "type": "kv", "options": { "version": "2" } });
+    lab.set("sys/mounts/v2", mount).await;
+    let data = json!({ "data": { "v": 1 } });
+    for (required, written) in [(false, 200), (true, 400), (false, 200)] {
+        let shown =
+            async || on_both(&lab, "GET v2/config", &Value::Null, "/data/cas_required").await;
+        if shown().await != (200, json!(required)) {
+            let config = json!({ "cas_required": required });
+            lab.set("v2/config", config).await;
+        }
+        assert_eq!(shown().await, (200, json!(required)));
+        let (code, _) = on_both(&lab, "POST v2/data/a", &data, "/errors").await;
+        assert_eq!(code, written, "cas_required: {required}");
+    }
+}
+
+#[tokio::test]
 async fn every_change_of_a_transit_key_holds_at_once() {
     let lab = Lab::new(2).await;
     lab.set("sys/mounts/t", json!({ "type": "transit" })).await;

@@ -1,12 +1,12 @@
 //! Settings for all secrets of a mount.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Kept, Seconds, duration};
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Config {
     /// 0: as many as a secret says.
@@ -24,8 +24,8 @@ impl Kept for Config {
 }
 
 impl Config {
-    pub(super) async fn of(cx: Cx<'_>) -> Result<Self, Failure> {
-        Ok(cx.store.get("").await?.unwrap_or_default())
+    pub(super) async fn of(cx: Cx<'_>) -> Result<Arc<Self>, Failure> {
+        Ok(cx.store.shared("").await?.unwrap_or_default())
     }
 
     /// When a version is deleted that comes to life now, in milliseconds; `of_secret` is what the secret says.
@@ -79,7 +79,7 @@ pub(super) struct Changes {
 }
 
 pub(super) async fn change(cx: Cx<'_>, new: Changes) -> Result<(), Failure> {
-    let mut config = Config::of(cx).await?;
+    let mut config = Arc::unwrap_or_clone(Config::of(cx).await?);
     if let Some(after) = new.delete_version_after {
         let (is_negative, after) = signed(&after).ok_or_else(|| {
             Failure::bad(

@@ -1,14 +1,18 @@
 //! What is stored of a secret.
+//!
+//! A key is written again with every version, so it is stored as a protocol buffer: a fifth of what it takes as JSON. Earlier builds have
+//! stored JSON, which is still read; it begins with `{`, and no [`KeyProto`] does.
 
 use std::{collections::VecDeque, sync::Arc};
 
+use prost::Message;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, Seconds, Text, Write, fields::Texts};
+use strongroom_kit::{Cx, Failure, Kept, Seconds, Storable, Text, Write, answer, fields::Texts};
 
 use super::{
     Config, WRAPPED, is_secret,
-    versions::{self, Version},
+    versions::{self, Version, VersionsProto},
 };
 use crate::time;
 
@@ -16,7 +20,7 @@ use crate::time;
 const MAX_VERSIONS: u64 = 10;
 
 /// All that is known of a secret but its data. Times are milliseconds since the Unix epoch.
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Key {
     /// 0: none was written yet.
@@ -26,10 +30,8 @@ pub(super) struct Key {
     /// Up to the current one.
     #[serde(deserialize_with = "versions::read")]
     versions: VecDeque<Version>,
-    #[serde(skip_serializing_if = "is_default")]
     pub(super) settings: Settings,
     /// Counts the changes of `settings`.
-    #[serde(skip_serializing_if = "is_default")]
     pub(super) settings_version: u64,
     pub(super) created: u64,
     pub(super) updated: u64,
@@ -49,13 +51,76 @@ pub(super) struct Settings {
     pub(super) custom_metadata: Texts,
 }
 
-/// Not stored then: a key is written again with every version.
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
+/// A [`Key`] as it is stored.
+#[derive(Message)]
+struct KeyProto {
+    #[prost(uint64, tag = "1")]
+    current_version: u64,
+    #[prost(uint64, tag = "2")]
+    oldest_version: u64,
+    #[prost(message, required, tag = "3")]
+    versions: VersionsProto,
+    /// JSON; empty if they are the default.
+    #[prost(bytes = "vec", tag = "4")]
+    settings: Vec<u8>,
+    #[prost(uint64, tag = "5")]
+    settings_version: u64,
+    #[prost(uint64, tag = "6")]
+    created: u64,
+    #[prost(uint64, tag = "7")]
+    updated: u64,
 }
 
-impl Kept for Key {
+impl Storable for Key {
     const FOLDER: &str = "./keys";
+    const WRAPPED: bool = false;
+
+    fn encode(&self) -> Result<Text, Failure> {
+        let settings = if self.settings == Settings::default() {
+            Vec::new()
+        } else {
+            answer::text(&self.settings)?.to_vec()
+        };
+        let proto = KeyProto {
+            current_version: self.current_version,
+            oldest_version: self.oldest_version,
+            versions: VersionsProto::of(&self.versions),
+            settings,
+            settings_version: self.settings_version,
+            created: self.created,
+            updated: self.updated,
+        };
+        Ok(Text::new(proto.encode_to_vec()))
+    }
+
+    fn decode(stored: &[u8]) -> Option<Self> {
+        if *stored.first()? == b'{' {
+            return serde_json::from_slice(stored).ok();
+        }
+        let mut proto = KeyProto {
+            versions: VersionsProto::with_capacity(MAX_VERSIONS as usize),
+            ..KeyProto::default()
+        };
+        proto.merge(stored).ok()?;
+        Some(Self {
+            current_version: proto.current_version,
+            oldest_version: proto.oldest_version,
+            versions: proto.versions.versions()?,
+            settings: match proto.settings.as_slice() {
+                [] => Settings::default(),
+                json => serde_json::from_slice(json).ok()?,
+            },
+            settings_version: proto.settings_version,
+            created: proto.created,
+            updated: proto.updated,
+            left: None,
+        })
+    }
+
+    fn memory(&self, stored_len: usize) -> usize {
+        // Most of a long one is custom metadata.
+        size_of::<Self>() + self.versions.capacity() * size_of::<Version>() + 3 * stored_len
+    }
 }
 
 /// When a mount of version 1 became one of version 2.
@@ -69,9 +134,9 @@ impl Kept for Upgraded {
 impl Upgraded {
     pub(super) fn write(now_ms: u64) -> Write {
         Write {
-            path: Self::FOLDER.to_owned(),
+            path: <Self as Kept>::FOLDER.to_owned(),
             value: Some(Text::new(now_ms.to_string().into_bytes())),
-            wrapped: Self::WRAPPED,
+            wrapped: <Self as Kept>::WRAPPED,
         }
     }
 }
@@ -137,7 +202,7 @@ impl Key {
 
     /// The versions that are kept, with their numbers.
     pub(super) fn versions(&self) -> impl Iterator<Item = (u64, &Version)> {
-        (self.first()..).zip(&self.versions)
+        (self.first()..=u64::MAX).zip(&self.versions)
     }
 
     fn position(&self, number: u64) -> Option<usize> {

@@ -4,6 +4,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use strongroom_kit::{
     Operation::{Delete, List, Patch, Read, Write},
+    Storable as _,
     testing::TestMount,
 };
 
@@ -127,6 +128,59 @@ fn keys_of_earlier_builds_are_read_and_written_on() {
     assert_eq!(versions()["10"], destroyed);
     let wanted = [Err(Failure::NotFound), Ok(json!(11)), Ok(json!(12))];
     assert_eq!([9, 11, 12].map(|number| version(&mount, number)), wanted);
+}
+
+/// What [`Key`] makes of `stored`, as clients see it.
+fn shown(stored: &[u8]) -> Option<Value> {
+    let metadata = metadata::Metadata::from(Key::decode(stored)?);
+    Some(serde_json::to_value(metadata).unwrap())
+}
+
+#[test]
+fn a_key_is_stored_in_these_bytes() {
+    let json =
+        br#"{"current_version":11,"oldest_version":10,"settings_version":1,"created":1,"updated":3,
+        "versions":[[5,0],[3,1,9,true,true]]}"#;
+    let stored = "080b100a1a120a020a03120200011a080801100918012001280130013803";
+    let stored = hex::decode(stored).unwrap();
+    assert_eq!(*Key::decode(json).unwrap().encode().unwrap(), stored);
+    assert_eq!(shown(&stored).unwrap(), shown(json).unwrap());
+}
+
+#[test]
+fn a_malformed_key_is_refused() {
+    for (why, stored) in [
+        ("empty", ""),
+        ("cut off", "1a050a01"),
+        ("a version without a slot", "1a030a0102"),
+        ("the end of no version", "1a0a0a01021201001a020801"),
+        ("settings that are no JSON", "220178"),
+        ("JSON that is cut off", "7b"),
+    ] {
+        assert_eq!(shown(&hex::decode(stored).unwrap()), None, "{why}");
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_key_says_the_same_after_it_was_stored(
+        versions in prop::collection::vec((0..1_u64 << 45, any::<u64>(), prop::option::of(0..1_u64 << 45), any::<bool>(), any::<bool>()), 0..20),
+        max_versions in 0..2_u32,
+        note in prop::option::of(".*"),
+    ) {
+        let custom: BTreeMap<_, _> = note.map(|note| ("note", note)).into_iter().collect();
+        let settings = json!({ "max_versions": max_versions, "custom_metadata": custom });
+        let json = json!({ "current_version": 20, "versions": versions, "settings": settings }).to_string();
+        let key = Key::decode(json.as_bytes()).unwrap();
+        let stored = key.encode().unwrap();
+        prop_assert_eq!(shown(&stored), shown(json.as_bytes()));
+        prop_assert!(Key::decode(&stored).unwrap().versions().eq(key.versions()));
+    }
+
+    #[test]
+    fn no_bytes_make_the_reader_of_keys_panic(stored in prop::collection::vec(prop_oneof![0..0x40_u8, any::<u8>()], 0..40)) {
+        shown(&stored);
+    }
 }
 
 #[test]

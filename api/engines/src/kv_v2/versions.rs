@@ -10,13 +10,14 @@
 
 use std::{collections::VecDeque, fmt};
 
+use prost::Message;
 use serde::{
-    Deserialize, Deserializer, Serialize, Serializer,
+    Deserialize, Deserializer,
     de::{IgnoredAny, MapAccess, SeqAccess, Visitor},
 };
 use strongroom_kit::Text;
 
-/// Times are milliseconds since the Unix epoch. Stored as a list of its fields in this order, without the last three if they say nothing.
+/// Times are milliseconds since the Unix epoch. Earlier builds have stored it as a list of its fields, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub(super) struct Version {
@@ -31,15 +32,78 @@ pub(super) struct Version {
     pub(super) destroyed: bool,
 }
 
-impl Serialize for Version {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        let (created, slot) = (self.created, self.slot);
-        match (self.deletion, self.deleted, self.destroyed) {
-            (None, false, false) => (created, slot).serialize(to),
-            (deletion, deleted, destroyed) => {
-                (created, slot, deletion, deleted, destroyed).serialize(to)
+/// Versions as they are stored.
+#[derive(Message)]
+pub(super) struct VersionsProto {
+    /// For each one, how much later it was created than the one before it, the first than the Unix epoch. Leaders' clocks differ.
+    #[prost(sint64, repeated, tag = "1")]
+    later: Vec<i64>,
+    /// For each one.
+    #[prost(uint64, repeated, tag = "2")]
+    slots: Vec<u64>,
+    /// For those that were or will be deleted, or are destroyed.
+    #[prost(message, repeated, tag = "3")]
+    ends: Vec<EndProto>,
+}
+
+#[derive(Message)]
+struct EndProto {
+    /// Of the version in the list, from 0.
+    #[prost(uint64, tag = "1")]
+    position: u64,
+    #[prost(uint64, optional, tag = "2")]
+    deletion: Option<u64>,
+    #[prost(bool, tag = "3")]
+    deleted: bool,
+    #[prost(bool, tag = "4")]
+    destroyed: bool,
+}
+
+impl VersionsProto {
+    pub(super) fn with_capacity(versions: usize) -> Self {
+        Self {
+            later: Vec::with_capacity(versions),
+            slots: Vec::with_capacity(versions),
+            ends: Vec::new(),
+        }
+    }
+
+    pub(super) fn of(versions: &VecDeque<Version>) -> Self {
+        let (mut proto, mut before) = (Self::with_capacity(versions.len()), 0);
+        for (position, version) in (0..).zip(versions) {
+            let later = version.created.wrapping_sub(before);
+            before = version.created;
+            proto.later.push(later.cast_signed());
+            proto.slots.push(version.slot);
+            if version.deletion.is_some() || version.deleted || version.destroyed {
+                proto.ends.push(EndProto {
+                    position,
+                    deletion: version.deletion,
+                    deleted: version.deleted,
+                    destroyed: version.destroyed,
+                });
             }
         }
+        proto
+    }
+
+    /// With room for one more. `None`: the lists do not fit together.
+    pub(super) fn versions(self) -> Option<VecDeque<Version>> {
+        if self.later.len() != self.slots.len() {
+            return None;
+        }
+        let (mut versions, mut created) = (VecDeque::with_capacity(self.later.len() + 1), 0_u64);
+        for (later, slot) in self.later.into_iter().zip(self.slots) {
+            created = created.wrapping_add_signed(later);
+            versions.push_back(Version::new(created, None, Some(slot)));
+        }
+        for end in self.ends {
+            let version = versions.get_mut(usize::try_from(end.position).ok()?)?;
+            version.deletion = end.deletion;
+            version.deleted = end.deleted;
+            version.destroyed = end.destroyed;
+        }
+        Some(versions)
     }
 }
 
@@ -83,7 +147,13 @@ impl Version {
         if self.slot == 0 {
             return data;
         }
-        let stored = Text::new([&data, number.to_string().as_bytes()].concat());
+        let number = number.to_string();
+        // A vector that grows may leave a copy behind.
+        if data.capacity() - data.len() >= number.len() {
+            data.extend_from_slice(number.as_bytes());
+            return data;
+        }
+        let stored = Text::new([&data, number.as_bytes()].concat());
         // `zeroize` wipes what a vector holds byte by byte, and its spare capacity as a block.
         data.clear();
         stored
@@ -101,7 +171,7 @@ impl Version {
     }
 }
 
-/// Reads a list of versions; or an object of them by number, in ascending order, as earlier builds have stored them.
+/// Reads the JSON of earlier builds: a list of versions, or an object of them by number, in ascending order.
 pub(super) fn read<'de, D: Deserializer<'de>>(from: D) -> Result<VecDeque<Version>, D::Error> {
     from.deserialize_any(Versions(VecDeque::with_capacity(16)))
 }
