@@ -60,9 +60,10 @@ use crate::{
 /// to answer (the log is written on a thread of its own). More than cores cost: with three on two a request takes a twentieth
 /// more time.
 const MIN_WORKERS: usize = 2;
-/// Threads for the disk end when they have had no work for so long. They take turns at what is done every second, so with tokio's
-/// 10 s all that a burst has started would stay, with their stacks and the allocator's caches.
-const IDLE_THREADS: Duration = Duration::from_secs(1);
+/// Threads for the disk end when they have had no work for so long. They take turns at the watchdog's look at the disk, every 200 ms, so
+/// as many stay as that fits in here, with their stacks and the allocator's caches. One must: work fails if there is none and none
+/// can be started.
+const IDLE_THREADS: Duration = Duration::from_millis(500);
 /// Open requests get this long to end at shutdown.
 const DRAIN: Duration = Duration::from_secs(15);
 /// The same, when there is nothing left that could answer them.
