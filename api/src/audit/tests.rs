@@ -26,9 +26,20 @@ fn file(path: &Path) -> Device {
     device("file", &[("file_path", path.to_str().unwrap())])
 }
 
-/// With little patience, so that what blocks is given up soon.
+/// Makes a pipe: to open it for writing blocks until somebody reads. A reader sees the end when the first writer leaves, so it has only one.
+fn pipe(path: PathBuf) -> PathBuf {
+    let made = std::process::Command::new("mkfifo").arg(&path).status();
+    assert!(made.unwrap().success());
+    path
+}
+
+/// With more patience than the busiest machine needs.
 fn audit(devices: impl IntoIterator<Item = Device>) -> Audit {
-    let audit = Audit::with_patience(Duration::from_millis(300));
+    with_patience(Duration::from_secs(60), devices)
+}
+
+fn with_patience(patience: Duration, devices: impl IntoIterator<Item = Device>) -> Audit {
+    let audit = Audit::with_patience(patience);
     let devices = devices.into_iter().enumerate();
     let table = Table {
         devices: devices
@@ -131,23 +142,25 @@ async fn a_record_is_written_although_its_client_has_gone() {
 #[tokio::test]
 async fn a_device_that_blocks_or_fails_does_not_hold_up_the_others() {
     let folder = tempfile::tempdir().unwrap();
-    let [pipe, log] = ["pipe", "log"].map(|name| folder.path().join(name));
-    // To open a pipe for writing takes somebody who reads.
-    let made = std::process::Command::new("mkfifo")
-        .arg(&pipe)
-        .status()
-        .unwrap();
-    assert!(made.success());
-    let nowhere = file(Path::new("/dev/null/log"));
-    assert_eq!(write(&audit([file(&pipe)]), "a").await, Err(AuditError));
-    let all = audit([file(&pipe), nowhere.clone(), file(&log)]);
-    write_many(&all, 20).await;
+    let (pipe, log) = (pipe(folder.path().join("pipe")), folder.path().join("log"));
+    let all = audit([file(&pipe), file(Path::new("/dev/null/log")), file(&log)]);
+    let before_patience_ends = timeout(all.patience / 2, write_many(&all, 20));
+    before_patience_ends.await.unwrap();
     assert!(check(&[log]).is_whole());
-    assert_eq!(write(&audit([nowhere]), "a").await, Err(AuditError));
     // It gets what is in the queue as soon as somebody reads.
     drop(all);
-    let late = fs::read_to_string(&pipe).unwrap();
-    assert_eq!(late.lines().count(), 21);
+    assert_eq!(paths(&pipe).len(), 20);
+}
+
+#[tokio::test]
+async fn a_request_is_refused_if_the_only_device_blocks_or_fails() {
+    let folder = tempfile::tempdir().unwrap();
+    let pipe = pipe(folder.path().join("pipe"));
+    for path in [&pipe, Path::new("/dev/null/log")] {
+        let audit = with_patience(Duration::from_millis(300), [file(path)]);
+        assert_eq!(write(&audit, "a").await, Err(AuditError));
+    }
+    assert_eq!(paths(&pipe), ["a"]);
 }
 
 #[tokio::test]
@@ -255,9 +268,7 @@ async fn only_logs_are_written_to() {
 #[tokio::test]
 async fn a_full_queue_takes_no_more_and_loses_nothing_that_it_has_taken() {
     let folder = tempfile::tempdir().unwrap();
-    let pipe = folder.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&pipe).status();
-    assert!(made.unwrap().success());
+    let pipe = pipe(folder.path().join("pipe"));
     let target = Target::File {
         path: pipe.clone(),
         mode: None,
@@ -286,10 +297,7 @@ async fn a_full_queue_takes_no_more_and_loses_nothing_that_it_has_taken() {
 async fn a_batch_is_written_although_the_client_that_began_it_has_gone() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");
-    let audit = Audit {
-        patience: Duration::from_secs(20),
-        ..audit([file(&log)])
-    };
+    let audit = audit([file(&log)]);
     write(&audit, "first").await.unwrap();
     // The device's thread goes to sleep.
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -332,9 +340,7 @@ async fn a_device_that_came_meanwhile_gets_the_answer_with_its_own_hashes() {
 #[tokio::test]
 async fn a_device_that_was_given_up_is_waited_for_again_and_loses_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let pipe = folder.path().join("pipe");
-    let made = std::process::Command::new("mkfifo").arg(&pipe).status();
-    assert!(made.unwrap().success());
+    let pipe = pipe(folder.path().join("pipe"));
     let target = Target::File {
         path: pipe.clone(),
         mode: None,
