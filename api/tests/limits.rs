@@ -89,7 +89,7 @@ fn endless(method: &str, path: &str, token: &str) -> (Request<Stream>, Arc<Atomi
 
 #[tokio::test]
 async fn without_a_valid_token_no_body_is_read() {
-    let (_cluster, nodes, token) = Cluster::start(2).await;
+    let (cluster, nodes, token) = Cluster::start(2).await;
     let services = [
         ("leader", Service::for_clients(nodes[0].port(), settings())),
         (
@@ -116,7 +116,8 @@ async fn without_a_valid_token_no_body_is_read() {
             }
         }
     }
-    let (_, service) = &services[1];
+    cluster.set_impatient(true);
+    let service = Service::for_clients(nodes[1].port(), cluster.settings());
     let (asked, read) = endless("PUT", "kv/a", &token);
     let answer = service.answer(asked, &here()).await;
     assert_eq!(
@@ -140,7 +141,6 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
         .await;
     let wide = HttpSettings {
         max_request_size: 32 << 20,
-        max_request_duration: Duration::from_secs(60),
         ..settings()
     };
     let array = |value: &str, many: usize| format!("{{\"a\":[{}]}}", vec![value; many].join(","));
@@ -456,6 +456,7 @@ async fn stale_reads_are_asked_for_and_marked() {
     ] {
         for (leader, want) in [(Some(0), with_leader), (None, without)] {
             cluster.set_leader(leader);
+            cluster.set_impatient(matches!(want, 412 | 503));
             let answer = nodes[1].send(read(&token, &headers)).await;
             assert_eq!(answer.code(), want, "{case}, leader {leader:?}: {answer:?}");
             let is_stale = answer.header("x-strongroom-consistency") == Some("stale");
@@ -468,6 +469,7 @@ async fn stale_reads_are_asked_for_and_marked() {
         }
     }
     cluster.set_leader(Some(0));
+    cluster.set_impatient(false);
     let mut write = request("PUT", "kv/a", &token, r#"{"a":2}"#);
     write
         .headers_mut()

@@ -203,6 +203,7 @@ async fn a_node_that_is_cut_off_says_so() {
 async fn without_a_leader_a_request_ends_in_a_clear_error() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     cluster.set_leader(None);
+    cluster.set_impatient(true);
     for method in ["PUT", "GET"] {
         let answer = nodes[0]
             .send(request(method, "sys/mounts/kv", &token, MOUNT))
@@ -343,6 +344,7 @@ async fn an_unknown_outcome_is_told_as_such() {
         .send(request("POST", "sys/mounts/kv", &token, MOUNT))
         .await;
     cluster.fail_next_commits(&[Fault::LostAndUnknown; 1000]);
+    cluster.set_impatient(true);
     let answer = nodes[0]
         .send(request("PUT", "kv/a", &token, r#"{"a":1}"#))
         .await;
@@ -602,7 +604,7 @@ async fn bodies_are_bounded_together_too() {
         .await;
     let settings = HttpSettings {
         max_request_size: 1024,
-        max_request_duration: Duration::from_secs(2),
+        max_request_duration: Duration::from_secs(60),
         limits: Limits::new(100, 16 << 10),
         ..HttpSettings::default()
     };

@@ -89,6 +89,7 @@ async fn refusals_have_their_own_answers() {
         }
     }
     cluster.set_leader(None);
+    cluster.set_impatient(true);
     for node in &nodes {
         let answer = node.send(request("POST", SAVE, &token, "file")).await;
         assert_eq!(answer.code(), 503);

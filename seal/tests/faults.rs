@@ -721,18 +721,31 @@ fn logins_that_are_lost_too_often_wait() {
     });
 }
 
-fn impatient(token: &Token) -> HsmConfig {
-    HsmConfig {
+/// An open HSM whose calls have a second, and a blob. The key is made with more time: a busy machine needs it.
+async fn impatient(token: &Token) -> (Hsm, Vec<u8>) {
+    let (patient, config, blob) = opened(token.chaos_config()).await;
+    patient.shutdown().await;
+    let hsm = Hsm::start(HsmConfig {
         call_deadline: Duration::from_secs(1),
         ..token.chaos_config()
+    })
+    .unwrap();
+    hsm.connected().await;
+    hsm.open(&config).await.unwrap();
+    // The first wrap on a connection tries out how the key encrypts; that is not what is to hang.
+    let began = Instant::now();
+    while let Err(error) = hsm.wrap_core("core/y", b"v").await {
+        assert!(began.elapsed() < Duration::from_secs(15), "{error}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
+    (hsm, blob)
 }
 
 #[test]
 fn a_hanging_call_hangs_nobody() {
     isolated("a_hanging_call_hangs_nobody", |token| {
         block_on(async {
-            let (hsm, _, blob) = opened(impatient(&token)).await;
+            let (hsm, blob) = impatient(&token).await;
             token.order("hang C_Encrypt");
             for _ in 0..2 {
                 let began = Instant::now();
@@ -759,7 +772,7 @@ fn a_hanging_call_hangs_nobody() {
 fn a_stuck_module_is_said_so_and_recovers() {
     isolated("a_stuck_module_is_said_so_and_recovers", |token| {
         block_on(async {
-            let (hsm, _, blob) = opened(impatient(&token)).await;
+            let (hsm, blob) = impatient(&token).await;
             token.order("hang C_Decrypt");
             // One call that gets no answer is enough.
             assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
@@ -782,7 +795,7 @@ fn a_stuck_module_is_said_so_and_recovers() {
 fn too_many_callers_are_told_so() {
     isolated("too_many_callers_are_told_so", |token| {
         block_on(async {
-            let (hsm, _, blob) = opened(impatient(&token)).await;
+            let (hsm, blob) = impatient(&token).await;
             token.order("hang C_Decrypt");
             let calls: Vec<_> = (0..400)
                 .map(|_| {
@@ -813,7 +826,7 @@ fn too_many_callers_are_told_so() {
 fn a_hang_does_not_keep_shutdown() {
     isolated("a_hang_does_not_keep_shutdown", |token| {
         block_on(async {
-            let (hsm, _, blob) = opened(impatient(&token)).await;
+            let (hsm, blob) = impatient(&token).await;
             token.order("hang C_Decrypt");
             assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
             let began = Instant::now();

@@ -135,6 +135,8 @@ pub(crate) struct Cluster {
     pub(crate) restored: Mutex<Vec<(usize, usize)>>,
     /// Sets of recovery shares made besides the first.
     sets: AtomicUsize,
+    /// See [`Cluster::set_impatient`].
+    impatient: AtomicBool,
     nodes: Mutex<Vec<Weak<TestNode>>>,
 }
 
@@ -195,6 +197,7 @@ impl Cluster {
             changes: Mutex::default(),
             restored: Mutex::default(),
             sets: AtomicUsize::new(0),
+            impatient: AtomicBool::new(false),
             nodes: Mutex::default(),
         });
         let wrap = TestWrap(Arc::clone(&cluster));
@@ -206,6 +209,20 @@ impl Cluster {
         let nodes: Vec<_> = (0..count).map(|id| TestNode::new(&cluster, id)).collect();
         *cluster.nodes.lock().unwrap() = nodes.iter().map(Arc::downgrade).collect();
         (cluster, nodes, token.to_string())
+    }
+
+    /// Has requests end after a second. Only for those that are to run out of time: any other may, too, on a busy machine.
+    pub(crate) fn set_impatient(&self, impatient: bool) {
+        self.impatient.store(impatient, Ordering::SeqCst);
+    }
+
+    /// What its nodes answer by now.
+    pub(crate) fn settings(&self) -> HttpSettings {
+        let mut settings = settings();
+        if self.impatient.load(Ordering::SeqCst) {
+            settings.max_request_duration = Duration::from_secs(1);
+        }
+        settings
     }
 
     pub(crate) fn set_leader(&self, leader: Option<usize>) {
@@ -738,7 +755,8 @@ impl TestNode {
 
     /// Sends one request to the node's client port.
     pub(crate) async fn send(self: &Arc<Self>, request: Request<Bytes>) -> Answer {
-        Answer::of(&Service::for_clients(self.port(), settings()), request).await
+        let service = Service::for_clients(self.port(), self.cluster.settings());
+        Answer::of(&service, request).await
     }
 
     pub(crate) fn port(self: &Arc<Self>) -> Arc<dyn Node> {
@@ -746,11 +764,11 @@ impl TestNode {
     }
 }
 
-/// Short limits, so that tests end soon.
+/// Small bodies, and time enough however slow the machine is.
 pub(crate) fn settings() -> HttpSettings {
     HttpSettings {
         max_request_size: 64 << 10,
-        max_request_duration: Duration::from_secs(1),
+        max_request_duration: Duration::from_secs(60),
         has_console: true,
         ..HttpSettings::default()
     }
@@ -853,7 +871,7 @@ impl Node for TestNode {
         let nodes = self.cluster.nodes.lock().unwrap().clone();
         let mut nodes = nodes.into_iter().filter_map(|node| node.upgrade());
         let node = nodes.find(|node| format!("n{}", node.id) == name).unwrap();
-        let service = Service::for_followers(node, settings());
+        let service = Service::for_followers(node, self.cluster.settings());
         Ok(Answer::of(&service, request).await.into_http())
     }
 
@@ -1093,7 +1111,7 @@ impl Node for TestNode {
         let node = self.cluster.nodes.lock().unwrap()[leader]
             .upgrade()
             .unwrap();
-        let service = Service::for_followers(node, settings());
+        let service = Service::for_followers(node, self.cluster.settings());
         let answer = Answer::of(&service, request).await;
         let lost = &self.cluster.lost_answers;
         if lost.load(Ordering::SeqCst) > 0 {

@@ -350,7 +350,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_connection_that_stops_after_an_answer_is_given_up() {
         let mut wire = Wire::new();
         let answered = wire.ask(Call::Standing(true));
@@ -386,7 +386,7 @@ mod tests {
         assert!(matches!(given_up, Err(DialError::LeadsNoMore(2))));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn answers_keep_a_slow_call_alive_and_silence_alone_ends_nothing() {
         let mut wire = Wire::new();
         let mut slow = wire.ask(Call::Leave(true));
@@ -420,7 +420,7 @@ mod tests {
         assert!(asked.await.unwrap().is_ok());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn calls_that_are_large_do_not_all_go_out_in_one_write() {
         let mut wire = Wire::new();
         let large = || {

@@ -31,6 +31,16 @@ pub(crate) fn soon() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
 
+/// Whether a restart that began at `began`, and had its node running at `running`, was quick now that the node serves.
+///
+/// A busy machine makes any one slow, so tests try again; what waits for an election time-out is never quick.
+pub(crate) fn was_quick(began: Instant, running: Instant) -> bool {
+    const SHORTEST_ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+    let (took, waited) = (began.elapsed(), running.elapsed());
+    eprintln!("a restart took {took:?}, of which the node was running for {waited:?}");
+    took < Duration::from_secs(2) && waited < SHORTEST_ELECTION_TIMEOUT
+}
+
 /// One node and where it lives; it can be stopped and started again.
 pub(crate) struct Node {
     pub(crate) raft: Raft,

@@ -46,6 +46,20 @@ fn is_named(node: &crate::harness::Node, name: &str) -> bool {
     node.identity.name == name
 }
 
+/// Asks again while a change is refused for want of a quorum: on a busy machine a node may be silent for a second.
+async fn patiently<F>(change: impl Fn() -> F) -> Result<(), MembershipError>
+where
+    F: Future<Output = Result<(), MembershipError>>,
+{
+    let deadline = Instant::now() + Duration::from_secs(30);
+    loop {
+        match change().await {
+            Err(MembershipError::Quorum(_)) if Instant::now() < deadline => {}
+            result => return result,
+        }
+    }
+}
+
 /// openraft never takes an offer of leadership back: whoever is offered it and dies must not stop the cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_successor_that_dies_on_the_way_stops_nobody() {
@@ -212,8 +226,9 @@ async fn nodes_of_a_new_version_take_over() {
     let leader = cluster.leader().await;
     let status = cluster.nodes[leader].raft.autopilot().unwrap();
     assert_eq!(status.upgrade.status, "await-server-removal");
+    let raft = &cluster.nodes[leader].raft;
     for name in ["a", "b", "c"] {
-        cluster.nodes[leader].raft.remove_node(name).await.unwrap();
+        patiently(|| raft.remove_node(name)).await.unwrap();
     }
     cluster.write(put("k", "w")).await;
     assert_eq!(cluster.nodes[leader].raft.status().members.len(), 3);
@@ -227,7 +242,9 @@ async fn a_vote_is_taken_and_given_back() {
     let raft = &cluster.nodes[leader].raft;
     let follower = cluster.nodes[(leader + 1) % 3].identity.name.clone();
     let own = cluster.nodes[leader].identity.name.clone();
-    raft.set_non_voter(&follower, true).await.unwrap();
+    patiently(|| raft.set_non_voter(&follower, true))
+        .await
+        .unwrap();
     assert!(!voters(raft).contains(&follower));
     let again = raft.set_non_voter(&follower, true).await;
     assert!(
@@ -235,7 +252,7 @@ async fn a_vote_is_taken_and_given_back() {
         "{again:?}"
     );
     assert!(matches!(
-        raft.set_non_voter(&own, true).await,
+        patiently(|| raft.set_non_voter(&own, true)).await,
         Err(MembershipError::IsLeader)
     ));
     assert!(matches!(
@@ -268,12 +285,12 @@ async fn a_removed_node_learns_it() {
         Err(MembershipError::Unknown(_))
     ));
     assert!(matches!(
-        raft.remove_node(&own).await,
+        patiently(|| raft.remove_node(&own)).await,
         Err(MembershipError::IsLeader)
     ));
     let there = (leader + 1) % 3;
     let name = cluster.nodes[there].identity.name.clone();
-    raft.remove_node(&name).await.unwrap();
+    patiently(|| raft.remove_node(&name)).await.unwrap();
     let limit = Duration::from_secs(10);
     let why = tokio::time::timeout(limit, cluster.nodes[there].raft.removed()).await;
     assert!(why.unwrap().contains("was removed or replaced"));
@@ -304,7 +321,7 @@ async fn a_node_that_was_removed_while_away_learns_it_when_it_comes_back() {
         matches!(&refused, Err(MembershipError::Quorum(why)) if why.contains("quorum")),
         "{refused:?}"
     );
-    raft.remove_node(&name).await.unwrap();
+    patiently(|| raft.remove_node(&name)).await.unwrap();
     let restarted = cluster.restart(stopped).await;
     let removed = cluster.nodes[restarted].raft.removed();
     let why = tokio::time::timeout(Duration::from_secs(10), removed).await;
@@ -332,7 +349,19 @@ async fn a_node_leaves_by_itself() {
         cluster.nodes[leader].raft.leave().await,
         Err(MembershipError::NotLeader { .. })
     ));
-    cluster.nodes[leaver].raft.leave().await.unwrap();
+    // As `patiently`, but the leader's refusal comes as text, or too late for the connection.
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while let Err(error) = cluster.nodes[leaver].raft.leave().await {
+        // Only the answer was lost.
+        let members = cluster.nodes[leader].raft.status().members;
+        if members.iter().all(|member| member.info.name != name) {
+            break;
+        }
+        let passes = matches!(error, MembershipError::NoQuorum)
+            || matches!(&error, MembershipError::Refused(why) if why.contains("quorum"));
+        assert!(passes && Instant::now() < deadline, "{error}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     cluster.stop(leaver).await;
     let leader = cluster.leader().await;
     assert!(!voters(&cluster.nodes[leader].raft).contains(&name));

@@ -10,6 +10,7 @@
 
 use std::{
     fs,
+    hash::{BuildHasher as _, RandomState},
     net::TcpListener,
     os::unix::fs::{MetadataExt as _, chown},
     path::{Path, PathBuf},
@@ -127,9 +128,9 @@ impl Database {
 
     fn prepare(kind: Kind) -> Self {
         let name = format!("strongroom-{}-{}", kind.user(), std::process::id());
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let port = listener.local_addr().expect("an address").port();
-        let dir = std::env::temp_dir().join(format!("{name}-{port}"));
+        // Short: the path of a socket in it has a limit.
+        let random = RandomState::new().hash_one(&name) % 1_000_000;
+        let dir = std::env::temp_dir().join(format!("{name}-{random}"));
         fs::create_dir(&dir).expect("a folder");
         if is_root() {
             let id = |flag| {
@@ -142,7 +143,7 @@ impl Database {
         Self {
             kind,
             dir,
-            port,
+            port: 0,
             process: None,
         }
     }
@@ -158,7 +159,11 @@ impl Database {
         command
     }
 
+    /// The port is chosen only now: until the database listens, anybody may take it.
     fn started(mut self) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        self.port = listener.local_addr().expect("an address").port();
+        drop(listener);
         self.start();
         self
     }
