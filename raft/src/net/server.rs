@@ -185,8 +185,11 @@ impl<H: Host> Server<H> {
         let Some(purpose) = greeted else {
             return Ok(());
         };
+        // Before the welcome: after it the peer may connect again, and this connection must not end that newer one.
         let replaced = self.supersede(from, purpose);
         let serving = async {
+            // In here, so that a failure is reported: the former connection no longer reports its end.
+            timeout(self.step, self.welcome(&mut connection, from)).await??;
             match purpose {
                 Purpose::Append => self.serve_append(connection).await,
                 Purpose::Snapshot => self.snapshots.serve(connection, from).await,
@@ -228,7 +231,7 @@ impl<H: Host> Server<H> {
             .map_err(|_| io::Error::other(PeerError::NoHandler(alpn.escape_ascii().to_string())))
     }
 
-    /// Checks the hello and answers it; `None`: refused.
+    /// Checks the hello; `None`: refused, and the peer has been told why.
     async fn greet(&self, connection: &mut Connection, from: u64) -> io::Result<Option<Purpose>> {
         let hello = connection
             .next()
@@ -239,19 +242,21 @@ impl<H: Host> Server<H> {
         }
         let hello = Hello::decode(hello.body).map_err(io::Error::other)?;
         let removed = self.knows_as_removed(from);
-        let (purpose, refused) = match self.check(&hello, from) {
-            Ok(purpose) => (Some(purpose), String::new()),
-            Err(why) => {
-                self.log_refusal(from, &why);
-                (None, why)
-            }
+        let refused = match self.check(&hello, from) {
+            Ok(purpose) => return Ok(Some(purpose)),
+            Err(why) => why,
         };
-        let welcome = frame(Kind::Welcome, &Welcome { refused, removed });
-        send(connection, welcome).await?;
-        if purpose.is_some() {
-            self.cluster.peer_is_back(from).await;
-        }
-        Ok(purpose)
+        self.log_refusal(from, &refused);
+        let refusal = frame(Kind::Welcome, &Welcome { refused, removed });
+        send(connection, refusal).await?;
+        Ok(None)
+    }
+
+    /// Tells the peer that its hello was accepted.
+    async fn welcome(&self, connection: &mut Connection, from: u64) -> io::Result<()> {
+        send(connection, frame(Kind::Welcome, &Welcome::default())).await?;
+        self.cluster.peer_is_back(from).await;
+        Ok(())
     }
 
     /// Whether `from` is no member, and this node leads with a fresh quorum, so that it knows.
