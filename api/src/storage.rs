@@ -395,12 +395,12 @@ impl Storage {
     }
 
     /// What `parse` makes of the value that [`Storage::get_either`] gives, and the log index of its write; and the stored key of `path`.
-    /// `keep_absence`: whether it is cached too that nothing is there.
+    /// `is_fixed`: no client has chosen the path, so it is cached too that nothing is there.
     pub(crate) async fn parsed(
         &self,
         path: &str,
         parse: Parse,
-        keep_absence: bool,
+        is_fixed: bool,
     ) -> Result<(Option<(Parsed, u64)>, Arc<[u8]>), StorageError> {
         let cache = &self.caches.parsed;
         let stored_key = match cache.get(path) {
@@ -419,7 +419,7 @@ impl Storage {
                 let (parsed, memory) = parse(&value).map_err(StorageError::Malformed)?;
                 (Some((parsed, mod_index)), memory)
             }
-            None if keep_absence => (None, 0),
+            None if is_fixed => (None, 0),
             None => return Ok((None, stored_key)),
         };
         let known = Known {

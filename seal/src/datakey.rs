@@ -15,7 +15,8 @@ use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use crate::{
-    envelope::{Body, NONCE_LEN, TAG_LEN},
+    envelope::{Body, NONCE_LEN},
+    gcm,
     nonce::Nonces,
     secret::{RandomError, random_array},
 };
@@ -65,17 +66,14 @@ impl DataKey {
     ) -> Option<Vec<u8>> {
         let about = [purpose.tag(), path.as_bytes(), plaintext];
         let nonce: [u8; NONCE_LEN] = Nonces::of(self.bytes()).next(&about);
-        let mut out = Vec::with_capacity(prefix.len() + NONCE_LEN + plaintext.len() + TAG_LEN);
-        out.extend_from_slice(prefix);
-        out.extend_from_slice(&nonce);
-        out.extend_from_slice(plaintext);
-        let (_, body) = out.split_at_mut_checked(prefix.len() + NONCE_LEN)?;
-        let tag = self
-            .cipher(&nonce, purpose, path)?
-            .encrypt_inout_detached(&nonce.into(), &bind(prefix, purpose, path), body.into())
-            .ok()?;
-        out.extend_from_slice(&tag);
-        Some(out)
+        let cipher = self.cipher(&nonce, purpose, path)?;
+        gcm::encrypt(
+            &cipher,
+            prefix,
+            &nonce,
+            &bind(prefix, purpose, path),
+            plaintext,
+        )
     }
 
     /// The plaintext of an envelope made by [`DataKey::seal`]; `None` when it does not authenticate.

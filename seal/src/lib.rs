@@ -23,6 +23,7 @@ pub mod config;
 mod datakey;
 pub mod entropy;
 mod envelope;
+mod gcm;
 pub mod hsm;
 pub mod inspect;
 pub mod keyring;

@@ -123,6 +123,9 @@ struct Growing(Text);
 impl Growing {
     /// Bytes of room behind a long string, for what closes it.
     const SLACK: usize = 512;
+    /// Bytes that are copied at once. For more, glibc 2.36 uses `rep movsb`, which on AMD's Zen 3 takes seven times as long when the target
+    /// lies a few bytes further into its page than the source: as a long string does behind `{"value":"`.
+    const PIECE: usize = 2048;
 
     #[cold]
     fn grow(&mut self, more: usize) {
@@ -207,7 +210,11 @@ impl io::Write for Growing {
         if bytes.len() > self.0.capacity() - self.0.len() {
             self.grow(bytes.len());
         }
-        self.0.extend_from_slice(bytes);
+        let (pieces, rest) = bytes.as_chunks::<{ Self::PIECE }>();
+        for piece in pieces {
+            self.0.extend_from_slice(piece);
+        }
+        self.0.extend_from_slice(rest);
         Ok(())
     }
 

@@ -24,6 +24,7 @@ pub(crate) use names::{CORE, ENCRYPTED, LEAF, MAX_SEGMENT_LEN};
 pub use names::{Child, core_key};
 
 use crate::{
+    gcm,
     keyring::{Keyring, TERM_LIMIT, Term},
     nonce::Nonces,
 };
@@ -177,21 +178,11 @@ impl Barrier {
             return Err(BarrierError::Exhausted);
         }
         let nonce: [u8; NONCE_LEN] = key.nonces.next(&[path.as_bytes(), plaintext]);
-        let mut out = Vec::with_capacity(HEADER_LEN + NONCE_LEN + plaintext.len() + TAG_LEN);
-        out.extend_from_slice(&key.term.to_be_bytes());
-        out.push(VERSION);
-        let aad = associated_data(&out, path);
-        out.extend_from_slice(&nonce);
-        out.extend_from_slice(plaintext);
-        let (_, body) = out
-            .split_at_mut_checked(HEADER_LEN + NONCE_LEN)
-            .ok_or(BarrierError::EncryptionFailed)?;
-        let tag = key
-            .cipher
-            .encrypt_inout_detached(&nonce.into(), &aad, body.into())
-            .map_err(|_| BarrierError::EncryptionFailed)?;
-        out.extend_from_slice(&tag);
-        Ok(out)
+        let [a, b, c, d] = key.term.to_be_bytes();
+        let header: [u8; HEADER_LEN] = [a, b, c, d, VERSION];
+        let aad = associated_data(&header, path);
+        gcm::encrypt(&key.cipher, &header, &nonce, &aad, plaintext)
+            .ok_or(BarrierError::EncryptionFailed)
     }
 
     /// Decrypts what [`Barrier::encrypt`] gave for the same `path`.
