@@ -44,29 +44,30 @@ fn options() -> Options {
     options
 }
 
-fn descriptors() -> Vec<ColumnFamilyDescriptor> {
-    FAMILIES
-        .iter()
-        .map(|name| {
-            let mut options = Options::default();
-            // All are flushed when one is full: remembered answers should not be what fills the first.
-            let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
-            options.set_write_buffer_size(buffer);
-            options.set_level_zero_file_num_compaction_trigger(FLUSHED_FILES);
-            options.set_level_zero_slowdown_writes_trigger(3 * FLUSHED_FILES);
-            options.set_level_zero_stop_writes_trigger(5 * FLUSHED_FILES);
-            options.set_block_based_table_factory(&table(name));
-            options.set_disable_auto_compactions(SIMULATED);
-            ColumnFamilyDescriptor::new(*name, options)
-        })
-        .collect()
+fn descriptors(blocks: &Cache) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
+    let descriptor = |name: &&str| {
+        // The blocks of a file leave the cache with it. Or listings, which look into every new file, fill it with those of deleted ones.
+        // The crate has no setter for it.
+        let mut options =
+            Options::default().get_options_from_string("uncache_aggressiveness=10000")?;
+        // All are flushed when one is full: remembered answers should not be what fills the first.
+        let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
+        options.set_write_buffer_size(buffer);
+        options.set_level_zero_file_num_compaction_trigger(FLUSHED_FILES);
+        options.set_level_zero_slowdown_writes_trigger(3 * FLUSHED_FILES);
+        options.set_level_zero_stop_writes_trigger(5 * FLUSHED_FILES);
+        options.set_block_based_table_factory(&table(name, blocks));
+        options.set_disable_auto_compactions(SIMULATED);
+        Ok(ColumnFamilyDescriptor::new(*name, options))
+    };
+    FAMILIES.iter().map(descriptor).collect()
 }
 
 /// So many flushed files are merged into the rest at once. The rest is written again for it, in part or as a whole: fewer times, the
 /// more there is to merge. A reader may look into the filter of each.
 const FLUSHED_FILES: i32 = 12;
 
-/// Blocks read from files: one cache for the whole process, or each column family of each database has its own.
+/// Blocks read from files: one cache for all live states, or each column family of each database has its own.
 static BLOCKS: LazyLock<Cache> = LazyLock::new(|| Cache::new_lru_cache(BLOCK_CACHE));
 /// For listings and bookkeeping; rows are kept by themselves (`state/rows.rs`). What is not in memory is one
 /// call to the kernel away, which caches the files.
@@ -85,9 +86,9 @@ pub(crate) fn row() -> &'static ReadOptions {
     &ROW
 }
 
-fn table(family: &str) -> BlockBasedOptions {
+fn table(family: &str, blocks: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(&BLOCKS);
+    table.set_block_cache(blocks);
     // The index of every file is in memory. Keys in one folder begin alike, and so are stored as differences.
     table.set_index_block_restart_interval(16);
     if family == CF_META {
@@ -117,7 +118,9 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    DB::open_cf_descriptors(&options, path, descriptors()).map_err(|error| open_error(path, error))
+    descriptors(&BLOCKS)
+        .and_then(|families| DB::open_cf_descriptors(&options, path, families))
+        .map_err(|error| open_error(path, error))
 }
 
 /// Whether files beside `path` can be written past the page cache. Not every file system can; the answer is only about speed.
@@ -130,7 +133,10 @@ fn has_direct_io(path: &Path) -> bool {
 /// Opens an existing database without changing a byte of it.
 pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
     manifest::check(path, false)?;
-    DB::open_cf_descriptors_read_only(&options(), path, descriptors(), false)
+    // A cache that ends with it. Every snapshot is opened once, and would leave blocks in the other one that nobody can ask for again.
+    let blocks = Cache::new_lru_cache(BLOCK_CACHE);
+    descriptors(&blocks)
+        .and_then(|families| DB::open_cf_descriptors_read_only(&options(), path, families, false))
         .map_err(|error| open_error(path, error))
 }
 
@@ -217,4 +223,35 @@ pub(crate) fn drop_last(db: Arc<DB>) {
         std::thread::sleep(Duration::from_millis(10));
     }
     tracing::warn!("the state's database is still being read; it closes when that ends");
+}
+
+#[cfg(test)]
+mod tests {
+    use rocksdb::IteratorMode;
+
+    use super::*;
+
+    #[test]
+    fn blocks_leave_the_cache_with_their_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut options, blocks) = (options(), Cache::new_lru_cache(BLOCK_CACHE));
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        options.set_avoid_unnecessary_blocking_io(false);
+        let families = descriptors(&blocks).unwrap();
+        let db = DB::open_cf_descriptors(&options, dir.path(), families).unwrap();
+        let family = cf(&db, CF_KV).unwrap();
+        for _ in 0..4 {
+            // Two keys: files with one are only moved.
+            db.put_cf(family, "a", [7; 32 << 10]).unwrap();
+            db.put_cf(family, "b", [7; 32 << 10]).unwrap();
+            db.flush_cf(family).unwrap();
+            assert_eq!(db.iterator_cf(family, IteratorMode::Start).count(), 2);
+        }
+        assert!(blocks.get_usage() >= 256 << 10);
+        db.compact_range_cf(family, None::<&[u8]>, None::<&[u8]>);
+        // Its threads may still be deleting the files.
+        db.cancel_all_background_work(true);
+        assert!(blocks.get_usage() < 64 << 10, "{}", blocks.get_usage());
+    }
 }

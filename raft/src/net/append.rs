@@ -18,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::BytesMut;
 use futures_sink::Sink;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::{
@@ -87,6 +88,14 @@ impl Lane {
     pub(crate) fn connected(&mut self, connection: Connection) {
         self.connection = Some(connection);
         self.failures = 0;
+    }
+
+    /// For a connection that is idle: its write buffer has grown to the most that was ever sent at once, megabytes after a burst.
+    fn release_buffer(&mut self) {
+        let buffer = self.connection.as_mut().map(Connection::write_buffer_mut);
+        if let Some(buffer) = buffer.filter(|buffer| buffer.is_empty()) {
+            *buffer = BytesMut::new();
+        }
     }
 
     /// How long to wait before the next attempt: 20 ms, doubled with each failure up to [`LONGEST_PAUSE`].
@@ -214,11 +223,13 @@ where
             return Poll::Ready(Some(answer));
         }
         if self.in_flight.is_empty() {
-            return if self.input_ended {
-                Poll::Ready(None)
-            } else {
-                Poll::Pending
-            };
+            if self.input_ended {
+                return Poll::Ready(None);
+            }
+            if self.deadline.poll_unpin(cx).is_ready() {
+                self.lane.release_buffer();
+            }
+            return Poll::Pending;
         }
         match self.deadline.poll_unpin(cx) {
             Poll::Ready(()) => Poll::Ready(Some(Err(io::Error::from(io::ErrorKind::TimedOut)))),

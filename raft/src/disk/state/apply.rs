@@ -26,8 +26,8 @@ use crate::{
     },
 };
 
-/// A command is remembered until this many log entries have followed it: as many as a hash table of 2^20 places holds, with
-/// some to spare. Part of the replicated behaviour: every node must forget at the same index.
+/// A command is remembered until this many log entries have followed it. Part of the replicated behaviour: every node must
+/// forget at the same index.
 pub(crate) const REMEMBERED_ENTRIES: u64 = 900_000;
 
 /// Never iterated over, so its seed makes no difference between nodes.

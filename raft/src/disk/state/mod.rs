@@ -14,6 +14,7 @@ mod checkpoint;
 mod helpers;
 mod machine;
 mod outcomes;
+mod request_index;
 mod rows;
 pub(crate) mod snapshot;
 
@@ -157,17 +158,18 @@ impl Generation {
     }
 
     /// After `changes` are written.
-    fn remember(&self, changes: &Changes) {
+    fn remember(&self, changes: &Changes) -> io::Result<()> {
         let mut outcomes = lock(&self.outcomes);
         for (request, applied) in changes.remembered_requests() {
-            outcomes.remember(request, applied.index);
+            outcomes.remember(request, applied.index)?;
         }
+        Ok(())
     }
 
     /// What repetitions of a request get; it may be due to be forgotten. Without a lock while the disk is read.
     fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
-        let index = lock(&self.outcomes).find(request)?;
-        index.map_or(Ok(None), |index| outcomes::get(&self.db, request, index))
+        let candidates = lock(&self.outcomes).find(request)?;
+        outcomes::get(&self.db, request, &candidates)
     }
 
     /// The row under `key`. `family`: the live one.
@@ -561,7 +563,7 @@ impl State {
             && generation.leftovers.swap(false, Ordering::Relaxed);
         let mut batch = batch_of(db, changes, &mut position, clean.then_some(unused))?;
         let (before, after) = (index_of(&old), index_of(&position));
-        lock(&generation.outcomes).sweep(db, &mut batch, before, after)?;
+        outcomes::sweep(db, &mut batch, before, after)?;
         let restored = position.restored != old.restored;
         let live = keys::live(old.restored.0);
         let clears =
@@ -582,7 +584,7 @@ impl State {
             .restores
             .store(position.restored.0, Ordering::Release);
         generation.rows.end(&changes.list, live, writing);
-        generation.remember(changes);
+        generation.remember(changes)?;
         if clean {
             free_space(db, unused, &self.helpers)?;
         }

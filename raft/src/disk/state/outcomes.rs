@@ -2,7 +2,7 @@
 //!
 //! Commands that are applied together, with consecutive log indexes, form a *run*. On disk there is one row per run, under its last
 //! index: rows are written in ascending order and leave in ranges, which costs the database least. Every command is looked up by its id
-//! before it is applied, so half of each id is in memory, with its log index; only a command that is a repetition (or looks like one)
+//! before it is applied, so memory says where it may be (`request_index.rs`); only a command that is a repetition (or looks like one)
 //! costs a read. The answers of a run have a row of their own, so that a start, which reads all the others, does not read answers.
 //!
 //! Invariants
@@ -12,13 +12,16 @@
 //! - Opening a state does not wait for its rows to be read; the first command does. If that fails, so does every look-up: who went on
 //!   without them would apply a request twice.
 
-use std::{collections::HashMap, io, ops::RangeInclusive, sync::Arc, thread::JoinHandle};
+use std::{io, ops::RangeInclusive, sync::Arc, thread::JoinHandle};
 
 use bytes::Bytes;
-use quick_cache::DefaultHashBuilder;
 use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
-use super::{apply::REMEMBERED_ENTRIES, damaged};
+use super::{
+    apply::REMEMBERED_ENTRIES,
+    damaged,
+    request_index::{MAX_WINDOW, OutOfOrder, RequestIndex},
+};
 use crate::{
     disk::{keys, keys::CF_META, rocks, rocks::cf},
     types::command::{Applied, Outcome},
@@ -32,38 +35,19 @@ const RECORD: usize = ID + 5;
 /// Commands of a run at most: a repetition reads the answers of all.
 const LONGEST_RUN: usize = 64;
 
-/// First half of a request id → lower half of the log index of the last command with such an id. Twelve bytes without padding: there are
-/// up to a million.
-type Index = HashMap<[u8; 8], u32, DefaultHashBuilder>;
+const _: () = assert!(REMEMBERED_ENTRIES <= MAX_WINDOW);
 
 /// See the module's description.
-#[derive(Debug, Default)]
 pub(super) struct Outcomes {
-    index: Index,
-    /// No index in there is higher, or lower by much more than [`REMEMBERED_ENTRIES`].
-    newest: u64,
     /// Reads the rows that were there when the state was opened.
-    loading: Option<JoinHandle<io::Result<Index>>>,
-    /// Why they could not be read.
-    failed: Option<(io::ErrorKind, String)>,
+    loading: Option<JoinHandle<io::Result<RequestIndex>>>,
+    /// What came of that, once it has been waited for.
+    index: io::Result<RequestIndex>,
 }
 
 /// No entry behind `applied` remembers a command before this index.
 fn oldest(applied: u64) -> u64 {
     (applied + 1).saturating_sub(REMEMBERED_ENTRIES)
-}
-
-fn half(request: &[u8; ID]) -> [u8; 8] {
-    request.first_chunk().copied().unwrap_or_default()
-}
-
-fn lower(index: u64) -> u32 {
-    index as u32
-}
-
-/// The highest log index up to `newest` that has this lower half.
-fn whole(lower_half: u32, newest: u64) -> u64 {
-    newest.saturating_sub(lower(newest).wrapping_sub(lower_half).into())
 }
 
 /// RocksDB must not be in use when a process ends. What was read does not matter any more, nor whether that worked.
@@ -85,61 +69,40 @@ impl Outcomes {
             .name("raft-outcomes".to_owned())
             .spawn(move || load(&theirs, oldest(applied), applied))?;
         Ok(Self {
-            index: Index::default(),
-            newest: applied,
             loading: Some(loading),
-            failed: None,
+            index: Err(io::ErrorKind::WouldBlock.into()),
         })
     }
 
-    fn loaded(&mut self) -> io::Result<&mut Index> {
+    fn loaded(&mut self) -> io::Result<&mut RequestIndex> {
         if let Some(loading) = self.loading.take() {
-            match loading.join().unwrap_or_else(|_| Err(panicked())) {
-                Ok(loaded) => {
-                    // What has been remembered meanwhile is newer.
-                    let newer = std::mem::replace(&mut self.index, loaded);
-                    self.index.extend(newer);
-                }
-                Err(error) => self.failed = Some((error.kind(), error.to_string())),
-            }
+            self.index = loading.join().unwrap_or_else(|_| Err(panicked()));
         }
-        match &self.failed {
-            Some((kind, why)) => Err(io::Error::new(*kind, why.clone())),
-            None => Ok(&mut self.index),
-        }
+        let index = self.index.as_mut();
+        index.map_err(|error| io::Error::new(error.kind(), error.to_string()))
     }
 
-    /// Log index of the last command with this id, or with one that begins like it; for [`get`].
-    pub(super) fn find(&mut self, request: &[u8; ID]) -> io::Result<Option<u64>> {
-        let found = self.loaded()?.get(&half(request)).copied();
-        Ok(found.map(|found| whole(found, self.newest)))
+    /// Log indexes of the commands that may have this id, the newest first, for [`get`]; mostly none.
+    pub(super) fn find(&mut self, request: &[u8; ID]) -> io::Result<Vec<u64>> {
+        Ok(self.loaded()?.candidates(request).collect())
     }
 
-    pub(super) fn remember(&mut self, request: &[u8; ID], index: u64) {
-        self.newest = self.newest.max(index);
-        self.index.insert(half(request), lower(index));
+    /// In the order of the log.
+    pub(super) fn remember(&mut self, request: &[u8; ID], index: u64) -> io::Result<()> {
+        self.loaded()?.insert(request, index).map_err(out_of_order)
     }
+}
 
-    /// Adds the removal of forgotten rows to `batch`, now and then; it moves the state from entry `before` to entry `after`.
-    pub(super) fn sweep(
-        &mut self,
-        db: &DB,
-        batch: &mut WriteBatch,
-        before: u64,
-        after: u64,
-    ) -> io::Result<()> {
-        let oldest = oldest(after);
-        if before / SWEEP_EVERY == after / SWEEP_EVERY || oldest == 0 {
-            return Ok(());
-        }
-        let newest = self.newest;
-        self.loaded()?
-            .retain(|_, index| whole(*index, newest) >= oldest);
-        for row_at in [keys::request_at, keys::answers_at, keys::answer_at] {
-            batch.delete_range_cf(cf(db, CF_META)?, row_at(0), row_at(oldest));
-        }
-        Ok(())
+/// Adds the removal of forgotten rows to `batch`, now and then; it moves the state from entry `before` to entry `after`.
+pub(super) fn sweep(db: &DB, batch: &mut WriteBatch, before: u64, after: u64) -> io::Result<()> {
+    let oldest = oldest(after);
+    if before / SWEEP_EVERY == after / SWEEP_EVERY || oldest == 0 {
+        return Ok(());
     }
+    for row_at in [keys::request_at, keys::answers_at, keys::answer_at] {
+        batch.delete_range_cf(cf(db, CF_META)?, row_at(0), row_at(oldest));
+    }
+    Ok(())
 }
 
 /// Adds what repetitions of these requests get to `batch`.
@@ -177,9 +140,15 @@ pub(super) fn put<'a>(
     Ok(())
 }
 
-/// What repetitions of a request get whose command was at `index`; `None` if another one's was. It may be due to be forgotten, and
-/// whoever reads while entries are applied has to look afterwards: the answer may have gone meanwhile.
-pub(super) fn get(db: &DB, request: &[u8; ID], index: u64) -> io::Result<Option<Applied>> {
+/// What repetitions of a request get: of the first of the log indexes `candidates` where its command was. It may be due to be forgotten,
+/// and whoever reads while entries are applied has to look afterwards: the answer may have gone meanwhile.
+pub(super) fn get(db: &DB, request: &[u8; ID], candidates: &[u64]) -> io::Result<Option<Applied>> {
+    let mut each = candidates.iter();
+    let found = each.find_map(|index| get_at(db, request, *index).transpose());
+    found.transpose()
+}
+
+fn get_at(db: &DB, request: &[u8; ID], index: u64) -> io::Result<Option<Applied>> {
     let meta = cf(db, CF_META)?;
     let rows = runs_from(db, index, ReadOptions::default())?;
     let Some((key, row)) = rows.item() else {
@@ -222,17 +191,16 @@ fn nth_answer(mut answers: &[u8], position: usize) -> Option<&[u8]> {
 }
 
 /// The commands from index `from` to index `applied`, nearly a million after long work.
-fn load(db: &DB, from: u64, applied: u64) -> io::Result<Index> {
+fn load(db: &DB, from: u64, applied: u64) -> io::Result<RequestIndex> {
     let wanted = from..=applied;
-    let most = usize::try_from(applied.saturating_sub(from)).unwrap_or(0);
-    let mut found = Index::with_capacity_and_hasher(most, DefaultHashBuilder::default());
+    let mut found = RequestIndex::new(REMEMBERED_ENTRIES);
     let mut rows = runs_from(db, from, rocks::once())?;
     while let Some((key, row)) = rows.item() {
         let (indexes, records) = run(key, row)?;
         let commands = indexes.zip(records);
         for (index, record) in commands.filter(|(index, _)| wanted.contains(index)) {
             let (id, _) = decode(record)?;
-            found.insert(half(&id), lower(index));
+            found.insert(&id, index).map_err(out_of_order)?;
         }
         rows.next();
     }
@@ -257,6 +225,10 @@ fn run<'a>(key: &[u8], row: &'a [u8]) -> io::Result<(RangeInclusive<u64>, &'a [[
         Some(first) if rest.is_empty() => Ok((first..=last, records)),
         Some(_) | None => Err(damaged("a remembered outcome")),
     }
+}
+
+fn out_of_order(_: OutOfOrder) -> io::Error {
+    damaged("the order of remembered requests")
 }
 
 fn panicked() -> io::Error {
@@ -295,7 +267,7 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
-    use crate::disk::state::without_wal;
+    use crate::disk::state::{apply::is_forgotten, without_wal};
 
     fn id(index: u64) -> [u8; ID] {
         u128::from(index).reverse_bits().to_be_bytes()
@@ -316,6 +288,16 @@ mod tests {
         let mut batch = WriteBatch::default();
         put(db, &mut batch, ids.iter().zip(all)).unwrap();
         db.write_opt(batch, &without_wal()).unwrap();
+    }
+
+    /// Of the commands up to 1000, those that a start finds.
+    fn loaded(db: &DB, from: u64, applied: u64) -> Vec<u64> {
+        let found = load(db, from, applied).unwrap();
+        let is_found = |index: &u64| found.candidates(&id(*index)).any(|at| at == *index);
+        let all = (0..=1000).filter(is_found);
+        // Any place may be a candidate by chance.
+        all.filter(|index| get_at(db, &id(*index), *index).unwrap().is_some())
+            .collect()
     }
 
     fn outcome() -> impl Strategy<Value = Outcome> {
@@ -348,13 +330,12 @@ mod tests {
             all.chunks(together).for_each(|batch| write(&db, batch));
             for index in 0..=200 {
                 let want = all.iter().find(|applied| applied.index == index).cloned();
-                prop_assert_eq!(get(&db, &id(index), index).unwrap(), want);
-                prop_assert_eq!(get(&db, &id(index + 1), index).unwrap(), None);
+                prop_assert_eq!(get(&db, &id(index), &[index + 1, index, 0]).unwrap(), want);
+                prop_assert_eq!(get(&db, &id(index + 1), &[index]).unwrap(), None);
             }
             let indexes = all.iter().map(|applied| applied.index);
             let wanted = indexes.filter(|index| (from..=180).contains(index));
-            let want: Index = wanted.map(|index| (half(&id(index)), lower(index))).collect();
-            prop_assert_eq!(load(&db, from, 180).unwrap(), want);
+            prop_assert_eq!(loaded(&db, from, 180), wanted.collect::<Vec<_>>());
         }
     }
 
@@ -367,10 +348,10 @@ mod tests {
         db.put_cf(meta, keys::request_at(1), &record).unwrap();
         db.put_cf(meta, keys::answer_at(1), "an answer").unwrap();
         let want = applied(1, Outcome::CheckFailed { op: 7 }, b"an answer");
-        assert_eq!(get(&db, &id(1), 1).unwrap(), Some(want));
+        assert_eq!(get(&db, &id(1), &[1]).unwrap(), Some(want));
         for answers in [&[][..], &[0, 0, 0], &[0, 0, 0, 2, 7]] {
             db.put_cf(meta, keys::answers_at(1), answers).unwrap();
-            assert!(get(&db, &id(1), 1).is_err(), "{answers:?}");
+            assert!(get(&db, &id(1), &[1]).is_err(), "{answers:?}");
         }
         let no_outcome = [&id(1)[..], &[4, 0, 0, 0, 0]].concat();
         let too_long = [&record[..], &[0]].concat();
@@ -385,45 +366,42 @@ mod tests {
             db.put_cf(meta, keys::request_at(1), row).unwrap();
             assert!(load(&db, 0, 1).is_err(), "{row:?}");
         }
-        let mut outcomes = Outcomes::open(&Arc::new(db), 1).unwrap();
+        // Two runs that overlap.
+        db.put_cf(meta, keys::request_at(1), &record).unwrap();
+        db.put_cf(meta, keys::request_at(2), record.repeat(2))
+            .unwrap();
+        let mut outcomes = Outcomes::open(&Arc::new(db), 2).unwrap();
         assert!(outcomes.find(&id(1)).is_err());
         assert!(outcomes.find(&id(1)).is_err(), "only the first is told");
     }
 
     #[test]
-    fn log_indexes_are_found_and_forgotten_across_the_end_of_32_bits() {
+    fn the_oldest_command_that_the_next_entry_remembers_is_found_before_and_after_a_start() {
         let dir = tempfile::tempdir().unwrap();
         let db = Arc::new(rocks::open(dir.path()).unwrap());
-        let edge = 3 << 32;
-        let all = [edge - 2, edge - 1, edge, edge + 1];
-        // The first one is from before a restart.
-        write(&db, &[applied(all[0], Outcome::Applied, b"")]);
-        let mut outcomes = Outcomes::open(&db, all[0]).unwrap();
-        assert_eq!(outcomes.find(&id(all[0])).unwrap(), Some(all[0]));
-        for index in &all[1..] {
-            outcomes.remember(&id(*index), *index);
+        // Across the end of 32 bits.
+        let first = (3 << 32) - 5;
+        let last = first + REMEMBERED_ENTRIES - 2;
+        assert!(!is_forgotten(first, last + 1) && is_forgotten(first, last + 2));
+        let mut running = Outcomes::open(&db, first - 1).unwrap();
+        for index in [first, last] {
+            write(&db, &[applied(index, Outcome::Applied, b"")]);
+            running.remember(&id(index), index).unwrap();
         }
-        let found = |outcomes: &mut Outcomes| all.map(|index| outcomes.find(&id(index)).unwrap());
-        assert_eq!(found(&mut outcomes), all.map(Some));
-        let (mut batch, far) = (WriteBatch::default(), edge + REMEMBERED_ENTRIES - 1);
-        outcomes.sweep(&db, &mut batch, edge + 1, far).unwrap();
-        assert_eq!(
-            found(&mut outcomes),
-            [None, None, Some(edge), Some(edge + 1)]
-        );
+        for mut outcomes in [running, Outcomes::open(&db, last).unwrap()] {
+            for index in [first, last] {
+                assert!(outcomes.find(&id(index)).unwrap().contains(&index));
+            }
+        }
     }
 
     #[test]
-    fn what_is_forgotten_leaves_disk_and_memory_and_nothing_else_does() {
+    fn what_is_forgotten_leaves_the_disk_and_nothing_else_does() {
         let dir = tempfile::tempdir().unwrap();
-        let db = Arc::new(rocks::open(dir.path()).unwrap());
-        let mut outcomes = Outcomes::open(&db, 0).unwrap();
+        let db = rocks::open(dir.path()).unwrap();
         let all = (1..=1000).map(|index| applied(index, Outcome::Applied, b"an answer"));
         for run in all.collect::<Vec<_>>().chunks(7) {
             write(&db, run);
-        }
-        for index in 1..=1000 {
-            outcomes.remember(&id(index), index);
         }
         let on_disk = || {
             let meta = cf(&db, CF_META).unwrap();
@@ -433,13 +411,16 @@ mod tests {
         };
         let far = REMEMBERED_ENTRIES + 399;
         // Not looked for between two entries that are so near.
-        for (before, after, left) in [(far - 1, far, 1000), (1000, far, 601), (1000, far, 601)] {
+        for (before, after, left) in [
+            (far - 1, far, 1000_usize),
+            (1000, far, 601),
+            (1000, far, 601),
+        ] {
             let mut batch = WriteBatch::default();
-            outcomes.sweep(&db, &mut batch, before, after).unwrap();
+            sweep(&db, &mut batch, before, after).unwrap();
             db.write_opt(batch, &without_wal()).unwrap();
-            assert_eq!(outcomes.index.len(), left);
             assert_eq!(on_disk(), [left.div_ceil(7); 2]);
-            assert_eq!(load(&db, 0, far).unwrap(), outcomes.index);
+            assert_eq!(loaded(&db, 0, far).len(), left);
         }
     }
 }
