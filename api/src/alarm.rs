@@ -18,7 +18,7 @@ use std::{
 
 use tokio::time::{Sleep, sleep_until};
 
-/// Timers that may lie ready: as many as there are requests under way at a time, usually.
+/// Timers that may lie ready: as many as there are requests in flight at a time, usually.
 const KEPT: usize = 256;
 
 /// Alarms that are used again. Clones share them; of one runtime only.

@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn only_the_owner_reads_it() {
-        let (owner, stranger) = (own_key(), own_key());
+        let (owner, other) = (own_key(), own_key());
         let public = SignedPublicKey::from(owner.clone()).to_bytes().unwrap();
         let now_ms = u64::from(owner.primary_key.created_at().as_secs() + 1) * 1000;
         let key = PgpKey::parse(&BASE64.encode(&public), now_ms).unwrap();
@@ -196,7 +196,7 @@ mod tests {
             opened.as_data_vec().ok()
         };
         assert_eq!(read(&owner).as_deref(), Some(b"a share".as_slice()));
-        assert_eq!(read(&stranger), None);
+        assert_eq!(read(&other), None);
         assert_ne!(
             message,
             key.encrypt(b"a share").unwrap(),

@@ -1,8 +1,8 @@
 //! A bounded number of slots for unauthenticated clients, shared fairly between their addresses.
 //!
-//! When all are taken, the address that holds the most gives up its oldest. So nobody keeps other addresses out, and there is no
-//! number for each address that would be too small where a load balancer makes thousands of clients look like one: whoever comes finds a
-//! place, and who is quick, as honest clients are, is done before it is taken away.
+//! When all are taken, the address that holds the most gives up its oldest. So no address keeps others out, and there is no
+//! number for each address that would be too small where a load balancer makes thousands of clients look like one: a new request or
+//! connection finds a place, and a quick one, as those of honest clients are, is done before it is taken away.
 //!
 //! Invariants
 //! - No more than `most` places are held at any time; nothing waits here.

@@ -174,7 +174,7 @@ pub trait Store: Send + Sync + 'static {
     async fn commit(&self, batch: StoredBatch, deadline: Instant) -> Result<Committed, StoreError>;
 
     /// What came of the batch with this request id, as far as this node has applied; `None`: it knows of none. On a leader that means
-    /// that there is none, or that it is under way on this very node.
+    /// that there is none, or that it is in flight on this very node.
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<Remembered>, StoreError>;
 
     /// Log index of the last write of `key`, without reading its value.
@@ -303,7 +303,7 @@ pub struct KeysInUse {
     pub restores: u64,
 }
 
-/// The software layer: AES-256-GCM bound to the path, names encrypted. No input or output and never blocks, but for
+/// The software layer: AES-256-GCM bound to the path, names encrypted. Does no I/O and never blocks, but for
 /// [`Barrier::catch_up`].
 ///
 /// Paths are `/`-separated, no leading or trailing slash, no empty segment. A folder is a path with no trailing
@@ -707,10 +707,10 @@ pub struct InitResult {
     pub root_token: Zeroizing<String>,
 }
 
-/// Why `sys/init` did not initialise.
+/// Why `sys/init` did not initialize.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
-    /// The node belongs to an initialised cluster.
+    /// The node belongs to an initialized cluster.
     #[error("Vault is already initialized")]
     AlreadyInitialized,
     /// Another init is running, or the node is joining a cluster.
@@ -938,7 +938,7 @@ pub enum SnapshotError {
 /// The node around the API: lifecycle, cluster facts, forwarding.
 #[async_trait]
 pub trait Node: Send + Sync + 'static {
-    /// Everything that works on decrypted data; `None` while the node is sealed or not initialised.
+    /// Everything that works on decrypted data; `None` while the node is sealed or not initialized.
     fn core(&self) -> Option<Arc<Core>>;
     /// The part this node plays now.
     fn role(&self) -> Role;
@@ -1043,7 +1043,7 @@ pub trait Node: Send + Sync + 'static {
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError>;
-    /// This node's figures; `None`: the configuration turns this form off.
+    /// This node's metrics; `None`: the configuration turns this form off.
     fn metrics(&self, format: MetricsFormat) -> Option<String>;
     /// As [`Node::core`], waiting, for as long as that is worth it, while there will be one in a moment: the node has just started and
     /// unseals itself, or opens the keys of restored data.

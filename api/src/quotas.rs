@@ -1,10 +1,10 @@
 //! Quotas: how many requests a client may send in a time, and how many tokens a mount may have given out.
 //!
 //! Invariants
-//! - Without a quota this costs a request one look at an empty list.
+//! - Without a quota this costs a request one check of an empty list.
 //! - Clients are counted by address, on the node that they ask, in bounded memory; an IPv6 network of 64 bits is one client.
 //! - Of several quotas for a path the most specific counts, and no other.
-//! - Whoever may change quotas is never kept from it by one.
+//! - A caller that may change quotas is never kept from it by one.
 
 use std::{
     collections::{BTreeMap, HashMap},

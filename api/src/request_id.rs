@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A command is applied once for each id, so each command of a request has an id of its own. It is derived from the request's:
-//!   whoever repeats the request, on whatever node, names the same commands.
+//!   a retry of the request, on whatever node, names the same commands.
 //! - With it goes the log index at which the request was first seen. The log refuses what comes so far behind it that an earlier copy
 //!   may be forgotten there.
 //! - Whether anything was changed for a request is known at the end of it, whichever of its commands did so.

@@ -5,7 +5,7 @@
 //! leaves the rest to the next.
 //!
 //! Invariants
-//! - A value is replaced only if it is still the one that was read: nobody's write is lost.
+//! - A value is replaced only if it is still the one that was read: no concurrent write is lost.
 //! - Whatever was written since the keys were replaced is encrypted by them ([`KeysInUse::since`]), so one walk that finds everything
 //!   readable proves that old keys protect nothing any more. That holds for what an earlier walk writes, too. Still the walk opens every
 //!   value, however young: a key that is forgotten too early is gone for good.
@@ -120,9 +120,9 @@ impl Progress {
 /// What is to be done about values under old keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The last walk, or the one under way; `None`: there never was a second key.
+    /// The last walk, or the one in progress; `None`: there never was a second key.
     pub progress: Option<Progress>,
-    /// Whether a walk is under way or about to begin.
+    /// Whether a walk is in progress or about to begin.
     pub is_running: bool,
     /// Whether the keys in use protect everything that is stored.
     pub is_complete: bool,

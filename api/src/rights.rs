@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Whatever changes a policy, an entity, a group, or ends a token that has others below it, writes [`VERSION`] with it. What was derived
-//!   is used only while that row's log index is the same: one look for each request, whatever the number of policies.
+//!   is used only while that row's log index is the same: one lookup for each request, whatever the number of policies.
 //! - A token is worth nothing without those above it, or without its namespace. Its policies are that namespace's, and their paths begin there.
 
 use std::{

@@ -2,7 +2,7 @@
 //!
 //! In: settings stored behind the barrier, facts about the active key, the time. Out: whether to rotate.
 //!
-//! Invariant: unless somebody turns it off, a key is replaced long before it has encrypted as many values as it may.
+//! Invariant: unless an operator turns it off, a key is replaced long before it has encrypted as many values as it may.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

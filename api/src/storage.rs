@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - What leaves here for the store is ciphertext under an encrypted name.
-//! - The reader names the layer, never the stored bytes: else whoever knows the barrier's keys could take the HSM's layer
+//! - The reader names the layer, never the stored bytes: else an attacker who knows the barrier's keys could take the HSM's layer
 //!   off a value by storing one without it.
 //! - A cached value has the log index it was written at. With its key that names one immutable value, and is compared with
 //!   what is stored, so an entry is never wrong and never needs to be invalidated. That nothing is stored is compared too.

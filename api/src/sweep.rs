@@ -1,6 +1,6 @@
 //! The leader's expiry sweep: ends expired tokens and leases, and removes what ended tokens have left.
 //!
-//! A token is dead on every node from its last moment on, swept or not; this only takes away what nobody needs any more.
+//! A token is dead on every node from its last moment on, swept or not; this only takes away what is no longer needed.
 //!
 //! Invariants
 //! - What ends in the same [`BUCKET`](crate::token) of time is found together, by its name: nothing else is read, however many tokens there
@@ -67,7 +67,7 @@ impl Broom {
         expired.and(cleared)
     }
 
-    /// Waits for what was begun: taking back what leases were of, and the engines' regular work. For tests; a server never waits.
+    /// Waits for what was begun: the revocation of leases' secrets, and the engines' regular work. For tests; a server never waits.
     pub async fn finish(&mut self) {
         self.workers.finish().await;
     }

@@ -36,10 +36,10 @@ async fn a_node_writes_what_it_answers_from_the_moment_a_device_is_enabled() {
         let answer = nodes[0].send(request(method, path, &token, body)).await;
         assert_eq!(answer.code(), code, "{method} {path}: {answer:?}");
     }
-    let stranger = nodes[0]
+    let unauthenticated = nodes[0]
         .send(request("GET", "kv/a", "hvs.nobodys", ""))
         .await;
-    assert_eq!(stranger.code(), 403);
+    assert_eq!(unauthenticated.code(), 403);
     let text = std::fs::read_to_string(&file).unwrap();
     let records: Vec<Value> = text
         .lines()

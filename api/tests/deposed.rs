@@ -1,4 +1,4 @@
-//! A leader that has been deposed and does not know it yet: it answers nothing from its old state, and asks nobody when it need not.
+//! A leader that has been deposed and does not know it yet: it answers nothing from its old state, and asks no peer when it need not.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! Recovery shares make a root token: who may, what tells what, and what a stranger can do. And the end of a token.
+//! Recovery shares make a root token: who may, what tells what, and what a client without a token can do. And the end of a token.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -220,7 +220,7 @@ async fn what_cannot_be_used_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn strangers_have_no_say_in_the_attempt_of_who_has_a_token() {
+async fn unauthenticated_clients_have_no_say_in_the_attempt_of_who_has_a_token() {
     let (_, nodes, root) = Cluster::start(2).await;
     let caller = |token, shares_suffice| Caller {
         node: &nodes[1],
@@ -228,7 +228,8 @@ async fn strangers_have_no_say_in_the_attempt_of_who_has_a_token() {
         shares_suffice,
         old: false,
     };
-    let (owner, stranger, outside) = (caller(&root, false), caller("", true), caller("", false));
+    let (owner, unauthenticated, outside) =
+        (caller(&root, false), caller("", true), caller("", false));
     // A client cannot say itself that its listener is open.
     let mut forged = request("PUT", "sys/generate-root-token/attempt", "", "{}");
     forged
@@ -249,19 +250,28 @@ async fn strangers_have_no_say_in_the_attempt_of_who_has_a_token() {
                 .contains("disable_unauthed_generate_root_endpoints")
         );
     }
-    let theirs = stranger.begin().await;
+    let theirs = unauthenticated.begin().await;
     let ours = owner.begin().await;
     assert_ne!(
         theirs, ours,
-        "the owner's attempt takes the stranger's place"
+        "the owner's attempt replaces the unauthenticated one"
     );
-    assert_eq!(stranger.give(&ours, 99).await.code(), 403);
+    assert_eq!(unauthenticated.give(&ours, 99).await.code(), 403);
     assert_eq!(
-        stranger.ask("DELETE", "attempt", json!({})).await.code(),
+        unauthenticated
+            .ask("DELETE", "attempt", json!({}))
+            .await
+            .code(),
         403
     );
-    assert_eq!(stranger.ask("PUT", "attempt", json!({})).await.code(), 400);
-    let status = stranger.done("GET", "attempt", json!({})).await;
+    assert_eq!(
+        unauthenticated
+            .ask("PUT", "attempt", json!({}))
+            .await
+            .code(),
+        400
+    );
+    let status = unauthenticated.done("GET", "attempt", json!({})).await;
     assert_eq!(
         (&status["nonce"], &status["progress"]),
         (&json!(ours), &json!(0))

@@ -54,7 +54,7 @@ async fn plain_writes_are_finished_by_the_follower_and_all_others_sent_on() {
         ("DELETE", "kv/b", &token, "", 204, false),
         ("DELETE", "kv", &token, "", 204, true),
         ("DELETE", "kv/folder/", &token, "", 204, true),
-        // Whoever is not known after a look at the newest state gets no further.
+        // Whoever is not known after a check of the newest state gets no further.
         ("PUT", "kv/a", "hvs.nobodys", r#"{"v":1}"#, 403, false),
         ("PUT", "kv/a", "", r#"{"v":1}"#, 403, false),
         // What else is wrong, or may be, is the leader's to say.
@@ -189,7 +189,7 @@ async fn the_index_in_the_answer_covers_the_write() {
 }
 
 #[tokio::test]
-async fn what_is_made_up_for_a_request_is_given_out_once_on_any_node() {
+async fn what_is_generated_for_a_request_is_given_out_once_on_any_node() {
     let (cluster, nodes, _) = Cluster::start(2).await;
     let deadline = Instant::now() + Duration::from_secs(10);
     let [leader, follower] = [0, 1].map(|node| nodes[node].core().unwrap().storage().clone());
@@ -197,10 +197,10 @@ async fn what_is_made_up_for_a_request_is_given_out_once_on_any_node() {
     let id = RequestId::new(Uuid::from_u128(7), 0);
     assert_eq!(leader.outcome(&id).await, Ok(None));
     let mut first = None;
-    for (storage, made_up) in [(&follower, b"one"), (&leader, b"two"), (&follower, b"six")] {
+    for (storage, generated) in [(&follower, b"one"), (&leader, b"two"), (&follower, b"six")] {
         let mut batch = Batch::default();
-        batch.put("core/made-up", made_up.to_vec(), Layer::Barrier);
-        let committed = storage.commit_with(batch, &id, made_up, deadline).await;
+        batch.put("core/generated", generated.to_vec(), Layer::Barrier);
+        let committed = storage.commit_with(batch, &id, generated, deadline).await;
         let (index, answer) = committed.unwrap();
         assert_eq!(answer.as_deref().map(|answer| &answer[..]), first);
         first = Some(b"one");

@@ -1,4 +1,4 @@
-//! What an engine gives out for a time: it is taken back, whatever happens, and nothing is made that nobody takes back.
+//! What an engine gives out for a time: it is revoked, whatever happens, and nothing is made that is never revoked.
 //!
 //! The engine of these tests makes things in the memory of the process, which stands for another system.
 #![allow(
@@ -31,7 +31,7 @@ use support::{
 #[derive(Default)]
 struct Outside {
     things: Vec<String>,
-    /// What is said to who wants to take something back.
+    /// The answer to an attempt to revoke something.
     mood: Option<Failure>,
     /// Rounds of regular work.
     rounds: usize,
@@ -55,7 +55,7 @@ static TABLE: LazyLock<Endpoints> = LazyLock::new(|| {
             write("fail", fail, "Makes a thing and fails").runs(Where::Leader),
         ],
     )
-    .revokes_by(take_back)
+    .revokes_by(revoke)
     .renews_leases_by(renew)
     .regularly(Duration::from_secs(5), regularly)
 });
@@ -94,7 +94,7 @@ async fn fail(cx: Cx<'_>, wanted: Wanted) -> Result<Answer, Failure> {
     Err(Failure::Refused("no more".to_owned()))
 }
 
-async fn take_back(cx: Cx<'_>, thing: Thing) -> Result<(), Failure> {
+async fn revoke(cx: Cx<'_>, thing: Thing) -> Result<(), Failure> {
     outside(cx.request.mount.accessor, |outside| {
         if let Some(failure) = &outside.mood {
             return Err(failure.clone());
@@ -171,7 +171,7 @@ impl Things {
     /// Time passes, and the leader has looked at it.
     async fn pass(&self, seconds: u64) {
         self.lab.cluster.pass(seconds);
-        // What ends in one round is taken back in it, or in the next.
+        // What ends in one round is revoked in it, or in the next.
         for _ in 0..2 {
             self.lab.sweep().await;
         }
@@ -282,7 +282,7 @@ async fn a_lease_whose_time_has_been_swept_already_still_ends() {
 }
 
 #[tokio::test]
-async fn what_was_given_out_is_taken_back_when_its_time_or_its_token_ends() {
+async fn what_was_given_out_is_revoked_when_its_time_or_its_token_ends() {
     let things = Things::new(1).await;
     let lab = &things.lab;
     let token = things.token(json!({})).await;
@@ -325,7 +325,7 @@ async fn what_was_given_out_is_taken_back_when_its_time_or_its_token_ends() {
 }
 
 #[tokio::test]
-async fn a_mount_goes_when_it_has_taken_back_everything() {
+async fn a_mount_goes_when_it_has_revoked_everything() {
     let things = Things::new(1).await;
     let lab = &things.lab;
     for _ in 0..3 {
@@ -355,7 +355,7 @@ async fn a_mount_goes_when_it_has_taken_back_everything() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_taken_back_is_tried_again_and_can_be_given_up() {
+async fn what_cannot_be_revoked_is_tried_again_and_can_be_given_up() {
     for mood in [
         Failure::Refused("no".to_owned()),
         Failure::Away("no".to_owned()),
@@ -475,7 +475,7 @@ async fn each_mount_has_its_regular_work_done_whatever_others_do() {
 }
 
 #[tokio::test]
-async fn a_namespace_goes_only_when_all_is_taken_back_or_given_up() {
+async fn a_namespace_goes_only_when_all_is_revoked_or_given_up() {
     for gives_up in [false, true] {
         let mut things = Things::new(1).await;
         let (lab, root) = (&things.lab, &things.lab.root);

@@ -1,4 +1,4 @@
-//! What a node refuses when there is too much of it, and its figures.
+//! What a node refuses when there is too much of it, and its metrics.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -55,7 +55,7 @@ async fn requests_are_bounded_but_health_always_answers() {
     assert_eq!(refused.header("retry-after"), Some("1"));
     assert_eq!(
         refused.error(),
-        "too many requests are under way; try again"
+        "too many requests are in flight; try again"
     );
     for path in ["sys/health", "sys/seal-status", "sys/leader", "sys/metrics"] {
         let answer = Answer::of(&service, request("GET", path, &token, "")).await;
@@ -150,7 +150,13 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
         ("arrays", "kv/a", token, array("[0]", 300_000), 400),
         ("numbers", "kv/a", token, array("0", 300_000), 400),
         ("objects", "kv/a", token, array("{}", 300_000), 400),
-        ("a stranger's", "sys/init", none, array("[0]", 1_000), 400),
+        (
+            "unauthenticated",
+            "sys/init",
+            none,
+            array("[0]", 1_000),
+            400,
+        ),
         (
             "too long",
             "sys/init",
@@ -187,10 +193,10 @@ async fn what_a_parsed_body_takes_is_bounded_whatever_is_in_it() {
 }
 
 #[tokio::test]
-async fn strangers_keep_nobody_out() {
+async fn unauthenticated_clients_keep_nobody_out() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let settings = HttpSettings {
-        // Room for two bodies of strangers.
+        // Room for two bodies of unauthenticated requests.
         limits: Limits::new(64, 1 << 20),
         max_request_duration: Duration::from_secs(600),
         ..settings()
@@ -225,7 +231,7 @@ async fn strangers_keep_nobody_out() {
             ("GET", "sys/health", "", 200),
             ("GET", "sys/mounts", token.as_str(), 200),
             ("GET", "sys/mounts", "", 403),
-            // Other strangers find a place too.
+            // Other unauthenticated clients find a place too.
             ("PUT", "sys/storage/raft/join", "", 200),
         ] {
             let answer = Answer::of(service, request(method, path, token, "{}")).await;
@@ -336,7 +342,7 @@ async fn what_passes_says_when_to_try_again() {
 }
 
 #[tokio::test]
-async fn figures_are_for_those_who_may() {
+async fn metrics_are_for_those_who_may() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     let on = |access| {
         let settings = HttpSettings {

@@ -1,4 +1,4 @@
-//! What a request makes up is given out once, and what it was answered is what is stored: while leaders change, answers get lost and
+//! What a request generates is given out once, and what it was answered is what is stored: while leaders change, answers get lost and
 //! requests pass one another.
 #![allow(
     clippy::unwrap_used,

@@ -352,8 +352,14 @@ async fn who_may() {
             );
         }
     }
-    let stranger = by("", true);
-    assert_eq!(stranger.ask("DELETE", "init", json!({})).await.code(), 403);
+    let unauthenticated = by("", true);
+    assert_eq!(
+        unauthenticated
+            .ask("DELETE", "init", json!({}))
+            .await
+            .code(),
+        403
+    );
     assert_eq!(
         by(&tokens[0], false)
             .ask("DELETE", "init", json!({}))
@@ -370,8 +376,8 @@ async fn who_may() {
         204
     );
     // One share is the key itself.
-    let nonce = stranger.begin(wanted).await;
-    let new = shares(&stranger.give("update", &nonce, &old()).await);
+    let nonce = unauthenticated.begin(wanted).await;
+    let new = shares(&unauthenticated.give("update", &nonce, &old()).await);
     assert_eq!(new[0].len(), 64);
     assert_eq!(cluster.key_checks.load(Ordering::SeqCst), 1);
 }

@@ -98,7 +98,7 @@ async fn refusals_have_their_own_answers() {
 }
 
 #[tokio::test]
-async fn a_sealed_node_has_nothing_to_give_and_an_uninitialised_one_takes_a_snapshot() {
+async fn a_sealed_node_has_nothing_to_give_and_an_uninitialized_one_takes_a_snapshot() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     nodes[0].sealed.store(true, Ordering::SeqCst);
     for method in ["GET", "POST"] {

@@ -178,7 +178,7 @@ async fn a_group_that_an_entity_leaves_by_a_token_role_counts_for_none_of_its_to
 }
 
 #[tokio::test]
-async fn a_login_that_is_under_way_does_not_outlive_its_method() {
+async fn a_login_that_is_in_flight_does_not_outlive_its_method() {
     for node in [0, 1] {
         let lab = Lab::new(2).await;
         lab.role(json!({ "token_policies": "kv" })).await;
@@ -311,7 +311,7 @@ async fn what_tokens_cannot_be() {
 
 /// Nothing of a body is read for whoever shows what was a token once.
 #[tokio::test]
-async fn a_batch_token_is_a_strangers_when_its_time_is_over() {
+async fn a_batch_token_counts_as_unauthenticated_when_its_time_is_over() {
     let lab = Lab::new(1).await;
     let wanted = json!({ "policies": "kv", "type": "batch", "ttl": "1m" });
     let token = lab.token(wanted).await;

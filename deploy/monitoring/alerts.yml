@@ -140,5 +140,5 @@ groups:
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} cannot take back what ended leases gave"
+          summary: "{{ $labels.instance }} cannot revoke the secrets of ended leases"
           description: "Those credentials still work. `sys/leases?type=irrevocable` says why."

@@ -7,7 +7,7 @@
 //! - The stream does not depend on the bytes that it covers, so the result is unpredictable if either source is: a bad HSM
 //!   takes nothing away.
 //! - A seed is added to what was there. The pool moves on with each use, and does not tell what it has given.
-//! - Nobody who needs random numbers waits for an HSM.
+//! - No caller that needs random numbers waits for an HSM.
 
 use std::sync::{Mutex, PoisonError};
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A secret is stored at its own path, as the JSON object that was sent, numbers digit by digit; a read gives out that text.
-//! - A write reads nothing: whoever makes it, it cannot be overtaken.
+//! - A write reads nothing, so it has no condition and never fails as `Overtaken`.
 
 use memchr::memchr_iter;
 use schemars::JsonSchema;

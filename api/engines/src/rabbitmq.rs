@@ -35,7 +35,7 @@ pub(super) fn endpoints() -> Endpoints {
         delete("roles/{name}",      remove::<Role>,           "Deletes a role; its users live on until their leases end"),
         read  ("creds/{name}",      give_out,                 "Makes a user").makes(),
     ])
-    .revokes_by(take_back)
+    .revokes_by(revoke)
     .renews_leases_by(lease_of)
 }
 
@@ -295,7 +295,7 @@ async fn lease_of(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
     Ok(Lease::new(&made)?.lasting(times.ttl.0, times.max_ttl.0))
 }
 
-async fn take_back(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
+async fn revoke(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
     let broker = Broker::of(cx).await?;
     let (url, trust) = broker.place(&["users", &made.username]);
     match broker.send(Call::delete(&url, &trust)).await? {

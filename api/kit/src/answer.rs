@@ -67,7 +67,7 @@ impl Answer {
         })
     }
 
-    /// What it gives out is taken back when the lease ends.
+    /// What it gives out is revoked when the lease ends.
     #[must_use]
     pub fn leased(mut self, lease: Lease) -> Self {
         self.lease = Some(Box::new(lease));

@@ -3,7 +3,7 @@
 /// One variant for each thing that the caller, or the machinery around the handler, does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
-    /// The node is sealed or not initialised.
+    /// The node is sealed or not initialized.
     #[error("Vault is sealed")]
     Sealed,
     /// The cluster has removed this node.
@@ -68,7 +68,7 @@ pub enum Failure {
     /// A stale read on a node that is behind what the client has seen.
     #[error("required index state not present")]
     BehindIndex,
-    /// Too much is under way; nothing was written. Counted, not logged: a line each would make it worse.
+    /// Too much is in flight; nothing was written. Counted, not logged: a line each would make it worse.
     #[error("{0}")]
     Overloaded(&'static str),
     /// The disk is nearly full; nothing was written. Counted, and logged by whoever watches the disk.

@@ -1,9 +1,9 @@
 //! Leases as engines see them: secrets that expire and are revoked.
 //!
 //! An engine's handler says in its answer that there is a lease ([`Answer::leased`](super::Answer::leased)), and keeps with it what it has to
-//! know when it is renewed ([`Endpoints::renews_leases_by`](super::Endpoints::renews_leases_by)) or taken back
+//! know when it is renewed ([`Endpoints::renews_leases_by`](super::Endpoints::renews_leases_by)) or revoked
 //! ([`Endpoints::revokes_by`](super::Endpoints::revokes_by)). Who makes something elsewhere, a user of a database for one, announces it
-//! before ([`Transaction::announce`](super::Transaction::announce)): should the request be cut off, it is taken back all the same.
+//! before ([`Transaction::announce`](super::Transaction::announce)): should the request be cut off, it is revoked all the same.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{Cx, Failure, Text, answer, duration};
 
-/// For something that is done elsewhere on behalf of a request, all of it: what was announced is taken back after [`ANNOUNCED`], when
+/// For something that is done elsewhere on behalf of a request, all of it: what was announced is revoked after [`ANNOUNCED`], when
 /// nobody may be about to make it any more.
 pub const ELSEWHERE: Duration = Duration::from_secs(30);
 /// For so long it is believed that what was announced will be given out.
@@ -26,8 +26,8 @@ pub struct Lease {
     pub max_ttl: u64,
     /// Whether it can be renewed.
     pub renewable: bool,
-    /// Names the other system that it is about, if there is one: while that answers nobody ([`Failure::Away`]), what else is to be taken
-    /// back there waits. One segment of a path.
+    /// Names the other system that it is about, if there is one: while that answers nobody ([`Failure::Away`]), what else is to be
+    /// revoked there waits. One segment of a path.
     pub system: String,
     /// What the engine has to know later: a JSON object. Nothing that would be worth something to who reads it.
     pub internal: Text,

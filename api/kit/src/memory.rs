@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - However many requests need something, one of them fetches it; and what could not be fetched is not asked for again at once. So no
-//!   stranger who logs in has us press another server.
+//!   unauthenticated client can make us flood another server by logging in.
 //! - While a server is away, what it said last counts, up to a limit that the caller sets.
 //! - Nothing here is a secret of ours or says what a token may do. It is lost with the process.
 

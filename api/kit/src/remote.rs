@@ -1,7 +1,7 @@
 //! Calls to other servers over HTTP: identity providers, the Kubernetes API, lists of revoked certificates.
 //!
 //! Invariants
-//! - Whom a call goes to is what an operator has configured, or what somebody has named whom the
+//! - Whom a call goes to is what an operator has configured, or what was named by a party that the
 //!   operator trusts. No client of ours names an address.
 //! - A server shows a certificate that the call's [`Trust`] covers; there is no switch that takes any.
 //! - A redirect is followed on the same server only, so that neither secrets nor questions go elsewhere.

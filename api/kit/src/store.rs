@@ -181,14 +181,14 @@ impl<'a> Transaction<'a> {
     }
 
     /// The same for who is about to make something elsewhere that the answer gives out with this `lease`. If no such answer is committed
-    /// within [`ANNOUNCED`](super::lease::ANNOUNCED), for whatever reason, it is taken back; so it must be made within
-    /// [`ELSEWHERE`](super::lease::ELSEWHERE), and taking back what was never made must succeed. Once for a request.
+    /// within [`ANNOUNCED`](super::lease::ANNOUNCED), for whatever reason, it is revoked; so it must be made within
+    /// [`ELSEWHERE`](super::lease::ELSEWHERE), and revoking what was never made must succeed. Once for a request.
     pub async fn announce(&self, lease: &Lease) -> Result<(), Failure> {
         let gathered = std::mem::take(&mut *self.gathered());
         self.rows.commit(gathered, Some(lease)).await
     }
 
-    /// A new password: by the policy of this name, or (`""`) Vault's usual 20 letters, figures and dashes.
+    /// A new password: by the policy of this name, or (`""`) Vault's usual 20 letters, digits and dashes.
     pub async fn new_password(&self, policy: &str) -> Result<Secret, Failure> {
         if policy.is_empty() {
             return password::generate(password::USUAL);

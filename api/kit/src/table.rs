@@ -92,7 +92,7 @@ where
     }
 }
 
-/// Something under way.
+/// An operation in progress.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + Send + 'a>>;
 type Call<E, T> = Box<dyn for<'a> Fn(Cx<'a, E>, &[Sent<'a>]) -> Pending<'a, T> + Send + Sync>;
 
@@ -416,8 +416,8 @@ impl<E: Sync + 'static> Endpoints<E> {
         renew(cx, &all_of(internal)).await.map(Some)
     }
 
-    /// Takes back what was given out with a lease, from what that kept as [`Lease::internal`]. Called until it succeeds, and perhaps once
-    /// more: what is not there any more, or never was, is taken back.
+    /// Revokes what was given out with a lease, from what that kept as [`Lease::internal`]. Called until it succeeds, and perhaps once
+    /// more: what is not there any more, or never was, counts as revoked.
     #[must_use]
     pub fn revokes_by<A: Ask>(mut self, revoke: impl for<'a> Handler<'a, E, A, ()>) -> Self {
         self.revoke = Some(call(revoke, |(), _| Ok(())));

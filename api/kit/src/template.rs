@@ -379,7 +379,7 @@ fn timestamp(layout: &str, now_ms: u64) -> Option<String> {
                 made.push_str(value);
                 rest = rest.get(part.len()..)?;
             }
-            // Words and one-figure numbers have meanings that are not known here.
+            // Words and one-digit numbers have meanings that are not known here.
             None if one.is_ascii_digit() => return None,
             None => {
                 write!(made, "{one}").ok()?;

@@ -129,7 +129,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         Err(Failure::Overtaken)
     }
 
-    /// The same without committing: for a look at what would be written, and for requests that meet.
+    /// The same without committing: to inspect what would be written, and for requests that meet.
     pub async fn decide(
         &self,
         operation: Operation,
@@ -166,7 +166,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         self.table.renewed(cx, &fields).await
     }
 
-    /// Does something for the mount that no endpoint does, and commits what that writes: takes a lease back, renews it, does the regular work.
+    /// Does something for the mount that no endpoint does, and commits what that writes: revokes a lease, renews it, does the regular work.
     pub async fn within<T>(
         &self,
         internal: &Fields,
@@ -358,7 +358,7 @@ impl Rows for MemoryRows {
         Ok(names)
     }
 
-    /// Nobody takes back what was announced here.
+    /// What was announced is never revoked here.
     async fn commit(&self, gathered: Gathered, _: Option<&Lease>) -> Result<(), Failure> {
         if Self::commit(self, gathered) {
             Ok(())

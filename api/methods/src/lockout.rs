@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - Every failed login that is answered as one has been counted: the count is part of its transaction.
-//! - Names that nobody has are counted and locked as those of users are, or it would show who exists. They share a bounded number of places.
-//! - So strangers make no more entries than there are users and places, and nobody who is locked out causes a write.
+//! - Names of no user are counted and locked as those of users are, or it would show who exists. They share a bounded number of places.
+//! - So unauthenticated clients make no more entries than there are users and places, and a locked-out login causes no write.
 
 use std::{
     collections::BTreeMap,
@@ -49,7 +49,7 @@ impl Failures {
 }
 
 /// Waits until no other password of this user is being tried on this node; `None`: nobody is locked out here. For methods that ask another
-/// system: a transaction that is decided again cannot take its guess back. Those who wait are bounded as requests are, in number and time.
+/// system: a transaction that is decided again cannot undo its guess. Those who wait are bounded as requests are, in number and time.
 pub(crate) async fn turn(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuard<()>> {
     static TURNS: Mutex<BTreeMap<String, Weak<Mutex<()>>>> = Mutex::const_new(BTreeMap::new());
     cx.request.mount.lockout?;
@@ -76,7 +76,7 @@ impl Attempt {
         let place = if is_user {
             name.to_owned()
         } else {
-            // Strangers do not know the accessor, so they cannot tell who shares a place with whom. No user's name begins with `~`.
+            // Unauthenticated clients do not know the accessor, so cannot tell which names share a place. No user's name begins with `~`.
             let hash = hmac(mount.accessor, name)?;
             ["~", hash.get(..4).unwrap_or_default()].concat()
         };

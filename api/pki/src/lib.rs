@@ -1,6 +1,6 @@
-//! `pki`: certificate authorities, and certificates for whoever a role allows them.
+//! `pki`: certificate authorities, and certificates for the callers that a role allows.
 //!
-//! A crate of its own, so that nobody waits for it who works on another engine.
+//! A crate of its own, so that work on another engine does not wait for it to compile.
 //!
 //! | file | |
 //! |---|---|
@@ -59,7 +59,7 @@ use tidy::Auto;
 /// The table.
 #[must_use]
 pub fn endpoints() -> Endpoints {
-    let about = "Certificate authorities, and certificates for whoever a role allows them";
+    let about = "Certificate authorities, and certificates for the callers that a role allows";
     let rows = issuing_rows()
         .into_iter()
         .chain(authority_rows())

@@ -2,7 +2,7 @@
 //!
 //! In: a request in DER, in the body or in base64 in the path. Out: an answer signed by the issuer itself.
 //!
-//! Invariant: whoever asks need not have a token, so a request is bounded, and only issuers with the usage `ocsp-signing` answer.
+//! Invariant: a client need not have a token, so a request is bounded, and only issuers with the usage `ocsp-signing` answer.
 
 use aws_lc_rs::digest::{Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use base64::{Engine as _, prelude::BASE64_STANDARD};

@@ -1,6 +1,6 @@
 //! Revokes certificates and builds revocation lists.
 //!
-//! Nothing is made when a certificate is revoked but three small values. A list is made when somebody asks for it and then remembered by the
+//! Nothing is made when a certificate is revoked but three small values. A list is made when a client asks for it and then remembered by the
 //! node, under a number that every revocation raises: so it is made once on each node for each number, however often it is read.
 //!
 //! Invariants

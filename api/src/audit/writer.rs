@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - The queue is bounded by the bytes in it.
-//! - A device that takes nothing any more holds up nobody for longer than one patience.
+//! - A device that takes nothing any more holds up no request for longer than one patience.
 
 use std::{
     collections::VecDeque,

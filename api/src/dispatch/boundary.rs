@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A request about a token or a lease is moved to the namespace of that before anything is decided. It is authorised and audited there, as
-//!   if it had been sent there: moving gives nobody a right.
+//!   if it had been sent there: moving gives the caller no right.
 //! - Outside of its own namespace and those below it a token is refused, also where any valid token would do.
 
 use serde_json::Value;

@@ -4,7 +4,7 @@
 //! - Without a valid token a request gets little: a small body, a short time for it, few places of which one may be taken away again
 //!   ([`Places`](crate::places::Places)); and the end of it is 403, unless the endpoint needs no token.
 //! - A valid token is never refused because this node lags: who is not known here is looked for again after a linearizable barrier.
-//! - This opens no door: whoever carries the request out looks the token up again at that moment.
+//! - This opens no door: the node that carries the request out looks the token up again at that moment.
 
 use std::{
     pin::pin,
@@ -23,7 +23,7 @@ use super::{
     RequestBody, Server,
     client::{ClientAddr, Connection},
     error::ApiError,
-    limits::{Seat, TOO_MANY_STRANGERS},
+    limits::{Seat, TOO_MANY_UNAUTHENTICATED},
     request::{self, Bounds},
     snapshot::drain,
 };
@@ -38,9 +38,9 @@ use crate::{
 };
 
 /// Largest body of a request without a valid token, bytes: a certificate for a join, keys for an init.
-const STRANGERS_BODY: usize = 256 << 10;
+const UNAUTHENTICATED_BODY: usize = 256 << 10;
 /// For the whole of it.
-const STRANGERS_TIME: Duration = Duration::from_secs(10);
+const UNAUTHENTICATED_TIME: Duration = Duration::from_secs(10);
 /// Most room that is made for a body before it arrives, bytes.
 const RESERVED_BODY: usize = 32 << 10;
 
@@ -59,7 +59,7 @@ pub(super) struct Admitted<'s> {
 pub(super) enum Room<'s> {
     /// It has shown a valid token.
     Known(Seat<'s>),
-    Stranger(Place),
+    Unauthenticated(Place),
     /// It asks how the node is, which must get through, or an overloaded node is taken for a dead one.
     Local,
 }
@@ -107,17 +107,17 @@ impl Server {
         let limits = &self.settings.limits;
         if facts.runs != Where::Here {
             // Kept to the end: not among the places of those who are only looked up.
-            let place = limits.stranger(asks.client.ip(), true)?;
+            let place = limits.unauthenticated(asks.client.ip(), true)?;
             let core = Box::pin(place.hold(self.core_in_time(until))).await;
             return Ok(Admitted {
-                core: Some(core.map_err(|_| TOO_MANY_STRANGERS)??),
+                core: Some(core.map_err(|_| TOO_MANY_UNAUTHENTICATED)??),
                 caller: None,
-                room: Room::Stranger(place),
+                room: Room::Unauthenticated(place),
                 held: true,
             });
         }
         let room = if asks.operation.has_body() {
-            Room::Stranger(limits.stranger(asks.client.ip(), true)?)
+            Room::Unauthenticated(limits.unauthenticated(asks.client.ip(), true)?)
         } else {
             Room::Local
         };
@@ -151,10 +151,10 @@ impl Server {
         })
     }
 
-    /// For a token that this node does not remember. It is in a stranger's place until it is found.
+    /// For a token that this node does not remember. The request counts as unauthenticated until the token is found.
     async fn look_up(&self, asks: Asks<'_>, until: Instant) -> Result<Admitted<'_>, ApiError> {
         let limits = &self.settings.limits;
-        let place = limits.stranger(asks.client.ip(), false)?;
+        let place = limits.unauthenticated(asks.client.ip(), false)?;
         let looked = place.hold(async {
             let core = self.core_in_time(until).await?;
             let (tokens, storage) = (core.tokens(), core.storage());
@@ -195,7 +195,7 @@ impl Server {
                 return Err(ApiError::Denied);
             }
             if !wanted.stale && !self.from_follower && self.node.falls_behind() {
-                // It may be long until this node knows; the leader does. Until then it is a stranger.
+                // It may be long until this node knows; the leader does. Until then it is unauthenticated.
                 return Ok((core, None));
             }
             storage.linearize(until).await?;
@@ -211,12 +211,12 @@ impl Server {
                 found => Ok((core, found)),
             }
         });
-        match looked.await.map_err(|_| TOO_MANY_STRANGERS)?? {
+        match looked.await.map_err(|_| TOO_MANY_UNAUTHENTICATED)?? {
             (core, Some(caller)) => self.known(core, caller, &asks, true),
             (core, None) => Ok(Admitted {
                 core: Some(core),
                 caller: None,
-                room: Room::Stranger(limits.stranger(asks.client.ip(), true)?),
+                room: Room::Unauthenticated(limits.unauthenticated(asks.client.ip(), true)?),
                 held: true,
             }),
         }
@@ -244,7 +244,7 @@ impl Server {
         if body.is_end_stream() {
             return;
         }
-        if let Ok(place) = self.settings.limits.stranger(client.ip(), false) {
+        if let Ok(place) = self.settings.limits.unauthenticated(client.ip(), false) {
             let mut body = Stream::new(body);
             // Who loses its place does not see it.
             let _ = place.hold(drain(&mut body)).await;
@@ -270,12 +270,12 @@ impl Room<'_> {
                 let most = server.settings.max_request_size;
                 whole(body, most, |kib| seat.take_memory(kib)).await
             }
-            Self::Stranger(place) => {
-                let most = server.settings.max_request_size.min(STRANGERS_BODY);
+            Self::Unauthenticated(place) => {
+                let most = server.settings.max_request_size.min(UNAUTHENTICATED_BODY);
                 let read = whole(body, most, |_| Ok(()));
-                let in_time = tokio::time::timeout(STRANGERS_TIME, read);
+                let in_time = tokio::time::timeout(UNAUTHENTICATED_TIME, read);
                 let read = Box::pin(place.hold(in_time)).await;
-                let read = read.map_err(|_| TOO_MANY_STRANGERS)?;
+                let read = read.map_err(|_| TOO_MANY_UNAUTHENTICATED)?;
                 read.unwrap_or(Err(ApiError::Overloaded(
                     "the request's body took too long; try again",
                 )))
@@ -293,12 +293,12 @@ impl Room<'_> {
     ) -> Result<Map<String, Value>, ApiError> {
         let values = match self {
             Self::Known(_) => request::MAX_VALUES,
-            Self::Stranger(_) | Self::Local => request::STRANGERS_VALUES,
+            Self::Unauthenticated(_) | Self::Local => request::UNAUTHENTICATED_VALUES,
         };
         let take_memory = |kib| match self {
             Self::Known(seat) => seat.take_memory(kib),
             // Bounded by the number of places.
-            Self::Stranger(_) | Self::Local => Ok(()),
+            Self::Unauthenticated(_) | Self::Local => Ok(()),
         };
         request::fields(
             headers,
@@ -311,9 +311,9 @@ impl Room<'_> {
     }
 
     /// The request is carried out from now on: its place is not taken away any more.
-    /// Strangers' places are shared out among tenants and the root's mounts, since a login can wait long for another system.
+    /// Unauthenticated requests' places are shared among tenants and the root's mounts: a login can wait long for another system.
     pub(super) fn keep(&self, core: Option<&Core>, path: &str) -> Result<(), ApiError> {
-        let Self::Stranger(place) = self else {
+        let Self::Unauthenticated(place) = self else {
             return Ok(());
         };
         let mounts = core.map(|core| core.mounts().known());
@@ -321,7 +321,9 @@ impl Room<'_> {
         let purpose = routed.map_or("", |(mount, _)| {
             mount.namespace.tenant().unwrap_or(&mount.path)
         });
-        place.keep_for(purpose).map_err(|_| TOO_MANY_STRANGERS)
+        place
+            .keep_for(purpose)
+            .map_err(|_| TOO_MANY_UNAUTHENTICATED)
     }
 }
 

@@ -1,8 +1,8 @@
 //! The certificate that a client proves itself with: shown in the TLS handshake, or handed on by an authorised load balancer.
 //!
 //! Invariants
-//! - Whoever shows a certificate has its key: the handshake has proved it, here or at the load balancer. Nothing else is checked: who uses
-//!   a certificate decides whom it trusts.
+//! - A client that shows a certificate has its key: the handshake has proved it, here or at the load balancer. Nothing else is checked:
+//!   the code that uses a certificate decides whom it trusts.
 //! - A load balancer's own certificate is never taken for its client's.
 //! - Another node's word is taken for the certificate of a request that it sends on; a client's never is.
 

@@ -22,7 +22,7 @@ pub(super) async fn answer<B: RequestBody>(
     connection: &Connection,
 ) -> Response<Payload> {
     let web = match service.0.node.core() {
-        // A stranger's question; where it cannot be answered, it is as before.
+        // An unauthenticated request; where it cannot be answered, it is as before.
         Some(core) => match core.mounts().current(core.storage()).await {
             Ok(table) => table.web.1.clone(),
             Err(_) => core.mounts().known().web.1.clone(),

@@ -1,6 +1,6 @@
 //! Limits on requests in flight, and on the bytes of their bodies.
 //!
-//! Requests that have shown a valid token, requests that other nodes send, and requests of strangers have places of their own, so that
+//! Requests that have shown a valid token, requests that other nodes send, and unauthenticated requests have places of their own, so that
 //! none of them can keep the others out.
 //!
 //! Invariants
@@ -24,11 +24,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::error::ApiError;
 use crate::places::{Place, Places};
 
-/// Requests under way, of each kind: as many as one listener takes connections.
+/// Requests in flight, of each kind: as many as one listener takes connections.
 const MAX_REQUESTS: usize = 8192;
 /// Bodies in memory, bytes, of clients and as much again of other nodes. A body costs a few times its size while it is decoded.
 const MAX_BODIES: usize = 256 << 20;
-/// Of so many places for requests of strangers, one is for a request with a body: it takes memory, and few are needed at a time.
+/// Of so many places for unauthenticated requests, one is for a request with a body: it takes memory, and few are needed at a time.
 const REQUESTS_PER_BODY: usize = 32;
 
 /// Shared by every listener of a node. Clones share it.
@@ -38,13 +38,13 @@ pub struct Limits(Arc<Shared>);
 struct Shared {
     clients: Pool,
     nodes: Pool,
-    strangers: Places,
-    strangers_bodies: Places,
+    unauthenticated: Places,
+    unauthenticated_bodies: Places,
 }
 
 /// Requests whose senders are known, and their bodies.
 pub(super) struct Pool {
-    under_way: AtomicUsize,
+    in_flight: AtomicUsize,
     max_requests: usize,
     /// KiB that may still be taken into memory.
     memory: Semaphore,
@@ -64,11 +64,11 @@ impl Default for Limits {
 
 impl Limits {
     /// Room for `max_requests` and for `memory` bytes of bodies, for clients that have shown a valid token; the same for other
-    /// nodes; and for `max_requests` of strangers, few of which may have a body.
+    /// nodes; and for `max_requests` unauthenticated requests, few of which may have a body.
     #[must_use]
     pub fn new(max_requests: usize, memory: usize) -> Self {
         let pool = || Pool {
-            under_way: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             max_requests,
             memory: Semaphore::new(memory.div_ceil(1024).min(Semaphore::MAX_PERMITS)),
         };
@@ -76,8 +76,8 @@ impl Limits {
         Self(Arc::new(Shared {
             clients: pool(),
             nodes: pool(),
-            strangers: Places::new(max_requests, "strangers"),
-            strangers_bodies: Places::new(bodies, "strangers_bodies"),
+            unauthenticated: Places::new(max_requests, "strangers"),
+            unauthenticated_bodies: Places::new(bodies, "strangers_bodies"),
         }))
     }
 
@@ -98,35 +98,39 @@ impl Limits {
     }
 
     /// A place for a request that has not shown a valid token: until it is done, or only while its token is looked up.
-    pub(super) fn stranger(&self, address: IpAddr, until_done: bool) -> Result<Place, ApiError> {
+    pub(super) fn unauthenticated(
+        &self,
+        address: IpAddr,
+        until_done: bool,
+    ) -> Result<Place, ApiError> {
         let places = if until_done {
-            &self.0.strangers_bodies
+            &self.0.unauthenticated_bodies
         } else {
-            &self.0.strangers
+            &self.0.unauthenticated
         };
-        places.enter(address).ok_or(TOO_MANY_STRANGERS)
+        places.enter(address).ok_or(TOO_MANY_UNAUTHENTICATED)
     }
 }
 
 /// The answer to who has lost its place, or finds none.
-pub(super) const TOO_MANY_STRANGERS: ApiError =
-    ApiError::Overloaded("too many requests without a valid token are under way; try again");
+pub(super) const TOO_MANY_UNAUTHENTICATED: ApiError =
+    ApiError::Overloaded("too many requests without a valid token are in flight; try again");
 
 impl Pool {
     /// A place for one more request until it is dropped.
     pub(super) fn enter(&self) -> Result<Seat<'_>, ApiError> {
-        let others = self.under_way.fetch_add(1, Ordering::Relaxed);
+        let others = self.in_flight.fetch_add(1, Ordering::Relaxed);
         if others < self.max_requests {
-            figures().in_flight.increment(1.0);
+            request_metrics().in_flight.increment(1.0);
             return Ok(Seat {
                 pool: self,
                 memory: None,
             });
         }
-        self.under_way.fetch_sub(1, Ordering::Relaxed);
-        figures().refused_requests.increment(1);
+        self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        request_metrics().refused_requests.increment(1);
         Err(ApiError::Overloaded(
-            "too many requests are under way; try again",
+            "too many requests are in flight; try again",
         ))
     }
 }
@@ -146,7 +150,7 @@ impl Seat<'_> {
         }
         let kib = u32::try_from(kib).unwrap_or(u32::MAX);
         let permit = self.pool.memory.try_acquire_many(kib).map_err(|_| {
-            figures().refused_bodies.increment(1);
+            request_metrics().refused_bodies.increment(1);
             ApiError::Overloaded("too many large requests at once; try again")
         })?;
         match &mut self.memory {
@@ -159,13 +163,13 @@ impl Seat<'_> {
 
 impl Drop for Seat<'_> {
     fn drop(&mut self) {
-        self.pool.under_way.fetch_sub(1, Ordering::Relaxed);
-        figures().in_flight.decrement(1.0);
+        self.pool.in_flight.fetch_sub(1, Ordering::Relaxed);
+        request_metrics().in_flight.decrement(1.0);
     }
 }
 
 /// What is counted of requests. The set of series is fixed: no label comes from a client.
-pub(super) struct Figures {
+pub(super) struct RequestMetrics {
     /// By first digit of the status, from 1.
     from_clients: [Counter; 5],
     from_nodes: [Counter; 5],
@@ -176,13 +180,13 @@ pub(super) struct Figures {
     refused_bodies: Counter,
 }
 
-/// See [`Figures`].
-pub(super) fn figures() -> &'static Figures {
-    static FIGURES: LazyLock<Figures> = LazyLock::new(Figures::register);
-    &FIGURES
+/// See [`RequestMetrics`].
+pub(super) fn request_metrics() -> &'static RequestMetrics {
+    static METRICS: LazyLock<RequestMetrics> = LazyLock::new(RequestMetrics::register);
+    &METRICS
 }
 
-impl Figures {
+impl RequestMetrics {
     fn register() -> Self {
         describe_counter!(
             "strongroom.http_requests_total",
@@ -192,7 +196,7 @@ impl Figures {
             "strongroom.http_request_seconds",
             "From a request's head to its answer"
         );
-        describe_gauge!("vault.core.in_flight_requests", "Requests under way");
+        describe_gauge!("vault.core.in_flight_requests", "Requests in flight");
         let classes = |from: &'static str| {
             ["1xx", "2xx", "3xx", "4xx", "5xx"].map(
                 |class| counter!("strongroom.http_requests_total", "from" => from, "class" => class),

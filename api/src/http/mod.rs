@@ -15,12 +15,12 @@ pub(crate) mod client;
 mod cross_origin;
 pub mod error;
 mod here;
+pub(crate) mod in_flight;
 mod limits;
 mod pages;
 pub mod request;
 pub mod response;
 mod snapshot;
-pub(crate) mod under_way;
 
 use std::{
     cell::RefCell,
@@ -47,7 +47,7 @@ use self::{
     client::CLIENT,
     error::{ApiError, OverHttp as _},
     here::Here,
-    limits::figures,
+    limits::request_metrics,
     request::{ApiRequest, Behind, Wanted},
     response::Answer,
 };
@@ -253,7 +253,7 @@ impl Service {
             let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context)));
             match polled {
                 Ok(Poll::Pending) => {
-                    listed.get_or_insert_with(|| under_way::list(&label));
+                    listed.get_or_insert_with(|| in_flight::list(&label));
                     Poll::Pending
                 }
                 Ok(poll) => poll.map(Ok),
@@ -281,7 +281,7 @@ impl Service {
         if let Some(verdict) = label.verdict.get() {
             verdict.mark(&mut answer);
         }
-        figures().answered(server.from_follower, answer.status, began.elapsed());
+        request_metrics().answered(server.from_follower, answer.status, began.elapsed());
         answer.into_http()
     }
 
@@ -373,10 +373,10 @@ impl Server {
             let (core, access) = (core.as_deref(), self.settings.metrics);
             let (headers, ip) = (&head.headers, client.ip());
             let answer = sys::metrics::answer(node, core, access, operation, headers, &query, ip);
-            let place = self.settings.limits.stranger(client.ip(), false)?;
+            let place = self.settings.limits.unauthenticated(client.ip(), false)?;
             return Box::pin(place.hold(answer))
                 .await
-                .unwrap_or(Err(limits::TOO_MANY_STRANGERS));
+                .unwrap_or(Err(limits::TOO_MANY_UNAUTHENTICATED));
         }
         let token = request::token(&head.headers);
         if snapshot::is_streamed(head.uri.path()) && namespace.is_empty() && !wants_help {
@@ -465,7 +465,7 @@ impl Server {
         }
         let mut wanted = request::wanted(&api.headers)?;
         if api.caller.is_none() {
-            // Strangers do not wait for what they say they have seen.
+            // Unauthenticated clients do not wait for what they say they have seen.
             wanted.index = None;
         }
         if sys::shares::is_about(&api.path) || !(api.operation.is_write() || facts.only_reads) {

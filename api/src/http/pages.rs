@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - [`Pages::ask`] is the same pipeline that clients come through, with the user's token, address and connection.
-//! - What a form sends is bounded as a stranger's body is: whether there is a valid session is not known before.
+//! - What a form sends is bounded as an unauthenticated request's body is: whether there is a valid session is not known before.
 
 use std::sync::Arc;
 
@@ -73,8 +73,8 @@ pub(super) async fn answer<B: RequestBody>(
         let forwarded_for = &server.settings.forwarded_for;
         let mut headers = head.headers.clone();
         let client = client::of_request(false, connection, forwarded_for, &mut headers)?;
-        let place = server.settings.limits.stranger(client.ip(), true)?;
-        Room::Stranger(place).body(server, body).await?
+        let place = server.settings.limits.unauthenticated(client.ip(), true)?;
+        Room::Unauthenticated(place).body(server, body).await?
     } else {
         Bytes::new()
     };

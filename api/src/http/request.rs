@@ -24,7 +24,7 @@ const MAX_STRINGS: usize = 1_000;
 /// room for four values at least, and every number is a string of its own, so that it keeps its digits.
 pub(crate) const MAX_VALUES: usize = 250_000;
 /// The same for a client that has not shown a valid token.
-pub(crate) const STRANGERS_VALUES: usize = 1_000;
+pub(crate) const UNAUTHENTICATED_VALUES: usize = 1_000;
 /// Memory that a value takes at most when it is parsed, bytes: half of `[0]`.
 const VALUE_BYTES: usize = 128;
 /// The same for a string: it may be the only field of an object, which has room for eleven.

@@ -2,8 +2,8 @@
 //!
 //! Invariants
 //! - It is committed under an id of its own each time, so that a request which is decided again, here or on the next leader, leaves a note
-//!   for each thing that it may have made. What is not given out in the end is taken back.
-//! - A lease that is announced is found by its token, its mount and its time from then on. Whoever ends one of them ends it, and the answer
+//!   for each thing that it may have made. What is not given out in the end is revoked.
+//! - A lease that is announced is found by its token, its mount and its time from then on. Ending one of them ends it, and the answer
 //!   that would have given it out is not committed.
 
 use std::{
@@ -128,7 +128,7 @@ impl<'a> Early<'a> {
         Ok(())
     }
 
-    /// Has what was announced taken back now, and not when its time is over: nothing was given out. Should the answer that does be committed
+    /// Has what was announced revoked now, and not when its time is over: nothing was given out. Should the answer that does be committed
     /// all the same, this is not applied.
     pub(crate) async fn abandon(&self, core: &Core) {
         let found = self.announced().take();

@@ -1,12 +1,12 @@
 //! Leases of secrets that engines have issued and must revoke. Those of tokens are kept with the tokens.
 //!
-//! A lease is stored under its id, `<path that gave it out>/<name>`. When it ends, by its time, with its token or because somebody wants it,
-//! it leaves that place in one write and becomes a debt: something that has to be taken back, which the leader does ([`revoke`]) and tries
+//! A lease is stored under its id, `<path that gave it out>/<name>`. When it ends, by its time, with its token or at a client's request,
+//! it leaves that place in one write and becomes a debt: something that has to be revoked, which the leader does ([`revoke`]) and tries
 //! again until it succeeds.
 //!
 //! Invariants
 //! - There is a lease or a debt for everything that an engine has made elsewhere, from before it is made ([`early`]) until it is gone.
-//! - What has ended is no lease any more for anybody, whether it has been taken back or not.
+//! - What has ended is no lease any more for anybody, whether it has been revoked or not.
 //! - Leases are found by time in the buckets that tokens are found in, by token, and by path. Nothing else is read, however many there are.
 
 mod early;
@@ -32,7 +32,7 @@ use crate::{
 
 /// `<token's id>/<name>`: leases that end with the token.
 const BY_TOKEN: &str = "sys/token/lease";
-/// `<mount's UUID>/<other system>/<name>`: what is to be taken back.
+/// `<mount's UUID>/<other system>/<name>`: what is to be revoked.
 const DEBTS: &str = "sys/debt";
 /// The same names: now. Others wait until their turn comes again.
 const DUE: &str = "sys/debt-due";
@@ -78,7 +78,7 @@ pub(crate) struct Found {
     pub(crate) mod_index: u64,
 }
 
-/// What has to be taken back.
+/// What has to be revoked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Debt {
     /// The lease's id.

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A debt stays until its engine says that nothing is left, or an operator that it does not matter.
-//! - What cannot be taken back keeps nobody else waiting: it is tried again by itself, each time later.
+//! - What cannot be revoked holds up no other revocation: it is tried again by itself, each time later.
 
 use std::{
     collections::HashSet,
@@ -112,7 +112,7 @@ pub(crate) async fn settle(
             commit(storage, batch, deadline).await?;
             return Ok(Settled::Yes);
         };
-        let (mut batch, settled) = match take_back(core, &debt, now_ms, deadline).await {
+        let (mut batch, settled) = match revoke(core, &debt, now_ms, deadline).await {
             Ok(batch) => (batch, Settled::Yes),
             // Not the other system's doing: here and now nothing can be settled.
             Err(
@@ -148,7 +148,7 @@ pub(crate) async fn settle(
     Err(ApiError::Overtaken)
 }
 
-async fn take_back(
+async fn revoke(
     core: &Core,
     debt: &Debt,
     now_ms: u64,
@@ -157,7 +157,7 @@ async fn take_back(
     let mounts = core.mounts().current(core.storage()).await?;
     // One that is being removed can still do it, and has to.
     let Some(mount) = mounts.with_uuid(&debt.mount) else {
-        tracing::warn!("the engine that would have to take something back is gone");
+        tracing::warn!("the engine that would have to revoke a lease is gone");
         return Ok(Batch::default());
     };
     let internal = debt.internal.clone().into();
@@ -195,7 +195,7 @@ fn postpone(
     debt.error = error.to_string().chars().take(MAX_ERROR).collect();
     tracing::warn!(
         attempts = debt.attempts,
-        "what a lease was of could not be taken back; it will be tried again"
+        "the secret of a lease could not be revoked; it will be tried again"
     );
     batch.put(format!("{DEBTS}/{place}"), json(&debt)?, Layer::Barrier);
     Ok(())
@@ -295,7 +295,7 @@ pub(super) async fn due_queues(storage: &Storage) -> Result<Vec<String>, Storage
     queues(storage, DUE).await
 }
 
-/// Whether the mount with this UUID has something to take back.
+/// Whether the mount with this UUID has something to revoke.
 pub(crate) async fn owes(storage: &Storage, mount: &str) -> Result<bool, StorageError> {
     Ok(storage.count(&format!("{DEBTS}/{mount}"), 1).await? > 0)
 }
@@ -323,7 +323,7 @@ pub(crate) async fn debts(
     Ok(found)
 }
 
-/// Settles these debts now. `by_force`: what cannot be taken back is forgotten.
+/// Settles these debts now. `by_force`: what cannot be revoked is forgotten.
 ///
 /// # Errors
 /// What the engine said, if something is left. It is tried again without anybody asking.

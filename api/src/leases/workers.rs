@@ -1,7 +1,7 @@
 //! The leader's background work: revocations and periodic tasks of each mount, and deletion of namespaces.
 //!
 //! Invariants
-//! - Each mount has its own task for its work, and each other system one for what is to be taken back there: one that hangs or fails holds up
+//! - Each mount has its own task for its work, and each other system one for what is to be revoked there: one that hangs or fails holds up
 //!   no other. There are at most [`MOST`] at a time, and [`MOST_OF_TENANT`] of each kind for a top-level namespace.
 //! - What is to be done stands in storage. The tasks end with the leadership, and the next leader begins them anew.
 
@@ -27,7 +27,7 @@ use crate::{
     storage::MAX_LISTED,
 };
 
-/// The metric of what has ended and is still to be taken back.
+/// The metric of what has ended and is still to be revoked.
 const LEFT: &str = "strongroom.leases_to_take_back";
 const COUNT_EVERY: Duration = Duration::from_secs(10);
 /// Tasks at a time.

@@ -1,7 +1,7 @@
 //! Namespaces: parts of a cluster with mounts, policies, tokens, identities and leases of their own.
 //!
 //! Inside the server a path is a *full path*, from the root namespace on (`team/app/kv/db`); clients say and see *local paths* (`kv/db`).
-//! All mounts are in one table under their full paths, so that a request is routed by one look wherever it goes. A namespace exists as long
+//! All mounts are in one table under their full paths, so that a request is routed by one lookup wherever it goes. A namespace exists as long
 //! as its `sys/` mount does, which also keeps its [`State`].
 //!
 //! Invariants

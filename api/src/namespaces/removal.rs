@@ -1,9 +1,9 @@
-//! What the leader does about a namespace that is being deleted: it ends its tokens and leases, waits until all is taken back, and removes
+//! What the leader does about a namespace that is being deleted: it ends its tokens and leases, waits until all is revoked, and removes
 //! data and mounts.
 //!
 //! Invariants
-//! - What is left to do is what is still stored, and the `sys/` mount goes last: whoever leads next goes on.
-//! - An engine keeps its data as long as it has something to take back.
+//! - What is left to do is what is still stored, and the `sys/` mount goes last: the next leader goes on.
+//! - An engine keeps its data as long as it has something to revoke.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Policies: what a token may do, as Vault has it.
 //!
-//! In: the texts that operators write, and who somebody is. Out: an [`Acl`], which says for a path and an operation what is allowed.
+//! In: the texts that operators write, and who the caller is. Out: an [`Acl`], which says for a path and an operation what is allowed.
 //!
 //! How a rule is chosen
 //! - Only the most specific path that matches counts, over all policies of a token. An exact one goes first; then the one whose first
@@ -10,7 +10,7 @@
 //!
 //! Invariants
 //! - Nothing that a policy says is passed over in silence: what would not be enforced is refused when the policy is written.
-//! - What is known of somebody never acts as a wildcard in a path.
+//! - What is known of the caller never acts as a wildcard in a path.
 //!
 //! Source: Vault's documentation ("Policies"), and the answers of OpenBao 2.7 in `tests/recorded.json`.
 
@@ -72,7 +72,7 @@ impl Policy {
         &self.text
     }
 
-    /// Whether it depends on who somebody is. Tokens with the same policies, none of them so, can share an [`Acl`].
+    /// Whether it depends on who the caller is. Tokens with the same policies, none of them so, can share an [`Acl`].
     #[must_use]
     pub fn is_templated(&self) -> bool {
         self.rules.iter().any(|rule| rule.target.is_templated())

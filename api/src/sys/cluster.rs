@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// Longest time for a hand-over of leadership; after that the voters elect by themselves.
-const HAND_OVER: Duration = Duration::from_secs(5);
+/// Longest time for a leadership transfer; after that the voters elect by themselves.
+const LEADERSHIP_TRANSFER: Duration = Duration::from_secs(5);
 /// Silent nodes must not be removed sooner, seconds.
 const LEAST_DEAD: u64 = 60;
 /// Voters that must stay when silent ones are removed.
@@ -63,7 +63,7 @@ struct StepDown {
 /// `sys/step-down`: answered when another node leads.
 async fn step_down(cx: At<'_>, wanted: StepDown) -> Result<(), Failure> {
     let to = Some(wanted.to).filter(|name| !name.is_empty());
-    let deadline = cx.engine.deadline.min(Instant::now() + HAND_OVER);
+    let deadline = cx.engine.deadline.min(Instant::now() + LEADERSHIP_TRANSFER);
     cx.engine.node.step_down(to, deadline).await?;
     cx.engine.mark_changed();
     Ok(())
@@ -92,7 +92,7 @@ async fn change_peer(cx: At<'_>, peer: Peer, change: PeerChange) -> Result<(), F
     if peer.server_id.is_empty() {
         return Err(Failure::bad("no server id provided"));
     }
-    let deadline = cx.engine.deadline.min(Instant::now() + HAND_OVER);
+    let deadline = cx.engine.deadline.min(Instant::now() + LEADERSHIP_TRANSFER);
     cx.engine
         .node
         .change_peer(change, &peer.server_id, deadline)

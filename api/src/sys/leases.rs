@@ -36,8 +36,8 @@ const PATIENCE_MS: u64 = 60_000;
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     vec![
-        read ("leases",                         irrevocable,   "What could not be taken back").sudo(),
-        read ("leases/count",                   count,         "How much could not be taken back").sudo(),
+        read ("leases",                         irrevocable,   "What could not be revoked").sudo(),
+        read ("leases/count",                   count,         "How much could not be revoked").sudo(),
         write("leases/lookup",                  lookup,        "Until when a lease is valid").only_reads(),
         list ("leases/lookup/{*prefix}",        found,         "Leases under a path").sudo(),
         write("leases/renew",                   renew,         "Gives a lease more time").runs(Leader),
@@ -283,7 +283,7 @@ async fn revoke(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
             let ended = core.storage().commit(batch, &fresh, cx.engine.deadline);
             ended.await?;
         }
-        // Perhaps it had ended before, and is still to be taken back.
+        // Perhaps it had ended before, and is still to be revoked.
         return settle(cx, asked.sync, |ended| ended == id, false).await;
     }
     if let Some((id, found)) = leased(core, id, cx.request.now_ms).await? {
@@ -296,7 +296,7 @@ async fn revoke(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
     Ok(done(asked.sync))
 }
 
-/// Has taken back what leases were of that have ended, and whose ids are wanted.
+/// Revokes the secrets of those ended leases whose ids are wanted.
 async fn settle(
     cx: At<'_>,
     sync: Option<bool>,
@@ -392,7 +392,7 @@ pub(crate) async fn end_all_under(
     Ok(())
 }
 
-/// Has taken back all that `mount` has given out: it is about to be removed.
+/// Revokes all that `mount` has given out: it is about to be removed.
 pub(super) async fn settle_mount(sys: &Sys, mount: &Mount) -> Result<(), Failure> {
     let core = sys.core()?;
     let clock = Clock::new(sys.node.now_ms(), Some(sys.deadline));
@@ -433,7 +433,7 @@ impl Kind {
     }
 }
 
-/// What has ended and could not be taken back. The server goes on trying.
+/// What has ended and could not be revoked. The server goes on trying.
 #[derive(Serialize, JsonSchema)]
 struct Irrevocable {
     lease_count: usize,

@@ -25,7 +25,7 @@ pub(crate) const PATH: &str = "sys/metrics";
 /// How long a leader is waited for before the node's own state decides about a token.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// Who may read the figures on a listener.
+/// Who may read the metrics on a listener.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MetricsAccess {
     /// Who has a token that may.
@@ -90,7 +90,7 @@ async fn authorise(
     now_ms: u64,
 ) -> Result<(), ApiError> {
     let token = request::token(headers).ok_or(ApiError::Denied)?;
-    // Without a leader the figures are needed most.
+    // Without a leader the metrics are needed most.
     drop(core.storage().linearize(Instant::now() + PATIENCE).await);
     let what = (Operation::Read, PATH);
     dispatch::authorise(core, Some(&token), None, what, client, now_ms).await

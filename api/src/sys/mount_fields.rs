@@ -19,7 +19,7 @@ const MAX_PATH: usize = 512;
 const MAX_ENTRIES: usize = 256;
 /// First segments that mounts may not take.
 const RESERVED: [&str; 5] = ["sys", "auth", "cubbyhole", "identity", "audit"];
-/// Engines that exist once, made at initialisation.
+/// Engines that exist once, made at initialization.
 const NOT_MOUNTABLE: [&str; 5] = ["system", "cubbyhole", "identity", "token", "ns_system"];
 
 type Fields = Map<String, Value>;

@@ -284,7 +284,7 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
         check_place(sys, table, mount.local_path())?;
         match table.conflict(&mount.path) {
             None if table.has_accessor_of(&mount) => Err(MountError::Refused(
-                "another mount has the accessor that was made up; try again".to_owned(),
+                "another mount has the accessor that was generated; try again".to_owned(),
             )),
             None => {
                 table
@@ -375,7 +375,7 @@ async fn remove(cx: At<'_>, path: &str) -> Result<(), Failure> {
         return Ok(());
     };
     leases::end_all(sys, path).await?;
-    // Only the engine can take them back, by what it has stored.
+    // Only the engine can revoke them, by what it has stored.
     leases::settle_mount(sys, mount).await?;
     remove_data(sys, mount).await?;
     let forget = |table: &MountTable| {

@@ -99,7 +99,7 @@ struct Rewrapping {
     is_running: bool,
     /// Whether the newest keys protect everything, on every node.
     fully_wrapped: bool,
-    /// When the last look at everything began.
+    /// When the last scan of all values began.
     started: Option<String>,
     /// When it was over.
     ended: Option<String>,

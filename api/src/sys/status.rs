@@ -276,7 +276,7 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
     }))
 }
 
-/// What an initialisation gives out, once.
+/// What an initialization gives out, once.
 #[derive(Serialize, JsonSchema)]
 struct NewKeys {
     /// Unseal keys, hexadecimal; none if the nodes unseal themselves.
@@ -326,7 +326,7 @@ impl InitRequest {
     }
 }
 
-/// The rules of an initialisation, in the real server's words. `by_hand`: operators unseal the nodes.
+/// The rules of an initialization, in the real server's words. `by_hand`: operators unseal the nodes.
 fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<(), String> {
     if wanted.break_glass()?.is_some() && by_hand {
         return Err(format!(

@@ -8,7 +8,7 @@ use super::{At, Sys};
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read ("metrics",                     elsewhere, "Figures about this node, for Prometheus or as JSON"),
+        read ("metrics",                     elsewhere, "Metrics of this node, for Prometheus or as JSON"),
         read ("storage/raft/snapshot",       elsewhere, "All data, encrypted, as a file"),
         write("storage/raft/snapshot",       elsewhere, "Replaces all data by those of a file"),
         write("storage/raft/snapshot-force", elsewhere, "The same, whatever seal key the file was made with"),

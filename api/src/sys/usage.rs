@@ -7,7 +7,7 @@ use serde::Serialize;
 use strongroom_kit::{Data, Endpoint, Failure, Plain, read};
 
 use super::{At, Sys};
-use crate::{http::under_way, storage::MAX_LISTED, token};
+use crate::{http::in_flight, storage::MAX_LISTED, token};
 
 /// Of one namespace.
 #[rustfmt::skip]
@@ -94,7 +94,7 @@ struct InFlight {
 
 /// By id; a request whose body has not come yet has none, and its place among the others instead.
 async fn in_flight(cx: At<'_>, (): ()) -> Result<Plain<BTreeMap<String, InFlight>>, Failure> {
-    let shown = under_way::all().into_iter().map(|(number, request)| {
+    let shown = in_flight::all().into_iter().map(|(number, request)| {
         let id = request
             .id
             .get()

@@ -56,7 +56,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Create {
-    /// The token itself, for who has `sudo`; else it is made up.
+    /// The token itself, for who has `sudo`; else it is generated.
     id: Secret,
     /// Policies; none: the caller's.
     policies: Vec<String>,

@@ -225,7 +225,7 @@ pub(super) fn networks(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> 
     })
 }
 
-/// A token that is good for nothing but one look at what is wrapped in it.
+/// A token that is good for nothing but reading what is wrapped in it, once.
 pub(crate) fn wrapping(
     storage: &Storage,
     namespace: &Namespace,

@@ -53,8 +53,8 @@ impl Remembered {
 }
 
 impl Tokens {
-    /// What is remembered of `token`, without a look at what is stored: it may have changed since. Enough to tell a client from a
-    /// stranger, and never to let it do anything.
+    /// What is remembered of `token`, without reading what is stored: it may have changed since. Enough to tell a known client from
+    /// an unauthenticated one, and never to let it do anything.
     pub(crate) fn recall(&self, storage: &Storage, token: &str) -> Option<Remembered> {
         self.remembered(&storage.barrier().hmac("token", token.as_bytes()))
     }
@@ -101,7 +101,7 @@ impl Tokens {
             },
         };
         let Some((entry, stored_key, mod_index)) = found else {
-            // Revoked: it is a stranger's from now on.
+            // Revoked: its requests are unauthenticated from now on.
             let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
             known.remove(&id);
             return Ok(None);

@@ -714,7 +714,7 @@ impl SealWrap for TestWrap {
     }
 }
 
-/// One node. Sealed or not initialised by order of the test.
+/// One node. Sealed or not initialized by order of the test.
 pub(crate) struct TestNode {
     cluster: Arc<Cluster>,
     id: usize,
@@ -1124,7 +1124,7 @@ impl Node for TestNode {
     fn metrics(&self, format: MetricsFormat) -> Option<String> {
         match format {
             MetricsFormat::Json => Some("{}".to_owned()),
-            MetricsFormat::Prometheus => Some("figures\n".to_owned()),
+            MetricsFormat::Prometheus => Some("metrics\n".to_owned()),
         }
     }
 

@@ -176,7 +176,7 @@ fn text(answer: &Value, [shares, threshold]: [u32; 2], recovery: [u32; 2]) -> St
     text
 }
 
-/// Exit code 0 initialised, 2 not, 1 error.
+/// Exit code 0 initialized, 2 not, 1 error.
 fn status(cx: &mut Context<'_>, api: &mut Api) -> Result<(), Failure> {
     let answer = match api.get("sys/init") {
         Ok(answer) => answer.unwrap_or_default(),

@@ -80,7 +80,7 @@ impl Run for Renew {
 /// `lease revoke`.
 #[derive(Args)]
 pub(crate) struct Revoke {
-    /// Forget the leases even if what they are for cannot be taken back.
+    /// Forget the leases even if what they are for cannot be revoked.
     ///
     /// For when somebody has removed it by hand.
     #[arg(long, visible_alias = "f", requires = "prefix")]

@@ -168,8 +168,8 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
         Given::Absent => next_port(address, &at, report)?,
         Given::Wrong => return None,
     };
-    // Without a setting: only for who has got onto this machine, so not behind a load balancer. Strangers could disturb the owners of
-    // the shares.
+    // Without a setting: only for clients on this machine, so not behind a load balancer. Unauthenticated clients could disturb the
+    // owners of the shares.
     let balanced = proxies.is_some() || !forwarded_for.authorized_addrs.is_empty();
     let local = address.ip().is_loopback() && !balanced;
     let [for_root_token, for_rekey] = closed.map(|closed| closed.map_or(local, |closed| !closed));

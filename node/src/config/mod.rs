@@ -2,7 +2,7 @@
 //!
 //! Names and defaults are Vault's, so that its files work here. Every mistake is reported at once, each with file, line
 //! and column and in the operator's own key names; what Vault knows and this server does not need is a warning; what
-//! nobody knows is a mistake.
+//! neither knows is a mistake.
 //!
 //! Invariants
 //! - Nothing is written and nothing is connected to; only files that are named are read.
@@ -83,7 +83,7 @@ pub(crate) struct Config {
     pub(crate) api_addr: String,
     /// How other nodes reach this node: `https://host:port`.
     pub(crate) cluster_addr: String,
-    /// The cluster's name; one is made up when absent.
+    /// The cluster's name; one is generated when absent.
     pub(crate) cluster_name: Option<String>,
     /// Least severe level that is logged.
     pub(crate) log_level: LogLevel,
@@ -229,9 +229,9 @@ pub(crate) struct RaftStorage {
     pub(crate) path: PathBuf,
     /// `storage "inmem"`: a data directory is made at the start and goes at the end. `path` is empty until then.
     pub(crate) temporary: bool,
-    /// The operator's name for this node. Made up when absent: see `node_id_is_new`.
+    /// The operator's name for this node. Generated when absent: see `node_id_is_new`.
     pub(crate) node_id: String,
-    /// The name was made up just now and must be kept by [`RaftStorage::keep_node_id`].
+    /// The name was generated just now and must be kept by [`RaftStorage::keep_node_id`].
     pub(crate) node_id_is_new: bool,
     /// Stretches Raft's time-outs: 1 (fastest, and the default) to 10.
     pub(crate) performance_multiplier: u32,
@@ -379,7 +379,7 @@ pub(crate) struct HsmSeal {
     pub(crate) rsa_oaep_hash: OaepHash,
     /// Whether RSA encrypts outside the HSM; `None`: if the HSM does not.
     pub(crate) rsa_encrypt_local: Option<bool>,
-    /// Make the key at initialisation if there is none.
+    /// Make the key at initialization if there is none.
     pub(crate) generate_key: bool,
     /// Read-write sessions always.
     pub(crate) force_rw_session: bool,

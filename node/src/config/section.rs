@@ -1,8 +1,8 @@
 //! One block of settings, each read by its declaration from the file and the environment.
 //!
 //! Every `take_*` reports what does not fit and gives `None`, so that a check runs to its end and all mistakes come
-//! out at once. [`Section::finish`] then judges what nobody asked for: known to Vault and not needed (warning) or
-//! known to nobody (mistake).
+//! out at once. [`Section::finish`] then judges the keys that were not taken: known to Vault and not needed (warning) or
+//! unknown (mistake).
 
 use std::time::Duration;
 
@@ -335,7 +335,7 @@ impl Section {
         found
     }
 
-    /// Judges what nobody asked for.
+    /// Judges the keys that were not taken.
     pub(super) fn finish(self, known: &[(&'static str, &str)], report: &mut Report) {
         let mut candidates = self.asked.clone();
         candidates.extend(known.iter().map(|(name, _)| *name));

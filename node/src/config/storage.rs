@@ -28,7 +28,7 @@ settings! {
     /// data directory; made if it is not there
     PATH = Setting::described("path", "required").env("RAFT_PATH");
     /// this node's name; different on every node
-    NODE_ID = Setting::described("node_id", "made up once, kept in `path`/node-id").env("RAFT_NODE_ID");
+    NODE_ID = Setting::described("node_id", "generated once, kept in `path`/node-id").env("RAFT_NODE_ID");
     /// 1 to 10, stretches election time-outs; Vault starts at 5, which makes failover slow for no gain on a local network
     PERFORMANCE_MULTIPLIER: u64 = Setting::new("performance_multiplier", 1);
     /// largest entry of the log, bytes; at most 4194304
@@ -37,8 +37,8 @@ settings! {
     DISK_RESERVE = Setting::described("disk_reserve", "2 % of the disk, 96 MiB to 1 GiB");
     /// join without a vote; later `operator raft promote` and `demote` decide
     RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
-    /// do not lead while another voter can: never chosen at a hand-over, waits 10 election time-outs before it campaigns, gives
-    /// leadership away
+    /// do not lead while another voter can: never chosen in a leadership transfer, waits 10 election time-outs before it
+    /// campaigns, gives leadership away
     LEADER_INELIGIBLE: bool = Setting::new("leader_ineligible", false);
     /// leave the cluster at each orderly stop, join it anew at the next start; see [operations.md](operations.md)
     LEAVE_ON_SHUTDOWN: bool = Setting::new("leave_on_shutdown", false);
@@ -46,11 +46,11 @@ settings! {
     AUTOPILOT_UPGRADE_VERSION = Setting::described("autopilot_upgrade_version", "the program's");
     /// of the nodes of one zone one votes, the others stand by
     AUTOPILOT_REDUNDANCY_ZONE = Setting::described("autopilot_redundancy_zone", "none");
-    /// how often the leader looks at the others, at most `1h`
+    /// how often the leader polls the state of the other nodes, at most `1h`
     AUTOPILOT_UPDATE_INTERVAL = Setting::described("autopilot_update_interval", "0.2s");
     /// least time between two changes by autopilot, at most `1h`
     AUTOPILOT_RECONCILE_INTERVAL = Setting::described("autopilot_reconcile_interval", "0");
-    /// how often a node looks whether to take a snapshot of its state: after once to twice this long, at random; 5ms to 24h
+    /// how often a node checks whether to take a snapshot of its state: after once to twice this long, at random; 5ms to 24h
     SNAPSHOT_INTERVAL: Duration = Setting::new("snapshot_interval", SnapshotOptions::DEFAULT.interval);
     /// entries since the last snapshot that make another one worth it. After 256 MiB of log there is one in any case
     SNAPSHOT_THRESHOLD: u64 = Setting::new("snapshot_threshold", SnapshotOptions::DEFAULT.threshold);
@@ -306,7 +306,7 @@ fn data_path(section: &mut Section, report: &mut Report) -> Option<PathBuf> {
     Some(path)
 }
 
-/// The name and whether it was made up just now.
+/// The name and whether it was generated just now.
 fn node_id(
     section: &mut Section,
     data_dir: Option<&Path>,

@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - The token is in no message.
-//! - A token in a file is read again for every request: somebody else may renew it.
+//! - A token in a file is read again for every request: another program may renew it.
 //!
 //! Source: Vault's seal of that name, whose settings and variables are taken.
 

@@ -1,6 +1,6 @@
 //! Lists pods by their labels, as the service account of the pod that this node runs in.
 //!
-//! Pods that are not ready count too: two nodes that are initialised at the same time must hear of each other.
+//! Pods that are not ready count too: two nodes that are initialized at the same time must hear of each other.
 
 use std::{collections::BTreeSet, net::IpAddr, path::PathBuf};
 

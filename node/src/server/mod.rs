@@ -1,7 +1,7 @@
 //! `strongroom server`: configuration in, a serving node out, an exit code at the end.
 //!
 //! Order of start: harden the process, read the configuration, open the client port (health answers from the first
-//! moment), connect the HSM, then whatever the data directory says (see [`lifecycle`]). Order of stop: hand over
+//! moment), connect the HSM, then whatever the data directory says (see [`lifecycle`]). Order of stop: transfer
 //! leadership, drain clients, stop Raft, close the HSM.
 
 pub(crate) mod cluster;
@@ -25,10 +25,7 @@ use std::{
 use arc_swap::{ArcSwap, ArcSwapOption};
 use strongroom_api::Service;
 use strongroom_raft::Identity;
-use strongroom_seal::{
-    hsm,
-    hsm::{Hsm, HsmConfig, Mechanism, OaepHash},
-};
+use strongroom_seal::hsm::Hsm;
 use tokio::{
     net::TcpListener,
     signal::unix::{SignalKind, signal},
@@ -38,16 +35,15 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config,
-    config::{Config, HsmSeal, Seal, Seals},
+    config::Config,
     server::{
         cluster::leave,
-        keys::{attempt::Unsealing, bundle::SealBundle, transit::TransitKey},
+        keys::{attempt::Unsealing, bundle::SealBundle, seals::seals},
         lifecycle::{development, development::Development, stage::FatalError},
         net::{listen, listen::ReloadableCert},
         port::NodePort,
         process::{
-            chain, harden, hsm_helper, memory,
+            chain, harden, memory,
             options::{limits, listener_settings},
             scheduling,
         },
@@ -56,11 +52,11 @@ use crate::{
     },
 };
 
-/// Threads for requests and Raft, however few cores there are: the disk can hold the one that applies, and somebody must be able
-/// to answer (the log is written on a thread of its own). More than cores cost: with three on two a request takes a twentieth
-/// more time.
+/// Threads for requests and Raft, however few cores there are: at least two, since one may block on the disk while the other
+/// answers requests (the log is written on a thread of its own). More threads than cores cost time: with three on two cores a
+/// request takes a twentieth longer.
 const MIN_WORKERS: usize = 2;
-/// Threads for the disk end when they have had no work for so long. They take turns at the watchdog's look at the disk, every 200 ms, so
+/// Threads for the disk end when they have had no work for so long. They take turns at the watchdog's poll of the disk, every 200 ms, so
 /// as many stay as that fits in here, with their stacks and the allocator's caches. One must: work fails if there is none and none
 /// can be started.
 const IDLE_THREADS: Duration = Duration::from_millis(500);
@@ -250,62 +246,5 @@ async fn watch_signals(
         }
         tracing::info!("stopping");
         stop.cancel();
-    }
-}
-
-fn seals(seals: &Seals, config: &Config) -> Vec<hsm::NamedSeal> {
-    let each = seals.named().map(|named| hsm::NamedSeal {
-        name: Some(named.name.clone()),
-        seal: seal(&named.seal, config),
-        disabled: named.disabled,
-    });
-    each.collect()
-}
-
-fn seal(configured: &Seal, config: &Config) -> hsm::Seal {
-    match configured {
-        Seal::Pkcs11(seal) => hsm::Seal::Hsm(Box::new(hsm_config(seal, config))),
-        Seal::Static(keys) => hsm::Seal::Static(keys.clone()),
-        Seal::Transit(seal) => hsm::Seal::Remote(Arc::new(TransitKey::start(seal))),
-        Seal::Shamir => hsm::Seal::Shares,
-    }
-}
-
-fn hsm_config(seal: &HsmSeal, config: &Config) -> HsmConfig {
-    HsmConfig {
-        lib: seal.lib.clone(),
-        module_parameters: seal.module_parameters.clone(),
-        slot: seal.slot,
-        token_label: seal.token_label.clone(),
-        token_filter: seal.token_filter.clone(),
-        pin: seal.pin.to_string().into(),
-        key_label: seal.key_label.clone(),
-        key_id: seal.key_id.clone(),
-        hmac_key_label: seal.hmac_key_label.clone(),
-        hmac_key_id: seal.hmac_key_id.clone(),
-        mechanism: seal.mechanism.map(|mechanism| match mechanism {
-            config::Mechanism::AesCbcPadHmac => Mechanism::AesCbcPadHmac,
-            config::Mechanism::AesGcm => Mechanism::AesGcm,
-            config::Mechanism::RsaOaep => Mechanism::RsaOaep,
-        }),
-        rsa_oaep_hash: match seal.rsa_oaep_hash {
-            config::OaepHash::Sha1 => OaepHash::Sha1,
-            config::OaepHash::Sha224 => OaepHash::Sha224,
-            config::OaepHash::Sha256 => OaepHash::Sha256,
-            config::OaepHash::Sha384 => OaepHash::Sha384,
-            config::OaepHash::Sha512 => OaepHash::Sha512,
-        },
-        rsa_encrypt_local: seal.rsa_encrypt_local,
-        generate_key: seal.generate_key,
-        force_rw_session: seal.force_rw_session,
-        max_parallel: seal.max_parallel,
-        call_deadline: seal.call_deadline,
-        pin_guard: seal.pin_guard.clone(),
-        ignore_pin_flags: seal.ignore_pin_flags,
-        client_pin: None,
-        gives_entropy: config.augments_entropy,
-        helper: seal
-            .helper_memory
-            .map(|bytes| hsm_helper::command(config, bytes)),
     }
 }

@@ -14,6 +14,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::{
     config::{self, Environment, Loaded, Seals},
     server::{
+        keys::seals::seals,
         process::{chain, hsm_helper},
         shared::Shared,
     },
@@ -66,7 +67,7 @@ async fn reload(shared: &Shared) -> Result<(), String> {
         })
         .map(|new| new.name.as_str())
         .collect();
-    let mut seals = super::seals(&after, &shared.config);
+    let mut seals = seals(&after, &shared.config);
     for named in &mut seals {
         if let hsm::Seal::Hsm(hsm) = &mut named.seal {
             hsm.helper.get_or_insert_with(|| {

@@ -182,12 +182,12 @@ impl Running {
     fn is_between(&self) -> bool {
         self.paused.load(Ordering::Acquire)
             || self.between.load(Ordering::Acquire)
-            // A restore has come that nobody has noticed yet.
+            // A restore has replaced the state, and the core has not been rebuilt yet.
             || self.core.load().is_some()
     }
 }
 
-/// What the lifecycle does on somebody's behalf.
+/// A client's request that the lifecycle carries out.
 pub(crate) enum Order {
     /// Makes a new cluster of a snapshot.
     Restore {
@@ -222,7 +222,7 @@ pub(crate) struct Shared {
     pub(crate) restorer: Arc<Restorer>,
     /// Names the attempt to make a cluster that this node is at, or has succeeded with.
     pub(crate) founding: ArcSwapOption<String>,
-    /// Told to stop: still serving, but nobody should send anything new.
+    /// Told to stop: still serving, but clients should send nothing new.
     pub(crate) leaving: AtomicBool,
     /// Told to stop, or unable to go on.
     pub(crate) stop: CancellationToken,
@@ -230,7 +230,7 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
     /// Notified when there may be a core that was not there before.
     pub(crate) changed: Notify,
-    /// What all listeners together may have under way.
+    /// What all listeners together may have in flight.
     pub(crate) limits: Limits,
 }
 

@@ -1,7 +1,7 @@
 //! The cluster and node that a data directory belongs to: `node.json`.
 //!
 //! In: a data directory. Out: the cluster id, the Raft id and the node's name, written once when the node is
-//! initialised or admitted, and never changed.
+//! initialized or admitted, and never changed.
 //!
 //! Invariants
 //! - One Raft id belongs to one data directory for ever: a wiped directory gets a new id, because the old one stood for
@@ -26,7 +26,7 @@ const FILE: &str = "node.json";
 /// Who a data directory is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster, chosen at random when it was initialised.
+    /// The cluster, chosen at random when it was initialized.
     pub cluster_id: [u8; 16],
     /// This data directory's number in the cluster; never used twice.
     pub raft_id: u64,

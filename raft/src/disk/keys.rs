@@ -1,4 +1,4 @@
-//! Every key, column family, file and directory name on disk, in one place.
+//! The layout of this crate's data on disk: keys, column families and directories.
 //!
 //! Layout of a data directory:
 //! ```text
@@ -9,7 +9,7 @@
 //! state/CURRENT            name of the live generation
 //! state/gen-<N>/           RocksDB: the state. CFs `kv`, `kv-b`: opaque key → mod_index u64 BE | value; CF `meta`
 //! snapshots/<index>-<term>-<node>/   RocksDB checkpoint of a generation, and what it covers (META)
-//! snapshots/held-<N>/      checkpoint that somebody reads now; removed at start
+//! snapshots/held-<N>/      checkpoint that is being read; removed at start
 //! recv/                    a snapshot that another node is sending; removed at start
 //! ```
 //! Changing anything here makes existing data directories unreadable. Until the first release that takes a new fixture

@@ -1,7 +1,7 @@
 //! Checks RocksDB's manifest before RocksDB reads it: what a power failure has torn is cut
 //! off, every other damage is refused.
 //!
-//! Nothing is written to it before what was written last is synced. So nobody was promised
+//! Nothing is written to it before what was written last is synced. So no caller was promised
 //! the last record, which may be damaged anywhere, in whatever order its pages came to the disk. A damaged one with others behind it was
 //! synced, and what it held is missed.
 //!

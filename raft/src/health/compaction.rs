@@ -38,7 +38,7 @@ const AWAY: u32 = 5;
 const SHORTEST_GAP: Duration = Duration::from_secs(5);
 /// After a failure.
 const RETRY: Duration = Duration::from_secs(15);
-/// At most this long between two looks whether a member still needs the log before the same snapshot.
+/// At most this long between two checks whether a member still needs the log before the same snapshot.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 /// A load has ended when the memtables have grown by less than [`LITTLE`] bytes in this time.

@@ -1,7 +1,7 @@
 //! This node's health: free disk space, sync latency, apply backlog; and the decisions based on it, as pure functions.
 //!
 //! Invariants
-//! - Whoever proposes looks at one atomic number.
+//! - The check before a proposal reads one atomic number.
 //! - A node that is short of room takes no proposals; one that has almost none takes no entries either. Neither ever
 //!   loses anything by that: what was refused was not acknowledged.
 //! - Leadership moves only to a node that is known to be better, and a node that gave it away waits before it does so

@@ -27,17 +27,17 @@ use crate::{
     types::{LogId, PeerInfo, TypeConfig, error::MembershipError},
 };
 
-/// How often autopilot looks at the cluster and changes it. `None`: several times a second, so that a node that is ready
+/// How often autopilot polls the cluster and changes it. `None`: several times a second, so that a node that is ready
 /// does not wait.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Pace {
-    /// Between two looks.
+    /// Time between two polls of the cluster's state.
     pub update: Option<Duration>,
     /// Least time between two changes.
     pub reconcile: Option<Duration>,
 }
 
-/// Looks for something to do until cancelled.
+/// Polls for something to do until cancelled.
 pub(crate) async fn run(members: Members, role: watch::Receiver<Role>, pace: Pace) {
     let mut last_why = String::new();
     let mut last_change: Option<Instant> = None;

@@ -1,7 +1,7 @@
 //! Decides whether this node may campaign, and detects its removal from the cluster.
 //!
 //! In: the membership, room on the disk, how long nothing has come from a leader, what members say when they are asked.
-//! Out: openraft's switch for elections, which nobody else sets; the news that this node was removed.
+//! Out: openraft's switch for elections, which only this module sets; the news that this node was removed.
 //!
 //! Invariants
 //! - A node that should not lead waits longer before it campaigns, and then does: a cluster of such nodes has a leader.

@@ -1,11 +1,11 @@
-//! Notices that the leader's process is gone, so that nobody has to wait until its lease runs out.
+//! Notices that the leader's process is gone, so that followers need not wait until its lease runs out.
 //!
 //! In: connections from the leader that ended. Out: an election as soon as a majority has seen the same.
 //!
 //! When a process dies its kernel closes its connections at once, and refuses new ones on its port. A follower that sees
-//! both ends *its own* lease and asks for a pre-vote. Whoever has not seen it still holds its lease and refuses, so one
-//! follower's broken network elects nobody. A machine that vanished, and a process that hangs, close nothing: there the
-//! lease runs out as before.
+//! both ends *its own* lease and asks for a pre-vote. A voter that has not seen it still holds its lease and refuses,
+//! so one follower's broken network elects no new leader. A machine that vanished, and a process that hangs, close nothing:
+//! there the lease runs out as before.
 //!
 //! Invariants
 //! - Only an address that *refuses* the connection counts; silence, a reset or an answer do not.

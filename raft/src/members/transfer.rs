@@ -3,7 +3,7 @@
 //! In: who is wanted. Out: when another node leads, or why none does.
 //!
 //! Invariants
-//! - While leadership is on offer this node takes no writes, and openraft never takes an offer back. So one that is not
+//! - While leadership is on offer this node takes no writes, and openraft never withdraws an offer. So one that is not
 //!   taken up is made again, to the next best node if any will do; in the worst case the voters elect by time-out.
 //! - A node that reports that it is stopping gets no offer.
 

@@ -9,12 +9,18 @@ pub(super) enum PeerError {
     OutOfOrder,
     #[error("the peer named a file or sent bytes that were not offered")]
     NotOffered,
+    #[error("file {name}: {problem}")]
+    BadFile { name: String, problem: &'static str },
     #[error("the peer's certificate is not that of a node of this cluster")]
     ForeignCertificate,
     #[error("the peer is not a member of the cluster")]
     NotMember,
     #[error("no handler for ALPN protocol `{0}`")]
     NoHandler(String),
+    #[error("the other side does not speak {0}")]
+    AlpnNotAgreed(&'static str),
+    #[error("others needed the place of this handshake")]
+    Displaced,
     #[error("too many connections, or requests in flight")]
     Overloaded,
     #[error("there is no room on this node's disk")]

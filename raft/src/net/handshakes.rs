@@ -3,9 +3,9 @@
 //! In: where each comes from. Out: a place, which it may lose before it is done.
 //!
 //! Invariants
-//! - Whoever comes gets a place at once. If none is free, the address that holds most of them loses its oldest.
-//! - So a peer, whose handshake takes milliseconds, is kept out only by somebody who takes all places anew in that time, and
-//!   from one address nobody can do that to another.
+//! - Every connection gets a place at once. If none is free, the address that holds most of them loses its oldest.
+//! - So a peer, whose handshake takes milliseconds, is kept out only by clients that take all places anew in that time, and
+//!   clients at one address cannot do that to a peer at another.
 
 use std::{
     cmp::Reverse,
@@ -17,7 +17,7 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 
-use crate::process::lock;
+use crate::{net::error::PeerError, process::lock};
 
 /// Handshakes in flight.
 const MOST: usize = 256;
@@ -79,11 +79,7 @@ impl Place {
         handshake: impl Future<Output = io::Result<T>>,
     ) -> io::Result<T> {
         let done = self.lost.run_until_cancelled(handshake).await;
-        done.unwrap_or_else(|| {
-            Err(io::Error::other(
-                "others needed the place of this handshake",
-            ))
-        })
+        done.unwrap_or_else(|| Err(io::Error::other(PeerError::Displaced)))
     }
 }
 
@@ -105,7 +101,7 @@ fn site(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    const STRANGER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
+    const NON_MEMBER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 1));
     const MEMBER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 2));
 
     fn lost(places: &[Place]) -> Vec<usize> {
@@ -120,13 +116,15 @@ mod tests {
     fn who_holds_most_places_loses_the_oldest() {
         let handshakes = Arc::<Handshakes>::default();
         let members: Vec<Place> = (0..4).map(|_| handshakes.enter(MEMBER)).collect();
-        let strangers: Vec<Place> = (0..MOST + 10).map(|_| handshakes.enter(STRANGER)).collect();
+        let others: Vec<Place> = (0..MOST + 10)
+            .map(|_| handshakes.enter(NON_MEMBER))
+            .collect();
         assert!(lost(&members).is_empty(), "older, and fewer");
-        assert_eq!(lost(&strangers), (0..14).collect::<Vec<_>>());
+        assert_eq!(lost(&others), (0..14).collect::<Vec<_>>());
         let late = handshakes.enter(MEMBER);
-        assert_eq!(lost(&strangers).len(), 15);
+        assert_eq!(lost(&others).len(), 15);
         assert!(!late.lost.is_cancelled());
-        drop((members, strangers, late));
+        drop((members, others, late));
         assert!(lock(&handshakes.0).places.is_empty());
     }
 
@@ -146,9 +144,9 @@ mod tests {
     #[tokio::test]
     async fn a_handshake_ends_with_its_place() {
         let handshakes = Arc::<Handshakes>::default();
-        let silent = handshakes.enter(STRANGER);
+        let silent = handshakes.enter(NON_MEMBER);
         let silent = tokio::spawn(silent.hold(std::future::pending::<io::Result<()>>()));
-        let others: Vec<Place> = (0..MOST).map(|_| handshakes.enter(STRANGER)).collect();
+        let others: Vec<Place> = (0..MOST).map(|_| handshakes.enter(NON_MEMBER)).collect();
         assert!(silent.await.unwrap().is_err());
         assert!(lost(&others).is_empty());
         let quick = handshakes.enter(MEMBER);

@@ -251,9 +251,7 @@ impl Dialer {
             .map_err(|_| DialError::TimedOut(id))?
             .map_err(failed)?;
         if tls.get_ref().1.alpn_protocol() != Some(alpn.as_bytes()) {
-            return Err(failed(io::Error::other(format!(
-                "the other side does not speak {alpn}"
-            ))));
+            return Err(failed(io::Error::other(PeerError::AlpnNotAgreed(alpn))));
         }
         Ok(tls.into())
     }

@@ -5,11 +5,11 @@
 //!
 //! Invariants
 //! - Nothing is read from a peer before TLS has proved which node of this cluster it is.
-//! - Handshakes, connections and calls in flight are bounded, each step has a time limit. Who has proved nothing yet takes
+//! - Handshakes, connections and calls in flight are bounded, each step has a time limit. An unauthenticated client takes
 //!   nothing that a node of the cluster needs (`handshakes.rs`).
 //! - Raft's own messages are taken from every node of the cluster, even one this node does not know *yet*: a node that
 //!   is behind must not refuse a leader that was elected without it. Only a leader with a fresh quorum knows the
-//!   membership for certain, and it refuses strangers; streams of other protocols are for known members only.
+//!   membership for certain, and it refuses non-members; streams of other protocols are for known members only.
 
 use std::{
     collections::{HashMap, VecDeque},

@@ -201,7 +201,7 @@ async fn start(
         role,
         leader_since_ms,
     };
-    // Before the first connection is accepted: a member must not be taken for a stranger.
+    // Before the first connection is accepted: a member must not be taken for a non-member.
     follow.take();
     tasks.spawn_critical("role", follow.run());
     let pace = raft.0.options.pace;

@@ -1,7 +1,7 @@
 //! This crate's metrics, reported through the `metrics` facade; the binary installs the recorder.
 //!
 //! Invariants
-//! - Recording takes a few atomic operations and no lock, and nothing at all when nobody listens.
+//! - Recording takes a few atomic operations and no lock, and nothing at all when no recorder is installed.
 //! - The set of series is fixed: no label comes from a client or a peer.
 
 use std::{sync::LazyLock, time::Duration};
@@ -143,7 +143,7 @@ fn describe() {
     );
     describe_counter!(
         "strongroom.refused_total",
-        "Requests and writes refused to bound what is under way"
+        "Requests and writes refused to bound what is in flight"
     );
     describe_counter!(
         "strongroom.role_changes_total",

@@ -3,10 +3,10 @@
 //! In: a reader that waits, on this node or on a follower. Out: a log index that covers every write acknowledged, and every
 //! state read, before the reader came; or nothing, and openraft has to find one by a round of heartbeats to all.
 //!
-//! Why it holds. A node's vote only ever rises. Whoever was elected above this leader before the reader came got votes from a
+//! Why it holds. A node's vote only ever rises. A node elected above this leader before the reader came got votes from a
 //! quorum, one of which is in the quorum that is looked at here after the reader came; so that one's vote would be higher. (The two
 //! quorums share a voter even when the membership has just changed: each change waits until the one before is committed, and
-//! openraft's metrics, where the voters are looked up, are at most one behind.) Hence nobody but this leader, and those before it, had
+//! openraft's metrics, where the voters are looked up, are at most one behind.) Hence only this leader, and those before it, had
 //! anything acknowledged or applied.
 //!
 //! Invariants

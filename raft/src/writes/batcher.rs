@@ -8,7 +8,7 @@
 //! none is in flight any more: few clients never wait longer than for the log, many share messages and syncs.
 //!
 //! Invariants
-//! - A proposal that nobody waits for any more before it is handed over is never handed over: nothing was written.
+//! - A proposal whose caller stops waiting before it is handed over is never handed over: nothing was written.
 //! - Proposals are handed over in the order in which they came, and none waits for the log longer than the batcher was told.
 //! - How many wait is bounded by who admits them.
 
@@ -377,12 +377,12 @@ mod tests {
         assert_eq!(bench.handed().await.len(), 4);
         bench.sync();
         tickets.push(bench.propose("e"));
-        assert_eq!(bench.handed().await.len(), 4, "one beside four under way");
+        assert_eq!(bench.handed().await.len(), 4, "one beside four in flight");
         tickets.push(bench.propose("f"));
         assert_eq!(bench.handed().await, ["a", "b", "c", "d", "e", "f"]);
         bench.sync();
         tickets.push(bench.propose("g"));
-        assert_eq!(bench.handed().await.len(), 6, "one beside six under way");
+        assert_eq!(bench.handed().await.len(), 6, "one beside six in flight");
         bench.answer(0);
         assert!(tickets.remove(0).await.unwrap().is_err());
         assert_eq!(bench.handed().await, ["b", "c", "d", "e", "f", "g"]);

@@ -5,7 +5,7 @@
 //! the canary opens: some modules let everything but the operations themselves succeed on a dead device.
 //!
 //! Invariants
-//! - C_Finalize runs only when nobody is inside the module.
+//! - C_Finalize runs only when no thread is inside the module.
 //! - One login at most per attempt, by this thread alone, and none that the PIN guard speaks against.
 
 use std::{

@@ -178,7 +178,7 @@ struct File {
 /// whom the folder belongs to, since it is often root who says so.
 ///
 /// # Errors
-/// When the file cannot be replaced, or a login is under way.
+/// When the file cannot be replaced, or a login is in progress.
 pub fn reset(path: &Path) -> io::Result<bool> {
     if !folder(path).try_exists()? {
         return Ok(false);

@@ -5,7 +5,7 @@
 //! Invariants
 //! - Generating is idempotent: label and id are chosen (and committed by the caller) before the HSM is touched.
 //! - Until there is a canary, an object under the label is the intent's only if it has the intent's id.
-//! - A mechanism that nobody has configured gives way to the next only if it fails twice on an HSM that is well.
+//! - A mechanism that is not configured gives way to the next only if it fails twice on an HSM that is well.
 //! - Keys are never deleted.
 
 use cryptoki::{
@@ -236,7 +236,7 @@ pub(super) fn establish(
             }
             Err(fault) => return Err(fault),
         };
-        refuse_strangers(session, &intent, ById::of(config))?;
+        refuse_foreign_keys(session, &intent, ById::of(config))?;
         let attempt = || establish_as(session, conn, config, &intent);
         let outcome = match attempt() {
             Err(fault) if trial::inability(&fault).is_some() => attempt(),
@@ -425,12 +425,12 @@ fn current_intent(
 }
 
 /// Without a canary yet, an object under the label is the intent's only if it has its id.
-fn refuse_strangers(session: &Session, intent: &SealKey, by_id: ById) -> Result<(), Fault> {
+fn refuse_foreign_keys(session: &Session, intent: &SealKey, by_id: ById) -> Result<(), Fault> {
     let kind = Kind::of(intent.mechanism);
     let id = intent.id_bytes()?;
     let narrow: &[u8] = if by_id.key { &id } else { &[] };
     let found = find(session, kind, &intent.label, narrow)?;
-    if let Some(stranger) = found.iter().find(|found| found.id != id) {
+    if let Some(foreign) = found.iter().find(|found| found.id != id) {
         if found.len() > 1 {
             return Err(duplicate(&intent.label, found.len()));
         }
@@ -439,7 +439,7 @@ fn refuse_strangers(session: &Session, intent: &SealKey, by_id: ById) -> Result<
              set key_id to its id",
             intent.label,
             intent.cka_id,
-            hex::encode(&stranger.id)
+            hex::encode(&foreign.id)
         )));
     }
     Ok(())

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! callers ──► bounded queue ──► worker threads, one session each ──► PKCS#11 module
-//!                 ▲ refused at once unless health is Ok      ▲ gate: nobody inside while C_Finalize runs
+//!                 ▲ refused at once unless health is Ok      ▲ gate: no call inside while C_Finalize runs
 //!             health ◄── connector thread: connect, log in, prove the keys, reconnect with back-off
 //!                    ◄── watcher thread: gives up calls that do not return
 //! ```
@@ -10,7 +10,7 @@
 //! In: a configuration, blobs, core parameters. Out: blobs, plaintext, health.
 //!
 //! Invariants
-//! - No PKCS#11 call has a time-out, so none runs on a thread that anybody waits for: every call here has a deadline.
+//! - No PKCS#11 call has a time-out, so none runs on a thread that a caller waits for: every call here has a deadline.
 //! - A refused PIN is tried once, also across restarts, and no login begins that is not on disk ([`guard`]).
 //! - The cluster's keys are known by a canary, never by a label alone ([`config`](crate::config)).
 //! - The HSM being away is no error of the node: calls fail at once, and work again when it is back.
@@ -29,7 +29,6 @@ mod conn;
 mod connector;
 mod crypto;
 mod error;
-mod figures;
 mod gate;
 pub mod guard;
 pub mod helper;
@@ -39,6 +38,7 @@ mod local;
 mod make;
 pub mod managed;
 mod mechanism;
+mod metrics;
 mod module;
 mod open;
 mod race;

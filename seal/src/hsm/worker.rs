@@ -1,7 +1,7 @@
 //! Worker threads: each takes jobs from the queue and carries them out in a session of its own.
 //!
 //! Invariants
-//! - A job whose deadline has passed, or that nobody waits for any more, never reaches the HSM: otherwise an outage is
+//! - A job whose deadline has passed, or whose caller no longer waits, never reaches the HSM: otherwise an outage is
 //!   followed by a storm of dead work.
 //! - A session that has answered an error is not used again: some modules keep the broken operation active.
 //! - An answer that may mean either "damaged blob" or "broken HSM" is decided by the canary, so that neither is taken
@@ -21,7 +21,7 @@ use super::{
     blob,
     conn::{Conn, unavailable},
     error::{Class, Fault, HsmError, brief, class},
-    figures,
+    metrics,
     shared::{Broken, Shared},
 };
 
@@ -143,7 +143,7 @@ impl Worker {
         } else {
             let began = Instant::now();
             let outcome = self.carry_out(conn, job);
-            figures::called(began.elapsed(), &outcome);
+            metrics::called(began.elapsed(), &outcome);
             outcome
         };
         let given_up = self.shared.call_ended(self.seat);

@@ -264,7 +264,7 @@ impl Health {
                 thead { tr { td {} @for (name, node) in &self.nodes { th scope="col" { b { (name) } (node.part()) } } } }
                 tbody {
                     (row("Could it unseal now?", "", &|node| if self.seal == "shamir" { html! { "Only by unseal keys" } } else { unseals(node) }))
-                    (row("Term", "of its last entry", &|node| figure(at(&node.server, "last_term"))))
+                    (row("Term", "of its last entry", &|node| number_or_unknown(at(&node.server, "last_term"))))
                     (row("Behind the leader", "", &|node| behind(node, newest)))
                     (row("Requests", "last minute", &requests))
                     (row("Time to sync a write", "median; slowest 1 %", &|node| html! { (times(at(&node.vitals, "disk"), "sync_ms", "slow_sync_ms")) (trend(node, "/disk/slow_sync_ms")) }))
@@ -283,7 +283,7 @@ impl Health {
         }
     }
 
-    /// A change of version that is under way.
+    /// A change of version that is in progress.
     fn upgrade(&self) -> Markup {
         let info = self
             .autopilot
@@ -293,10 +293,10 @@ impl Health {
         let versions: std::collections::BTreeSet<&str> =
             self.nodes.values().map(upgrade_version).collect();
         let target = at(info, "target_version").as_str().unwrap_or_default();
-        let is_under_way = !target.is_empty()
+        let is_in_progress = !target.is_empty()
             && (versions.len() > 1 || !matches!(status, "" | "idle" | "disabled"));
         html! {
-            @if is_under_way {
+            @if is_in_progress {
                 section {
                     h2 { "Upgrade to " (target) }
                     p.soft { @match status {
@@ -383,14 +383,14 @@ fn upgrade_version(node: &Node) -> &str {
     said.unwrap_or_else(|| word(node, "version"))
 }
 
-fn figure(value: &Value) -> Markup {
+fn number_or_unknown(value: &Value) -> Markup {
     html! { @if let Some(value) = value.as_u64() { (text::number(value)) } @else { span.soft { "not known" } } }
 }
 
 fn requests(node: &Node) -> Markup {
     let errors = at(&node.vitals, "errors").as_u64().unwrap_or_default();
     html! {
-        (figure(at(&node.vitals, "requests")))
+        (number_or_unknown(at(&node.vitals, "requests")))
         @if errors > 0 { " " span.look.small { (text::number(errors)) " failed" } }
         (trend(node, "/requests"))
     }

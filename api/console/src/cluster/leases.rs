@@ -56,7 +56,7 @@ pub(crate) async fn leases(user: User, Query(query): Query) -> Outcome {
     user.page("Leases", Area::Cluster, &content)
 }
 
-/// What could not be taken back.
+/// What could not be revoked.
 fn left(stuck: &Said) -> Markup {
     let number = stuck.field("lease_count").as_u64().unwrap_or_default();
     let leases = stuck.field("leases").as_array().into_iter().flatten();
@@ -65,7 +65,7 @@ fn left(stuck: &Said) -> Markup {
         @if number > 0 {
             (page::alert(Mood::Act, &html! {
                 b { (count(usize::try_from(number).unwrap_or(usize::MAX), "lease has", "leases have")) " ended, and what it gave is still good. " }
-                "The server tries again until the other system takes it back."
+                "The server tries again until the other system revokes it."
                 @for lease in leases.take(10) { br; span.path { (text(lease, "lease_id")) } ": " (text(lease, "error")) }
             }))
         }

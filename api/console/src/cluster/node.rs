@@ -17,7 +17,7 @@ use crate::{
 
 /// What can be done: the form's word, the button, and what happens.
 type Act = (&'static str, &'static str, &'static str);
-const HAND_OVER: Act = (
+const TRANSFER_LEADERSHIP: Act = (
     "hand-over",
     "Hand over",
     "Another node leads from then on. Requests wait some tens of milliseconds; none fails. Do this before you stop the node.",
@@ -53,7 +53,7 @@ async fn shown(user: &User, name: &str, refused: Option<&str>) -> Outcome {
         return Ok(page::missing().await.into_response());
     };
     let acts = match (node.leads(), node.votes()) {
-        (true, _) => vec![HAND_OVER, REMOVE],
+        (true, _) => vec![TRANSFER_LEADERSHIP, REMOVE],
         (false, true) => vec![LEAD, DEMOTE, REMOVE],
         (false, false) => vec![PROMOTE, REMOVE],
     };
@@ -106,7 +106,7 @@ fn target(act: &str, name: &str) -> (&'static str, serde_json::Value) {
 }
 
 pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): Form) -> Outcome {
-    let known = [HAND_OVER, LEAD, DEMOTE, PROMOTE, REMOVE];
+    let known = [TRANSFER_LEADERSHIP, LEAD, DEMOTE, PROMOTE, REMOVE];
     let Some((act, ..)) = known.into_iter().find(|(act, ..)| *act == form.get("do")) else {
         return shown(&user, &name, None).await;
     };

@@ -276,7 +276,7 @@ fn plates(
         "cover"
     };
     let number = version.to_string();
-    // One look more, and what is shown already stays.
+    // Reveals one more value; those already shown stay.
     let link = |name: &str| {
         let mut query: Vec<(&str, &str)> = shown.iter().map(|name| ("show", *name)).collect();
         query.push(("show", name));

@@ -30,7 +30,7 @@ pub(crate) struct Connection {
     /// Statements that change the password of the server's own user; none: the usual ones.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) root_rotation_statements: Vec<String>,
-    /// Password policy; empty: 20 letters, figures and dashes.
+    /// Password policy; empty: 20 letters, digits and dashes.
     pub(crate) password_policy: String,
     /// Where it is; `{{username}}` and `{{password}}` stand for what the fields of these names say.
     pub(crate) connection_url: Option<String>,

@@ -10,10 +10,10 @@
 //! | `statements.rs`, `tls.rs`, `pool.rs` | what they have in common |
 //!
 //! Invariants
-//! - Before something is changed in a database, what will be changed is stored. Whoever comes after a crash takes it back, or finishes it.
-//! - Taking back a user succeeds when there is none, and not before.
+//! - Before something is changed in a database, what will be changed is stored. After a crash the leader undoes the change, or finishes it.
+//! - Revoking a user succeeds when there is none, and not before.
 //! - Passwords lie behind the HSM's layer, whatever the mount was made with, and stand in no error text and no log.
-//! - Nobody waits for a database for longer than [`ELSEWHERE`](strongroom_kit::lease::ELSEWHERE), and no more connections are open than was
+//! - No call waits for a database for longer than [`ELSEWHERE`](strongroom_kit::lease::ELSEWHERE), and no more connections are open than was
 //!   allowed.
 #![cfg_attr(
     test,
@@ -88,7 +88,7 @@ fn endpoints() -> Endpoints {
         read  ("static-creds/{name}", static_roles::creds,  "The password of a user"),
         write ("rotate-role/{name}",  static_roles::rotate, "Changes the password of a user now").runs(Leader),
     ])
-    .revokes_by(roles::take_back)
+    .revokes_by(roles::revoke)
     .renews_leases_by(roles::renew)
     .regularly(ROUND, regularly)
 }

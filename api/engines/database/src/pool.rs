@@ -131,7 +131,7 @@ impl<L: Send + 'static> Pool<L> {
         lifetime.is_some_and(|lifetime| opened.elapsed() > lifetime)
     }
 
-    /// Keeps a connection on which nothing is under way for the next one.
+    /// Keeps a connection on which nothing is in flight, for reuse.
     pub(crate) fn put_back(self: &Arc<Self>, used: Used<L>) {
         if self.is_old(used.opened) {
             return;

@@ -214,7 +214,7 @@ pub(crate) async fn renew(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
     made.lease(&role)
 }
 
-pub(crate) async fn take_back(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
+pub(crate) async fn revoke(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
     let connection = named(cx, &made.db_name).await?;
     let server = server::of(cx, &made.db_name, &connection)?;
     server

@@ -153,7 +153,7 @@ pub(crate) fn of(
     Ok(server)
 }
 
-/// Closes what is open to a database, as soon as nothing is under way there.
+/// Closes what is open to a database, as soon as nothing is in flight there.
 pub(crate) fn close(cx: Cx<'_>, name: &str) {
     all_open().remove(&key(cx, name));
 }

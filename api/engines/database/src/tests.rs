@@ -32,7 +32,7 @@ fn kept(answer: &Answer) -> Fields {
     internal.into()
 }
 
-async fn take_back(mount: &Mount, internal: &Fields) -> Result<(), Failure> {
+async fn revoke(mount: &Mount, internal: &Fields) -> Result<(), Failure> {
     mount
         .within(internal, async |cx| TABLE.revoke(cx, internal).await)
         .await
@@ -90,7 +90,7 @@ async fn lives(mount: &Mount, database: &mut Database, config: &Value, create: &
     );
     assert_eq!(database.users(), [name]);
 
-    // What cannot be finished is taken back like anything that was given out.
+    // What cannot be finished is revoked like anything that was given out.
     let half = json!({ "db_name": "db", "creation_statements": [create, bad] });
     mount.run(Write, "roles/half", half).await.unwrap();
     let failed = mount.run(Read, "creds/half", "{}").await.unwrap_err();
@@ -101,11 +101,11 @@ async fn lives(mount: &Mount, database: &mut Database, config: &Value, create: &
 
     let internal = kept(&made);
     database.stop();
-    let away = take_back(mount, &internal).await.unwrap_err();
+    let away = revoke(mount, &internal).await.unwrap_err();
     assert!(matches!(away, Failure::Away(_)), "{away}");
     database.start();
     for _ in 0..2 {
-        take_back(mount, &internal).await.unwrap();
+        revoke(mount, &internal).await.unwrap();
     }
     assert!(!database.users().contains(&name.to_owned()));
     assert_eq!(database.sql_as(name, password, "SELECT 7"), None);
@@ -181,7 +181,7 @@ async fn postgresql_users_live_as_long_as_their_leases() {
     database.sql(&format!(
         "CREATE SCHEMA other; GRANT USAGE ON SCHEMA other TO \"{name}\""
     ));
-    take_back(&mount, &internal).await.unwrap();
+    revoke(&mount, &internal).await.unwrap();
     assert_eq!(database.users(), [""; 0]);
     database.sql("CREATE ROLE app LOGIN");
     rotates(&mut mount, &database, &config).await;
@@ -192,7 +192,7 @@ async fn mariadb_users_live_as_long_as_their_leases() {
     let mut database = Database::mariadb();
     let (mut mount, config) = (mount("mariadb"), mariadb(&database));
     lives(&mount, &mut database, &config, CREATE_USER, "GARBAGE").await;
-    // Each statement stood for itself there. Behind the API it is taken back because it was announced.
+    // Each statement stood for itself there. Behind the API it is revoked because it was announced.
     assert_eq!(database.users().len(), 1);
     database.sql("CREATE USER app@'%'");
     rotates(&mut mount, &database, &config).await;
@@ -219,7 +219,7 @@ async fn redis_users_live_as_long_as_their_leases() {
     assert!(get("GET a").is_some() && get("SET a b").is_none());
     let internal = kept(&made);
     for _ in 0..2 {
-        take_back(&mount, &internal).await.unwrap();
+        revoke(&mount, &internal).await.unwrap();
     }
     assert_eq!(database.users(), [""; 0]);
     let missing = json!({ "db_name": "db", "username": "app", "rotation_period": "1h" });
@@ -229,7 +229,7 @@ async fn redis_users_live_as_long_as_their_leases() {
     assert!(database.sql_as("app", "first", "PING").is_none());
     database.stop();
     assert!(matches!(
-        take_back(&mount, &internal).await,
+        revoke(&mount, &internal).await,
         Err(Failure::Away(_))
     ));
 }

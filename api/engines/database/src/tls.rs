@@ -1,6 +1,6 @@
 //! TLS settings: how a database's certificate is verified.
 //!
-//! Certificates are verified by [`remote::Trust`]. Here are only the two weaker modes of libpq's `sslmode`, which the kit offers to nobody.
+//! Certificates are verified by [`remote::Trust`]. Here are only the two weaker modes of libpq's `sslmode`, which the kit does not offer.
 
 use std::{
     io,

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `records.rs` | what is stored, and how it is found |
 //! | `standing.rs` | what the rest of the server asks: who logs in, and what they may do |
-//! | `oidc/` | tokens that tell others who somebody is, and programs that people log in to through this server |
+//! | `oidc/` | tokens that tell others who an entity is, and programs that people log in to through this server |
 //! | `mfa/` | a second factor at logins |
 //! | the others | the endpoints |
 

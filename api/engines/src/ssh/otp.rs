@@ -1,6 +1,6 @@
 //! `creds/…`, `verify`, `lookup`: passwords that are good for one login to one host. The host asks here whose a password is.
 //!
-//! A password is found by its hash and by the time until when it is good, so that those are found which nobody has used.
+//! A password is found by its hash and by the time until when it is good, so that unused ones can be found.
 
 use std::net::IpAddr;
 

@@ -68,7 +68,7 @@ fn key_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("keys/{name}/rotate",               keys::rotate,               "Makes a new version of a key"),
         write ("keys/{name}/trim",                 keys::trim,                 "Removes old versions of a key, for ever"),
         delete("keys/{name}/soft-delete",          keys::soft_delete,          "Has a key refuse everything, until it is restored"),
-        write ("keys/{name}/soft-delete-restore",  keys::restore_soft_deleted, "Takes that back"),
+        write ("keys/{name}/soft-delete-restore",  keys::restore_soft_deleted, "Restores a soft-deleted key"),
         read  ("config/keys",                      show_or_default::<Settings>, "Whether keys are made when they are first used"),
         write ("config/keys",                      keys::set,                  "Changes that"),
         read  ("export/{type}/{name}",             export::show,               "A key's secrets, if it may be exported"),

@@ -32,7 +32,7 @@ pub(super) fn remember(cx: Cx<'_>, place: &str, expires_ms: u64) {
     }
 }
 
-/// Takes that back.
+/// Cancels that removal.
 pub(super) fn forget(cx: Cx<'_>, place: &str, expires_ms: u64) {
     if expires_ms > 0 {
         cx.store.write(path(place, expires_ms), None, false);

@@ -1,7 +1,7 @@
 //! Logins of programs.
 //!
 //! Two reads find everything, and nothing is written unless the secret id is good for a limited number of logins. Such a login counts only
-//! if nobody else has used the secret id since it was read: that is what a transaction is.
+//! if no other login has used the secret id since it was read: that is what a transaction is.
 
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - A role id belongs to one role.
-//! - Whoever may change one setting, through its own path, changes no other.
+//! - A caller that may change one setting, through its own path, changes no other.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -71,7 +71,7 @@ with_token_settings! {
         /// Older name of `token_policies`.
         #[serde(skip_serializing_if = "Option::is_none")]
         policies: Option<Vec<String>>,
-        /// The role id, if it shall not be made up. It is shown under `role-id` only.
+        /// The role id, if it is not to be generated. It is shown under `role-id` only.
         #[serde(skip_serializing_if = "Option::is_none")]
         role_id: Option<String>,
         /// Addresses that programs may log in from; none: all.

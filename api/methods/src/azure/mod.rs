@@ -5,7 +5,7 @@
 //! Invariants
 //! - The token is signed by the tenant's keys, names the tenant as its issuer (all tenants share keys), and is for the configured resource.
 //! - Subscription, resource group and scale set are those in the token; what a client sends beside it is ignored (CVE-2025-3879).
-//! - Azure Resource Manager is not asked, so a role with `bound_locations` admits nobody.
+//! - Azure Resource Manager is not asked, so a role with `bound_locations` refuses every login.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

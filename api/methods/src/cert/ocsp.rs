@@ -1,8 +1,8 @@
 //! Asks whether a certificate was revoked: OCSP, RFC 6960.
 //!
 //! Invariants
-//! - An answer counts if the certificate's issuer has signed it, or somebody whom the issuer, or the operator, lets sign such answers; and while
-//!   its time lasts.
+//! - An answer counts if the certificate's issuer has signed it, or a responder that the issuer, or the operator, lets sign such answers;
+//!   and while its time lasts.
 //! - Only servers are asked that the operator has named, or a certificate that a role trusts.
 
 use std::{

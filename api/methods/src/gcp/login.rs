@@ -164,9 +164,9 @@ async fn signed_by_account(
         email: email.to_lowercase(),
         ..Workload::default()
     };
-    // Before Google is asked for a stranger's sake.
+    // Before Google is asked on behalf of an unauthenticated client.
     role.admit(&who)?;
-    // Not remembered: a key that was deleted is out at once, and names that strangers make up push no keys out of memory.
+    // Not remembered: a key that was deleted is out at once, and names that clients invent push no keys out of memory.
     let url = format!("{}/service_accounts/v1/jwk/{}", settings.api(), who.email);
     let set = keys::fetch(&url, &Trust::default()).await;
     let set = set.ok().and_then(|json| keys_of_set(&json));

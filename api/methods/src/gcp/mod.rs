@@ -5,7 +5,7 @@
 //! Invariants
 //! - A token that a service account has signed proves that account's address and nothing else. What it says of an instance or a project
 //!   counts only if Google has signed it (CVE-2020-16251).
-//! - Google is asked for public keys only. So a role with labels or instance groups admits nobody; nor does one that names neither projects
+//! - Google is asked for public keys only. So a role with labels or instance groups admits no login; nor does one that names neither projects
 //!   nor accounts, which would be open to all of Google's customers.
 
 use strongroom_kit::{Endpoints, delete, list, names, read, show_or_default, write};

@@ -1,7 +1,7 @@
 //! Fetches identity providers' public keys and discovery documents, and caches them on this node.
 //!
-//! Keys are fetched anew after [`USUAL`]'s time, and when a token shows that there are new ones; that is where strangers come in, who can
-//! cause it once in [`RENEWED`]'s time for each set. A provider that is away keeps its keys for a day.
+//! Keys are fetched anew after [`USUAL`]'s time, and when a token shows that there are new ones; unauthenticated clients can cause
+//! that once in [`RENEWED`]'s time for each set. A provider that is away keeps its keys for a day.
 
 use std::{
     sync::{Arc, LazyLock},

@@ -1,4 +1,4 @@
-//! Tokens that somebody else has signed: JWS in the compact form (RFC 7515), keys as JWK (RFC 7517) or PEM, algorithms of RFC 7518 and 8037.
+//! Tokens signed by another issuer: JWS in the compact form (RFC 7515), keys as JWK (RFC 7517) or PEM, algorithms of RFC 7518 and 8037.
 //!
 //! Invariants
 //! - Only asymmetric signatures are known. `none` and HMAC do not parse, so a public key is never taken for a secret.

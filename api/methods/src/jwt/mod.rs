@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - Who logs in is said by a token that a configured key has signed, that is meant for the role, and whose time has come and not passed.
-//! - Keys of others are kept in memory (`jose/keys.rs`); strangers cannot have them fetched at will.
+//! - Keys of others are kept in memory (`jose/keys.rs`); unauthenticated clients cannot have them fetched at will.
 
 use strongroom_kit::{Endpoints, Where, delete, list, names, read, write};
 

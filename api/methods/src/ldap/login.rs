@@ -32,7 +32,7 @@ pub(super) struct Login {
     password: Secret,
 }
 
-/// Somebody has logged in under this name. Where users cannot be searched for, only this tells them from names that strangers make up.
+/// Somebody has logged in under this name. Where users cannot be searched for, only this tells them from names that clients invent.
 #[derive(Serialize, Deserialize)]
 struct Seen {}
 

@@ -23,11 +23,11 @@ use crate::{
     x509,
 };
 
-/// Proofs that are looked at at once.
+/// Proofs that are checked at once.
 static PLACES: Semaphore = Semaphore::const_new(32);
-/// For one look.
+/// For one check.
 const LONGEST: Duration = Duration::from_secs(8);
-/// Looks at a proof that cannot be reached.
+/// Attempts to check a proof that cannot be reached.
 const TIMES: u32 = 3;
 /// Between them.
 const PAUSE: Duration = Duration::from_secs(1);

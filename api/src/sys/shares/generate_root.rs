@@ -1,6 +1,6 @@
 //! `sys/generate-root-token/…` and the older `sys/generate-root/…`: shares make a root token.
 //!
-//! In: shares, and a one-time password or somebody's PGP key. Out: a new root token, each byte XORed with the password's, or encrypted by
+//! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, each byte XORed with the password's, or encrypted by
 //! the key, so that the answer alone is worth nothing.
 //!
 //! If that is wanted, all other root tokens have ended when the new one is given out, and what was made with them: one of them may be in

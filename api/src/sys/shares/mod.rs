@@ -2,15 +2,15 @@
 //!
 //! In: shares, one by one. Out: how many there are, and with the last one what they were given for.
 //!
-//! Whoever has a token that may use an endpoint may do so everywhere. Without one it takes a listener that lets shares suffice, or a lost
+//! A caller whose token may use an endpoint may do so everywhere. Without one it takes a listener that lets shares suffice, or a lost
 //! root token would be the end.
 //!
 //! Invariants
 //! - There is one attempt of each kind at a time, in the memory of the leader. It ends when another node leads.
 //! - Until there are enough shares, nothing tells whether one is right; then, only whether all of them were.
-//! - Without a token nobody can end or hinder an attempt that was begun with one, unless nothing has come for [`PROTECTED`]: its
+//! - A caller without a token cannot end or hinder an attempt that was begun with one, unless nothing has come for [`PROTECTED`]: its
 //!   token may be gone. (CVE-2026-5807)
-//! - Whoever tries keys costs the HSM one call a second.
+//! - Guessing keys costs the HSM one call a second.
 //! - Shares are wiped with the attempt.
 
 pub(super) mod generate_root;
@@ -397,8 +397,8 @@ mod tests {
                 refused: None,
             };
             assert!(state.may_touch(true, "rekey").is_ok());
-            let stranger = state.may_touch(false, "rekey");
-            assert_eq!(stranger.is_ok(), allowed, "{with_token} {idle:?}");
+            let unauthenticated = state.may_touch(false, "rekey");
+            assert_eq!(unauthenticated.is_ok(), allowed, "{with_token} {idle:?}");
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! Invariants
 //! - One command puts the new key in the place of the old one: the old shares are valid, or the new ones.
-//! - Where verification is wanted, that command waits until enough new shares have come back. Nobody can lose them before they count.
+//! - Where verification is wanted, that command waits until enough new shares have come back. So they cannot be lost before they count.
 //! - The new key is in the memory of the leader only until then, and in no answer.
 //!
 //! Source: answers as recorded from the real server.

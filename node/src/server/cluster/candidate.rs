@@ -33,7 +33,7 @@ use crate::{
 
 /// Longest time an upload may stand still.
 const STALL: Duration = Duration::from_secs(60);
-/// Bytes of an upload between two looks at the room on the disk.
+/// Bytes of an upload between two checks of the free disk space.
 const LOOK_FOR_ROOM: u64 = 4 << 20;
 pub(crate) fn unavailable(why: String) -> SnapshotError {
     SnapshotError::Unavailable(why)

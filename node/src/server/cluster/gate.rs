@@ -1,14 +1,14 @@
 //! Who may join: challenges that only the cluster's HSM key opens, and the proofs made of them.
 //!
-//! A challenge is a secret, wrapped by the leader's HSM, and a number. One secret serves everybody who asks within a minute, so
-//! strangers cost the HSM nothing, however many ask, and keep nobody out. The joiner's answer is an HMAC under the secret over
-//! everything it says of itself; the leader's grant has one over everything it gives.
+//! A challenge is a secret, wrapped by the leader's HSM, and a number. One secret serves all requests within a minute, so
+//! unauthenticated clients cost the HSM nothing, however many ask, and keep no node out. The joiner's answer is an HMAC under
+//! the secret over everything it says of itself; the leader's grant has one over everything it gives.
 //!
 //! Invariants
 //! - Nothing is kept for who has asked, only for who has proved himself (CVE-2024-8185 is what the former costs).
 //! - A challenge is good for one join of the node it was given to, by the leader that gave it, in the same term.
-//! - A join makes void every challenge that its name was given before: an answer that is sent again, or that somebody has held
-//!   back, displaces nobody.
+//! - A join makes void every challenge that its name was given before: an answer that is sent again, or that an attacker has held
+//!   back, displaces no member.
 
 use std::{
     collections::HashMap,
@@ -184,7 +184,7 @@ impl Given {
     }
 }
 
-/// Number and mark of a challenge: nobody without the secret can make up one that will be given out later.
+/// Number and mark of a challenge: without the secret an attacker cannot forge one that will be given out later.
 fn nonce(secret: &SecretBytes, number: u64, server_id: &str) -> String {
     let parts: [&[u8]; 3] = [
         b"strongroom-join-challenge",

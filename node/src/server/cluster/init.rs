@@ -1,12 +1,12 @@
-//! Initialisation: from an empty data directory to a cluster of one whose keys exist.
+//! Initialization: from an empty data directory to a cluster of one whose keys exist.
 //!
 //! Steps, each safe to be cut off at: (1) identity on disk, (2) Raft bootstrapped as a single voter without a
 //! network, (3) the intent to use an HSM key committed, (4) the key generated or adopted and proven by a canary,
 //! (5) *one* command that commits seal configuration, wrapped keys and first entries together.
 //!
 //! Invariants
-//! - Before step 5 the node is not initialised, and a later init goes on from the recorded intent: no second HSM key.
-//! - Step 5 is not taken when nobody waits for its result any more: recovery shares and root token are given out once.
+//! - Before step 5 the node is not initialized, and a later init goes on from the recorded intent: no second HSM key.
+//! - Step 5 is not taken when the client no longer waits for its result: recovery shares and root token are given out once.
 //!
 //! Source: `docs/hsm.md`, section on the key's first generation.
 
@@ -117,7 +117,7 @@ pub(crate) async fn await_entropy(config: &Config, hsm: &Hsm) -> Result<(), Init
     })
 }
 
-/// A bootstrapped but not initialised single node.
+/// A bootstrapped but not initialized single node.
 pub(crate) struct HalfInit {
     raft: Raft,
     pub(crate) identity: Identity,
@@ -277,7 +277,7 @@ impl HalfInit {
         batch.deletes.push(core_key(bundle::SEAL_INTENT));
         if !wanted() {
             return Err(InitError::Failed(
-                "the client went away before the keys were made; nothing was initialised"
+                "the client went away before the keys were made; nothing was initialized"
                     .to_owned(),
             ));
         }

@@ -257,7 +257,7 @@ pub(crate) async fn finish(
     } = opened;
     let failed = |error: &dyn std::error::Error| JoinError::Failed(chain(error));
     // Before the leader gives out an id: what is left of an init would refuse the new identity afterwards.
-    discard_half_initialised(dir).map_err(|e| failed(&e))?;
+    discard_half_initialized(dir).map_err(|e| failed(&e))?;
     let grant: JoinGrant = put(&target, "answer", &answer).await?;
     if !gate::is_proved(&secret, &answer.answer, &grant) {
         return Err(JoinError::Failed(format!(
@@ -282,7 +282,7 @@ pub(crate) async fn finish(
 
 /// Removes what an init that was cut off left behind: nothing in it was ever acknowledged. The identity goes first, so
 /// that a crash in between leaves an empty node, not one with an identity and no data.
-fn discard_half_initialised(dir: &Path) -> std::io::Result<()> {
+fn discard_half_initialized(dir: &Path) -> std::io::Result<()> {
     let gone = |removed: std::io::Result<()>| match removed {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
@@ -295,7 +295,7 @@ fn discard_half_initialised(dir: &Path) -> std::io::Result<()> {
     }
     files::sync_dir(dir)?;
     if any {
-        tracing::info!("removed the data of an initialisation that was never finished");
+        tracing::info!("removed the data of an initialization that was never finished");
     }
     Ok(())
 }

@@ -95,7 +95,7 @@ impl SealBundle {
         }
     }
 
-    /// The newer of the copies in the state and in `seal.json`; `None` before initialisation.
+    /// The newer of the copies in the state and in `seal.json`; `None` before initialization.
     pub(crate) fn newest(dir: &Path, state: &State) -> Result<Option<Self>, BundleError> {
         let state = Self::from_state(state)?;
         let file = match (Self::load(dir), &state) {

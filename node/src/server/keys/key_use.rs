@@ -37,7 +37,7 @@ pub(crate) struct KeyUse {
     warned: AtomicU64,
 }
 
-/// A command under way; dropped without an outcome, what it tells of counts as untold.
+/// A command in flight; dropped without an outcome, what it tells of counts as untold.
 pub(crate) struct Told {
     to: Arc<KeyUse>,
     puts: i64,

@@ -18,8 +18,7 @@ use zeroize::Zeroizing;
 use crate::{
     config::{Config, Seal, Seals},
     server::{
-        hsm_config,
-        keys::bundle::SealBundle,
+        keys::{bundle::SealBundle, seals::hsm_config},
         process::{chain, hsm_helper},
     },
 };

@@ -19,7 +19,7 @@ use crate::server::{lifecycle::stage::FatalError, port::NodePort, process::chain
 
 /// What is wanted of a development server.
 pub(crate) struct Development<'a> {
-    /// The root token; one is made up when absent.
+    /// The root token; one is generated when absent.
     pub(crate) root_token: Option<Zeroizing<String>>,
     /// Version of the key-value engine at `secret/`.
     pub(crate) kv_version: &'static str,

@@ -125,7 +125,7 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
         Some(bundle) => {
             bundle.save(dir).map_err(|error| unusable(chain(&error)))?;
             tracing::info!(
-                "an initialisation that had been cut off after its last step is complete"
+                "an initialization that had been cut off after its last step is complete"
             );
             Ok(SealedNode {
                 identity,

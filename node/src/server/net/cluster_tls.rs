@@ -1,4 +1,4 @@
-//! Certificates of the cluster port: one cluster CA, made at initialisation and kept in the keyring; every node mints
+//! Certificates of the cluster port: one cluster CA, made at initialization and kept in the keyring; every node mints
 //! its own short chain from it at start, in memory only.
 //!
 //! In: the CAs in the decrypted keyring, the node's Raft id and the cluster id. Out: rustls configurations for mutual
@@ -366,8 +366,8 @@ mod tests {
             keyring.advance_ca();
         }
         assert_ne!(one.identity.cas().0, before);
-        let stranger = node_tls(&super::tests::keyring(), &ID, 1, &["x/1"]).unwrap();
-        assert!(!meet(&stranger, &other) && !meet(&other, &stranger));
+        let foreign = node_tls(&super::tests::keyring(), &ID, 1, &["x/1"]).unwrap();
+        assert!(!meet(&foreign, &other) && !meet(&other, &foreign));
     }
 
     #[test]

@@ -5,8 +5,8 @@
 //! - A request that was not sent is told apart from one whose answer was lost.
 //! - Requests arriving here are never forwarded again (see `forwarded_router`).
 //! - Answers and waiting are bounded.
-//! - Nobody waits for a node after another has taken its lead: not for a connection to it, and for an answer that is on its
-//!   way no longer than [`GRACE`].
+//! - No request waits for a former leader once another node leads: not at all for a connection to it, and for an answer in
+//!   flight no longer than [`GRACE`].
 
 use std::{
     collections::HashMap,
@@ -67,7 +67,7 @@ pub(crate) struct Forwarder {
     own_id: u64,
     pool: Pool,
     next: AtomicUsize,
-    figures: Figures,
+    metrics: Metrics,
 }
 
 impl Forwarder {
@@ -77,7 +77,7 @@ impl Forwarder {
             raft,
             pool: Pool::default(),
             next: AtomicUsize::new(0),
-            figures: Figures::register(),
+            metrics: Metrics::register(),
         }
     }
 
@@ -87,10 +87,10 @@ impl Forwarder {
         request: http::Request<Bytes>,
         deadline: Instant,
     ) -> Result<http::Response<Bytes>, ForwardError> {
-        let _waiting = self.figures.enter();
+        let _waiting = self.metrics.enter();
         let began = Instant::now();
         let outcome = self.until_sent(request, deadline).await;
-        self.figures.ended(&outcome, began.elapsed());
+        self.metrics.ended(&outcome, began.elapsed());
         outcome
     }
 
@@ -204,7 +204,7 @@ impl Forwarder {
             }
             if !held {
                 held = true;
-                self.figures.held.increment(1);
+                self.metrics.held.increment(1);
             }
             // A time-out only means: look again.
             let _ = tokio::time::timeout(left.min(RETRY_PAUSE), changes.changed()).await;
@@ -347,26 +347,26 @@ where
 }
 
 /// What is counted of forwarded requests.
-struct Figures {
+struct Metrics {
     time: Histogram,
     answered: Counter,
     not_sent: Counter,
     unknown: Counter,
-    /// Waited because nobody led.
+    /// Waited because there was no leader.
     held: Counter,
-    under_way: Gauge,
+    in_flight: Gauge,
 }
 
-/// One request under way; counted out when dropped, however that comes.
-struct UnderWay<'a>(&'a Gauge);
+/// One request in flight; counted out when dropped, however that comes.
+struct InFlight<'a>(&'a Gauge);
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         self.0.decrement(1.0);
     }
 }
 
-impl Figures {
+impl Metrics {
     fn register() -> Self {
         describe_histogram!(
             "strongroom.forward_seconds",
@@ -382,7 +382,7 @@ impl Figures {
         );
         describe_gauge!(
             "strongroom.forwards_in_flight",
-            "Forwarded requests under way"
+            "Forwarded requests in flight"
         );
         let outcome = |name: &'static str| counter!("strongroom.forwards_total", "outcome" => name);
         Self {
@@ -391,13 +391,13 @@ impl Figures {
             not_sent: outcome("not_sent"),
             unknown: outcome("unknown"),
             held: counter!("strongroom.forwards_held_total"),
-            under_way: gauge!("strongroom.forwards_in_flight"),
+            in_flight: gauge!("strongroom.forwards_in_flight"),
         }
     }
 
-    fn enter(&self) -> UnderWay<'_> {
-        self.under_way.increment(1.0);
-        UnderWay(&self.under_way)
+    fn enter(&self) -> InFlight<'_> {
+        self.in_flight.increment(1.0);
+        InFlight(&self.in_flight)
     }
 
     fn ended(&self, outcome: &Result<http::Response<Bytes>, ForwardError>, took: Duration) {
@@ -511,7 +511,7 @@ mod tests {
         let (sender, receiver) = watch::channel(role(Some(1)));
         let mut waiting = std::pin::pin!(succeeded(receiver, 1));
         assert!((&mut waiting).now_or_never().is_none());
-        // An election is under way.
+        // An election is in progress.
         sender.send_replace(role(None));
         assert!((&mut waiting).now_or_never().is_none());
         sender.send_replace(role(Some(2)));

@@ -1,7 +1,7 @@
 //! Requests `SCHED_BATCH`, so that a thread that wakes up does not preempt the running one.
 //!
 //! Under load every request wakes some thread: a worker whose socket became readable, the writer of the log. By default the
-//! kernel lets the woken thread interrupt whoever runs, a worker of this same process or its client, and most of these
+//! kernel lets the woken thread interrupt the running one, a worker of this same process or its client, and most of these
 //! switches gain nothing. `SCHED_BATCH` (sched(7)) leaves the share of the processor as it is and turns the interrupting
 //! off: a quarter more reads and a fifth more writes per second on two cores, at the same latency for a single client.
 

@@ -3,7 +3,7 @@
 //! In: nothing. Out: an empty directory in memory (`/dev/shm`) or, if there is no room, among the temporary files. It goes with
 //! its [`Scratch`].
 //!
-//! Invariant: whoever uses such a directory holds a lock on it. So the next server can clear away what one that was killed has left.
+//! Invariant: a process that uses such a directory holds a lock on it. So the next server can clear away what a killed one has left.
 
 use std::{
     fs,

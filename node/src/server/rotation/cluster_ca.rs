@@ -22,8 +22,8 @@ use crate::server::{
     shared::{Running, Served, Shared},
 };
 
-/// Between two looks.
-const LOOK: Duration = Duration::from_secs(2);
+/// How often a change of the cluster CA is polled for its next step.
+const POLL: Duration = Duration::from_secs(2);
 /// For one step through the log.
 const STEP: Duration = Duration::from_secs(30);
 /// Where each member says by which CAs it works, by its Raft id.
@@ -51,7 +51,7 @@ pub(crate) async fn replace(
 pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     let mut last_why = String::new();
     loop {
-        tokio::time::sleep(jittered(LOOK)).await;
+        tokio::time::sleep(jittered(POLL)).await;
         let (digest, is_changing) = running.identity.cas();
         let Some(served) = running.served().filter(|_| is_changing) else {
             continue;

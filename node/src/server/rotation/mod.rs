@@ -41,9 +41,9 @@ use crate::{
     },
 };
 
-/// How often the leader looks whether it is time. Some hundred thousand values are encrypted meanwhile, at most.
-const LOOK: Duration = Duration::from_secs(10);
-/// Between two looks for something that old keys protect.
+/// How often the leader checks whether a rotation is due. Some hundred thousand values are encrypted meanwhile, at most.
+const POLL: Duration = Duration::from_secs(10);
+/// How often the leader polls for values that old keys protect, while there are none.
 const IDLE: Duration = Duration::from_secs(1);
 /// For each second of work on it, so many are left to others; and the bounds of one pause.
 const OTHERS: u32 = 4;
@@ -244,7 +244,7 @@ async fn renew_some(
 pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     let mut setback = Setback::default();
     loop {
-        tokio::time::sleep(jittered(LOOK)).await;
+        tokio::time::sleep(jittered(POLL)).await;
         let failure = rotate_if_due(&shared, &running).await.err();
         if let Some(why) = setback.lasting(failure.map(|error| chain(&error)), Instant::now()) {
             tracing::error!("the barrier's key is to be replaced, and that fails: {why}");

@@ -1,6 +1,6 @@
 //! Replacing the HSM's key by another one while the cluster runs.
 //!
-//! Steps, each in the log, so that whoever leads goes on from there:
+//! Steps, each in the log, so that any later leader goes on from there:
 //! 1. the intent: which key it will be;
 //! 2. the key exists, is proven by its canary, and is on record as *prepared*: it wraps nothing yet;
 //! 3. every member has found it in its HSM, and has said so;
@@ -52,8 +52,8 @@ use crate::{
     },
 };
 
-/// Between two looks, unless somebody has asked for a new key.
-const LOOK: Duration = Duration::from_secs(2);
+/// How often the seal key's state is polled; a request for a new key ends the wait early.
+const POLL: Duration = Duration::from_secs(2);
 /// A key that this node's HSM does not have is looked for again so often: some modules show it in a new context only.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
 /// For one step through the log.
@@ -93,7 +93,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     loop {
         tokio::select! {
             () = running.seal_key_wanted.notified() => {}
-            () = tokio::time::sleep(jittered(LOOK)) => {}
+            () = tokio::time::sleep(jittered(POLL)) => {}
         }
         let Some(served) = running.served() else {
             continue;

@@ -108,7 +108,7 @@ pub(crate) fn settings(config: &AutopilotConfig) -> Autopilot {
     }
 }
 
-/// Keeps Raft's autopilot at the stored settings whenever this node leads, and ends what only a leader may have under way once
+/// Keeps Raft's autopilot at the stored settings whenever this node leads, and ends what only a leader may have in progress once
 /// another one does.
 pub(crate) async fn follow_leadership(running: Arc<Running>) {
     let mut role = running.raft.watch();

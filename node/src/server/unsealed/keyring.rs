@@ -16,12 +16,12 @@ use crate::server::{
     shared::{Running, Shared},
 };
 
-/// Between two looks at the state, if nobody wants one sooner.
-const LOOK: Duration = Duration::from_millis(250);
+/// How often the state is polled for new keys; `Keys::wanted` ends the wait early.
+const POLL: Duration = Duration::from_millis(250);
 /// Without the newest keys for so long, a leader has another node lead; and again after as long.
 const LEADS_WITHOUT: Duration = Duration::from_secs(10);
-/// For handing over.
-const HAND_OVER: Duration = Duration::from_secs(3);
+/// Time that this leadership transfer may take.
+const TRANSFER: Duration = Duration::from_secs(3);
 
 /// Follows the keys in the state until a restore replaces all data. Never returns.
 pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
@@ -30,7 +30,7 @@ pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
     loop {
         tokio::select! {
             () = keys.wanted.notified() => {}
-            () = tokio::time::sleep(LOOK) => {}
+            () = tokio::time::sleep(POLL) => {}
         }
         let Err(why) = learn(shared, running, keys).await else {
             if trouble.take().is_some() {
@@ -51,7 +51,7 @@ pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
         };
         let leads = running.raft.watch().borrow().is_ready_leader;
         let since = if leads && since.elapsed() > LEADS_WITHOUT {
-            let deadline = Instant::now() + HAND_OVER;
+            let deadline = Instant::now() + TRANSFER;
             let handed = running.raft.transfer_leader(Next::Anybody, deadline).await;
             if let Err(error) = handed {
                 tracing::warn!(error = %chain(&error), "no other node leads instead of this one, which cannot open the newest keys");
@@ -61,7 +61,7 @@ pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
             since
         };
         trouble = Some((since, why));
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL).await;
     }
 }
 

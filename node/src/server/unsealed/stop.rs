@@ -19,7 +19,7 @@ const CLOSE: Duration = Duration::from_secs(20);
 /// half second, and some.
 const NOTICE: Duration = Duration::from_millis(1500);
 /// Time a planned leadership transfer may take at shutdown.
-const HAND_OVER: Duration = Duration::from_secs(3);
+const TRANSFER: Duration = Duration::from_secs(3);
 /// For `seal-status`.
 pub(crate) const SEALED: &str =
     "this node was sealed by request (`operator seal`); it unseals itself when it is started again";
@@ -102,7 +102,7 @@ async fn transfer_leadership(raft: &Raft) {
     if !raft.watch().borrow().is_ready_leader {
         return;
     }
-    let deadline = Instant::now() + HAND_OVER;
+    let deadline = Instant::now() + TRANSFER;
     match raft.transfer_leader(Next::Anybody, deadline).await {
         Ok(()) => tracing::info!("leadership was handed over"),
         Err(error) => tracing::warn!(error = %chain(&error), "leadership was not handed over"),

@@ -1,6 +1,6 @@
 //! Whether this node could unseal itself again now, if it had to.
 //!
-//! A node that serves needs its HSM for little, so nobody may notice that it is away, until the node is started anew and stays sealed. So
+//! A node that serves needs its HSM for little, so an outage can go unnoticed until the node is started anew and stays sealed. So
 //! every node has the HSM open the cluster's wrapped keys from time to time, as at a start, and says how that went. Of several seals each is tried.
 //!
 //! Not covered: the login. While a session holds, the PIN is not tried again.

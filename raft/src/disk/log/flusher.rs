@@ -8,7 +8,7 @@
 //! - Nothing is written before the record before it is synced. So a power failure can tear the last record only, and another one
 //!   behind a damaged record is proof that this one was synced (`recover.rs`).
 //! - A callback taken before the sync began is completed by that sync, never earlier.
-//! - What nobody waits for is written with the next round, [`IDLE`] later at the latest.
+//! - A change that no caller waits for is written with the next round, [`IDLE`] later at the latest.
 //! - A failed write or sync is never retried: the kernel may have dropped the dirty pages, so a later success proves
 //!   nothing. Everything waiting fails, everything later fails, and the node must stop.
 
@@ -176,7 +176,7 @@ impl Flusher {
         let waits = waiter.is_some();
         queue.waiters.extend(waiter);
         drop(queue);
-        // What nobody waits for is not worth waking the thread.
+        // A change that no caller waits for is not worth waking the thread.
         if waits {
             self.shared.wake.notify_one();
         }

@@ -11,7 +11,10 @@ use std::{
 
 use rocksdb::{DB, IteratorMode, checkpoint};
 
-use super::{Position, State, live_family, read_position, split_value};
+use super::{
+    State,
+    stored::{Position, live_family, read_position, split_value},
+};
 use crate::{
     disk::{keys::SNAPSHOT_DIR, rocks, rocks::cf},
     types::{PeerInfo, error::StateError},

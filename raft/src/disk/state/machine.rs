@@ -19,8 +19,9 @@ use openraft::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    DbView, State,
+    State,
     apply::{Changes, View as _},
+    commit::DbView,
     snapshot::{self, Builder, Meta, Snapshot, SnapshotDir},
 };
 use crate::{

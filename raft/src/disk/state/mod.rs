@@ -11,12 +11,14 @@
 
 mod apply;
 mod checkpoint;
+mod commit;
+mod generation;
 mod helpers;
 mod machine;
 mod outcomes;
-mod request_index;
 mod rows;
 pub(crate) mod snapshot;
+mod stored;
 
 use std::{
     io,
@@ -24,70 +26,46 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
 };
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use prost::Message;
-use rocksdb::{
-    BottommostLevelCompaction, CompactOptions, DB, DBPinnableSlice, DBRawIterator, FlushOptions,
-    IteratorMode, WriteBatch, WriteOptions,
-};
+use rocksdb::{DB, DBRawIterator};
 use tokio::sync::watch;
 
-use self::{
-    apply::{Change, Changes, View},
-    helpers::Helpers,
-    outcomes::Outcomes,
-    rows::{Look, Row, Rows, Ticket},
-};
 pub use self::{
     checkpoint::{Checkpoint, CheckpointRow},
     rows::set_cache_size,
     snapshot::SnapshotStats,
 };
+use self::{
+    generation::{Generation, generations, set_current},
+    helpers::Helpers,
+    rows::Look,
+    stored::{claim, damaged, flush, index_of, read_position},
+};
 pub(crate) use self::{
+    generation::{current_generation, generation_dir},
     machine::{Core, Machine},
     snapshot::{SnapshotDir, Snapshots},
+    stored::{Position, live_family, split_value},
 };
 use crate::{
     disk::{
-        identity::{Identity, write_atomically},
-        keys,
-        keys::{
-            CF_KV, CF_KV_B, CF_META, CURRENT_FILE, FIRST_GENERATION, META_APPLIED, META_FORMAT,
-            META_INSTALLED, META_MEMBERSHIP, META_PUT_COUNT, META_RESTORED, META_STAGING,
-            SNAPSHOT_DIR, STATE_DIR, be_u64,
-        },
-        rocks,
-        rocks::cf,
+        identity::Identity,
+        keys::{self, CF_META, FIRST_GENERATION, META_INSTALLED, SNAPSHOT_DIR, STATE_DIR},
+        rocks::{self, cf},
     },
-    process::lock,
     types::{
-        LogId, StoredMembership,
+        LogId,
         command::Applied,
         error::{OpenError, StateError},
-        proto::{LogIdProto, StoredMembershipProto},
-        restore::Staging,
+        proto::LogIdProto,
     },
 };
-
-/// After this many applied entries the state is flushed in the background: bounds the replay after a crash.
-const FLUSH_EVERY: u64 = 30_000;
-
-/// How far the state is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Position {
-    pub(crate) applied: Option<LogId>,
-    pub(crate) membership: StoredMembership,
-    pub(crate) puts: u64,
-    /// Restores ever carried out, and the last one's id.
-    pub(crate) restored: (u64, [u8; 16]),
-    /// Id of the restore in progress.
-    pub(crate) staging: Option<[u8; 16]>,
-}
 
 /// The local copy of the replicated state. Reads are local; see [`crate::Raft::read_index`] for linearizable ones.
 pub struct State {
@@ -112,18 +90,6 @@ impl std::fmt::Debug for State {
     }
 }
 
-/// One database directory; a snapshot replaces it as a whole.
-struct Generation {
-    number: u64,
-    db: Arc<DB>,
-    /// As in [`Position::restored`], for readers.
-    restores: AtomicU64,
-    /// The family that is not live holds leftovers of a restore, or the data that one has replaced.
-    leftovers: AtomicBool,
-    outcomes: Mutex<Outcomes>,
-    rows: Rows,
-}
-
 /// What a read without the disk gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AtHand<T> {
@@ -138,74 +104,6 @@ impl<T> From<Look<T>> for AtHand<T> {
             Look::Here(found) => Self::Found(found),
             Look::Elsewhere(_) => Self::OnDisk,
         }
-    }
-}
-
-impl Generation {
-    fn new(number: u64, db: Arc<DB>, position: &Position) -> io::Result<Self> {
-        let family = cf(&db, keys::staging(position.restored.0))?;
-        let leftovers = position.staging.is_none()
-            && db.iterator_cf(family, IteratorMode::Start).next().is_some();
-        let outcomes = Outcomes::open(&db, index_of(position))?;
-        Ok(Self {
-            number,
-            db,
-            restores: position.restored.0.into(),
-            leftovers: leftovers.into(),
-            outcomes: Mutex::new(outcomes),
-            rows: Rows::default(),
-        })
-    }
-
-    /// After `changes` are written.
-    fn remember(&self, changes: &Changes) -> io::Result<()> {
-        let mut outcomes = lock(&self.outcomes);
-        for (request, applied) in changes.remembered_requests() {
-            outcomes.remember(request, applied.index)?;
-        }
-        Ok(())
-    }
-
-    /// What repetitions of a request get; it may be due to be forgotten. Without a lock while the disk is read.
-    fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
-        let candidates = lock(&self.outcomes).find(request)?;
-        outcomes::get(&self.db, request, &candidates)
-    }
-
-    /// The row under `key`. `family`: the live one.
-    fn get(&self, family: &'static str, key: &[u8]) -> io::Result<Row> {
-        match self.rows.get(key) {
-            Look::Here(row) => Ok(row),
-            Look::Elsewhere(ticket) => self.look_up(family, key, &ticket, |row| {
-                row.map(|(mod_index, value)| (mod_index, Bytes::copy_from_slice(value)))
-            }),
-        }
-    }
-
-    /// Log index of the last write of `key`. `family`: the live one.
-    fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
-        match self.rows.mod_index(key) {
-            Look::Here(index) => Ok(index),
-            Look::Elsewhere(ticket) => {
-                self.look_up(family, key, &ticket, |row| row.map(|(index, _)| index))
-            }
-        }
-    }
-
-    /// What the database has, which is kept if `ticket` allows. Without a lock, as the disk may hang.
-    fn look_up<T>(
-        &self,
-        family: &'static str,
-        key: &[u8],
-        ticket: &Ticket,
-        take: impl FnOnce(Option<(u64, &[u8])>) -> T,
-    ) -> io::Result<T> {
-        let stored = stored(&self.db, family, key)?;
-        let row = stored.as_deref().map(split_value).transpose()?;
-        // A restore that came meanwhile has made the other family the live one.
-        let is_live = || keys::live(self.restores.load(Ordering::Acquire)) == family;
-        self.rows.keep(key, ticket, row, is_live);
-        Ok(take(row))
     }
 }
 
@@ -544,60 +442,6 @@ impl State {
         }
     }
 
-    /// Makes `changes` visible, all at once.
-    fn commit(&self, changes: &Changes) -> io::Result<()> {
-        let live = self.live.load_full();
-        let generation = live.ok_or_else(|| io::Error::other(StateError::Closed))?;
-        let db = &generation.db;
-        let old = self.position.borrow().clone();
-        let mut position = old.clone();
-        let unused = keys::staging(old.restored.0);
-        let is_staged =
-            |change: &Change| matches!(change, Change::Put { family, .. } if *family == unused);
-        let stages = changes.list.iter().any(is_staged);
-        // No reader is left behind there: whoever still knew that family as the live one reads again. Not together with what is staged
-        // there in this very batch, whose files could go with the others.
-        let clean = old.staging.is_none()
-            && !stages
-            && !changes.restored()
-            && generation.leftovers.swap(false, Ordering::Relaxed);
-        let mut batch = batch_of(db, changes, &mut position, clean.then_some(unused))?;
-        let (before, after) = (index_of(&old), index_of(&position));
-        outcomes::sweep(db, &mut batch, before, after)?;
-        let restored = position.restored != old.restored;
-        let live = keys::live(old.restored.0);
-        let clears =
-            |change: &Change| matches!(change, Change::Clear { family } if *family == live);
-        debug_assert!(
-            !changes.list.iter().any(clears),
-            "emptied under its readers"
-        );
-        let writing = generation.rows.begin(&changes.list, live, restored);
-        self.readable.fetch_max(after, Ordering::SeqCst);
-        // After a failure nothing is written any more; the rows in the batch, and whatever shares their shards and is not kept yet, go on
-        // being read from the database.
-        db.write_opt(batch, &without_wal()).map_err(|error| {
-            let advice = crate::types::error::advice(&error);
-            io::Error::other(format!("writing the state failed: {error}{advice}"))
-        })?;
-        generation
-            .restores
-            .store(position.restored.0, Ordering::Release);
-        generation.rows.end(&changes.list, live, writing);
-        generation.remember(changes)?;
-        if clean {
-            free_space(db, unused, &self.helpers)?;
-        }
-        if restored || (position.staging.is_none() && (old.staging.is_some() || stages)) {
-            generation.leftovers.store(true, Ordering::Relaxed);
-        }
-        self.position.send_replace(position);
-        if before / FLUSH_EVERY != after / FLUSH_EVERY {
-            flush(db, false)?;
-        }
-        Ok(())
-    }
-
     /// Flushes and closes the database; later calls fail. Blocks up to a few seconds for readers to finish.
     pub(crate) fn close(&self) {
         let Some(generation) = self.live.swap(None) else {
@@ -626,186 +470,6 @@ impl Drop for State {
     }
 }
 
-fn index_of(position: &Position) -> u64 {
-    position.applied.map_or(0, |id| id.index)
-}
-
-/// What the state is before an apply batch; one for each.
-struct DbView(Arc<Generation>);
-
-impl View for DbView {
-    /// Nothing is written between this and the commit, so the row that is kept is what the database has.
-    fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
-        if family == keys::live(self.restores()) {
-            self.0.mod_index(family, key)
-        } else {
-            index_in(stored(&self.0.db, family, key)?.as_deref())
-        }
-    }
-
-    fn restores(&self) -> u64 {
-        self.0.restores.load(Ordering::Acquire)
-    }
-
-    fn staging(&self) -> io::Result<Option<Staging>> {
-        read_staging(&self.0.db)
-    }
-
-    fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
-        self.0.remembered(request)
-    }
-}
-
-/// `clean`: a family to empty first.
-fn batch_of(
-    db: &DB,
-    changes: &Changes,
-    position: &mut Position,
-    clean: Option<&'static str>,
-) -> io::Result<WriteBatch> {
-    let meta = cf(db, CF_META)?;
-    // A batch that grows is copied each time. Keys and bookkeeping take less than 256 bytes, as a rule.
-    let room = |change: &Change| {
-        256 + if let Change::Put { value, .. } = change {
-            value.len()
-        } else if let Change::Remember { applied, .. } = change {
-            applied.first_answer.as_ref().map_or(0, Bytes::len)
-        } else {
-            0
-        }
-    };
-    let mut batch = WriteBatch::with_capacity_bytes(changes.list.iter().map(room).sum());
-    if let Some(family) = clean {
-        clear(db, &mut batch, family, &[])?;
-    }
-    let mut row = Vec::new();
-    for (at, change) in changes.list.iter().enumerate() {
-        match change {
-            Change::Put {
-                family,
-                key,
-                mod_index,
-                value,
-            } => {
-                row.clear();
-                row.extend_from_slice(&mod_index.to_be_bytes());
-                row.extend_from_slice(value);
-                batch.put_cf(cf(db, family)?, key, &row);
-            }
-            Change::Delete { family, key } => batch.delete_cf(cf(db, family)?, key),
-            Change::Clear { family } => {
-                clear(
-                    db,
-                    &mut batch,
-                    family,
-                    changes.list.get(..at).unwrap_or(&[]),
-                )?;
-            }
-            Change::Staging(staging) => {
-                position.staging = staging.map(|staging| staging.id);
-                match staging {
-                    Some(staging) => batch.put_cf(meta, META_STAGING, staging.encode()),
-                    None => batch.delete_cf(meta, META_STAGING),
-                }
-            }
-            Change::Restored { restores, id } => {
-                position.restored = (*restores, *id);
-                batch.put_cf(
-                    meta,
-                    META_RESTORED,
-                    [&restores.to_be_bytes()[..], id].concat(),
-                );
-            }
-            Change::Remember { .. } => {}
-        }
-    }
-    outcomes::put(db, &mut batch, changes.remembered_requests())?;
-    if let Some(applied) = changes.applied {
-        position.applied = Some(applied);
-        batch.put_cf(
-            meta,
-            META_APPLIED,
-            LogIdProto::from(&applied).encode_to_vec(),
-        );
-    }
-    if let Some(membership) = &changes.membership {
-        position.membership = membership.clone();
-        let proto = StoredMembershipProto::from(membership);
-        batch.put_cf(meta, META_MEMBERSHIP, proto.encode_to_vec());
-    }
-    let puts = position.puts.saturating_add(changes.puts);
-    let puts = puts.max(changes.puts_floor);
-    if puts != position.puts {
-        position.puts = puts;
-        batch.put_cf(meta, META_PUT_COUNT, position.puts.to_be_bytes());
-    }
-    Ok(batch)
-}
-
-/// Empties `family`: what is stored there, and what `before` (earlier in the batch) has put there.
-fn clear(
-    db: &DB,
-    batch: &mut WriteBatch,
-    family: &'static str,
-    before: &[Change],
-) -> io::Result<()> {
-    let handle = cf(db, family)?;
-    let mut last: Option<Vec<u8>> = None;
-    if let Some(item) = db.iterator_cf(handle, IteratorMode::End).next() {
-        last = Some(item.map_err(io::Error::other)?.0.into_vec());
-    }
-    for change in before {
-        if let Change::Put {
-            family: of, key, ..
-        } = change
-            && *of == family
-            && last.as_ref().is_none_or(|last| key[..] > last[..])
-        {
-            last = Some(key.to_vec());
-        }
-    }
-    if let Some(last) = last {
-        batch.delete_range_cf(handle, &[][..], &last[..]);
-        batch.delete_cf(handle, &last);
-    }
-    Ok(())
-}
-
-/// Gives the disk space of an emptied family back. That it is empty must be durable before its files go.
-fn free_space(db: &Arc<DB>, family: &'static str, helpers: &Helpers) -> io::Result<()> {
-    flush(db, true)?;
-    // Bounds beyond every key would do.
-    db.delete_file_in_range_cf(cf(db, family)?, &[][..], &[0xff; 64][..])
-        .map_err(io::Error::other)?;
-    // Flushed files that nothing was merged with go only by being merged, and nothing is written here that would have it done.
-    let theirs = Arc::clone(db);
-    if let Err(error) = helpers.spawn("raft-free-space", move || merge(&theirs, family)) {
-        tracing::warn!(%error, "what a restore has replaced takes room on the disk until the next one");
-    }
-    Ok(())
-}
-
-/// Merges all that is stored in `family`. Takes its time; closing ends it.
-fn merge(db: &DB, family: &'static str) {
-    // It was there a moment ago.
-    let Ok(family) = cf(db, family) else { return };
-    let mut options = CompactOptions::default();
-    options.set_exclusive_manual_compaction(false);
-    // Or files are only moved to the last level, with what deletes them beside them.
-    options.set_bottommost_level_compaction(BottommostLevelCompaction::Force);
-    db.compact_range_cf_opt(family, None::<&[u8]>, None::<&[u8]>, &options);
-}
-
-/// What the database has under `key` in `family`.
-fn stored<'db>(
-    db: &'db DB,
-    family: &'static str,
-    key: &[u8],
-) -> io::Result<Option<DBPinnableSlice<'db>>> {
-    let stored = db.get_pinned_cf_opt(cf(db, family)?, key, rocks::row());
-    stored.map_err(io::Error::other)
-}
-
 /// Goes on to the first row after `past`.
 fn skip(rows: &mut DBRawIterator<'_>, past: &[u8]) {
     // Few rows cost less than a search.
@@ -818,133 +482,6 @@ fn skip(rows: &mut DBRawIterator<'_>, past: &[u8]) {
     rows.seek([past, &[0]].concat());
 }
 
-fn index_in(stored: Option<&[u8]>) -> io::Result<Option<u64>> {
-    let parts = stored.map(split_value).transpose()?;
-    Ok(parts.map(|(mod_index, _)| mod_index))
-}
-
-/// Restores so far and the last one's id.
-fn read_restored(db: &DB) -> io::Result<(u64, [u8; 16])> {
-    let stored = db
-        .get_pinned_cf(cf(db, CF_META)?, META_RESTORED)
-        .map_err(io::Error::other)?;
-    let Some(stored) = stored else {
-        return Ok((0, [0; 16]));
-    };
-    let parts = stored
-        .split_first_chunk()
-        .and_then(|(count, id)| Some((u64::from_be_bytes(*count), id.try_into().ok()?)));
-    parts.ok_or_else(|| damaged("the number of restores"))
-}
-
-/// Name of the live family in an opened database.
-pub(crate) fn live_family(db: &DB) -> io::Result<&'static str> {
-    Ok(keys::live(read_restored(db)?.0))
-}
-
-fn read_staging(db: &DB) -> io::Result<Option<Staging>> {
-    let stored = db
-        .get_pinned_cf(cf(db, CF_META)?, META_STAGING)
-        .map_err(io::Error::other)?;
-    stored
-        .map(|stored| Staging::decode(&stored).ok_or_else(|| damaged("the restore under way")))
-        .transpose()
-}
-
-fn read_position(db: &DB) -> io::Result<Position> {
-    let meta = cf(db, CF_META)?;
-    let read = |key: &[u8]| db.get_cf(meta, key).map_err(io::Error::other);
-    let mut position = Position::default();
-    if let Some(bytes) = read(META_APPLIED)? {
-        let id = LogIdProto::decode(&bytes[..]).map_err(|_| damaged("the applied log id"))?;
-        position.applied = Some(id.into());
-    }
-    if let Some(bytes) = read(META_MEMBERSHIP)? {
-        let proto = StoredMembershipProto::decode(&bytes[..]);
-        position.membership = proto
-            .ok()
-            .and_then(|proto| proto.try_into().ok())
-            .ok_or_else(|| damaged("the membership"))?;
-    }
-    if let Some(bytes) = read(META_PUT_COUNT)? {
-        position.puts = be_u64(&bytes).ok_or_else(|| damaged("the number of puts"))?;
-    }
-    position.restored = read_restored(db)?;
-    position.staging = read_staging(db)?.map(|staging| staging.id);
-    Ok(position)
-}
-
-/// Makes a new database this node's, durably.
-fn claim(db: &DB, identity: &Identity) -> io::Result<()> {
-    let value = keys::format_value(&identity.cluster_id, identity.raft_id);
-    db.put_cf_opt(cf(db, CF_META)?, META_FORMAT, value, &without_wal())
-        .map_err(io::Error::other)?;
-    flush(db, true)
-}
-
-fn flush(db: &DB, wait: bool) -> io::Result<()> {
-    let mut options = FlushOptions::default();
-    options.set_wait(wait);
-    let families = [cf(db, CF_KV)?, cf(db, CF_KV_B)?, cf(db, CF_META)?];
-    db.flush_cfs_opt(&families, &options)
-        .map_err(io::Error::other)
-}
-
-fn without_wal() -> WriteOptions {
-    let mut options = WriteOptions::default();
-    options.disable_wal(true);
-    options
-}
-
-/// Splits a stored value: `mod_index u64 BE | value`.
-pub(crate) fn split_value(stored: &[u8]) -> io::Result<(u64, &[u8])> {
-    let (mod_index, value) = stored
-        .split_first_chunk()
-        .ok_or_else(|| damaged("a stored value"))?;
-    Ok((u64::from_be_bytes(*mod_index), value))
-}
-
-fn damaged(what: &str) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("{what} in the state is damaged"),
-    )
-}
-
-/// Number of the live generation; `None`: there is none yet.
-pub(crate) fn current_generation(dir: &Path) -> Result<Option<u64>, OpenError> {
-    let path = dir.join(CURRENT_FILE);
-    let text = match std::fs::read_to_string(&path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(source) => return Err(OpenError::Read { path, source }),
-    };
-    text.trim_end()
-        .strip_prefix("gen-")
-        .and_then(|number| number.parse().ok())
-        .map(Some)
-        .ok_or(OpenError::Damaged {
-            path,
-            why: "it names no generation".to_owned(),
-        })
-}
-
-/// Directory of generation `number`.
-pub(crate) fn generation_dir(dir: &Path, number: u64) -> PathBuf {
-    dir.join(format!("gen-{number}"))
-}
-
-/// Numbers of all generations in `dir`.
-fn generations(dir: &Path) -> io::Result<Vec<u64>> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_prefix("gen-"));
-        found.extend(number.and_then(|number| number.parse::<u64>().ok()));
-    }
-    Ok(found)
-}
-
 /// Removes what only a crash leaves: generations that are not the live one, a half-received snapshot.
 fn sweep_leftovers(data: &Path, dir: &Path, live: u64) -> io::Result<()> {
     for number in generations(dir)? {
@@ -953,14 +490,6 @@ fn sweep_leftovers(data: &Path, dir: &Path, live: u64) -> io::Result<()> {
         }
     }
     snapshot::remove_dir(&data.join(keys::RECEIVE_DIR))
-}
-
-/// The commit point of a change of generation.
-fn set_current(dir: &Path, number: u64) -> io::Result<()> {
-    write_atomically(
-        &dir.join(CURRENT_FILE),
-        format!("gen-{number}\n").as_bytes(),
-    )
 }
 
 #[cfg(test)]

@@ -12,16 +12,15 @@
 //! - Opening a state does not wait for its rows to be read; the first command does. If that fails, so does every look-up: who went on
 //!   without them would apply a request twice.
 
+mod request_index;
+
 use std::{io, ops::RangeInclusive, sync::Arc, thread::JoinHandle};
 
 use bytes::Bytes;
 use rocksdb::{DB, DBRawIterator, ReadOptions, WriteBatch};
 
-use super::{
-    apply::REMEMBERED_ENTRIES,
-    damaged,
-    request_index::{MAX_WINDOW, OutOfOrder, RequestIndex},
-};
+use self::request_index::{MAX_WINDOW, OutOfOrder, RequestIndex};
+use super::{apply::REMEMBERED_ENTRIES, stored::damaged};
 use crate::{
     disk::{keys, keys::CF_META, rocks, rocks::cf},
     types::command::{Applied, Outcome},
@@ -267,7 +266,7 @@ mod tests {
     use proptest::{collection::vec, prelude::*};
 
     use super::*;
-    use crate::disk::state::{apply::is_forgotten, without_wal};
+    use crate::disk::state::{apply::is_forgotten, stored::without_wal};
 
     fn id(index: u64) -> [u8; ID] {
         u128::from(index).reverse_bits().to_be_bytes()

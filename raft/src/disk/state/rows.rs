@@ -9,7 +9,7 @@
 //!   already, and what is put together from several rows under one such index could be a mix.
 //! - What a reader finds in the database is kept only if no batch that touches the row's shard was begun or ended since the reader
 //!   looked here: it could be what was there before.
-//! - After a write that failed, the shards of its rows take nothing more in: nobody can say what the database has.
+//! - After a write that failed, the shards of its rows take nothing more in: what the database holds is unknown.
 //! - At most as many bytes as [`set_cache_size`] says, as far as that can be reckoned.
 
 use std::{

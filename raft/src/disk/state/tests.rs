@@ -1,9 +1,20 @@
-use openraft::{EntryPayload, storage::RaftStateMachine};
+use std::sync::atomic::AtomicBool;
 
-use super::*;
+use openraft::{EntryPayload, storage::RaftStateMachine};
+use rocksdb::IteratorMode;
+
+use super::{
+    apply::{Change, Changes},
+    stored::{index_in, without_wal},
+    *,
+};
 use crate::{
     Options, Pace, PeerInfo, SnapshotOptions,
-    disk::{Stores, log::LogStore},
+    disk::{
+        Stores,
+        keys::{CF_KV, CURRENT_FILE, META_FORMAT},
+        log::LogStore,
+    },
     types::{
         Entry,
         command::{Command, Op},
@@ -487,7 +498,7 @@ async fn a_row_is_never_behind_the_database_nor_ahead_of_it() {
             std::thread::spawn(move || {
                 let live = state.generation().unwrap();
                 let database = || {
-                    let stored = super::stored(&live.db, CF_KV, b"a").unwrap();
+                    let stored = stored::stored(&live.db, CF_KV, b"a").unwrap();
                     index_in(stored.as_deref()).unwrap().unwrap_or(0)
                 };
                 while !stop.load(Ordering::Relaxed) {

@@ -1,7 +1,7 @@
 //! Chooses the target of a leadership transfer, whether requested or autopilot's own.
 //!
 //! Invariants
-//! - A node that is marked ineligible is never chosen, except by a leader that stops and has nobody else.
+//! - A node that is marked ineligible is never chosen, except by a leader that stops and has no other voter to choose.
 //! - Leadership never goes from a newer version to an older one unless an operator names the node, or there is no other.
 
 use super::{View, newer, upgrade::version_of};

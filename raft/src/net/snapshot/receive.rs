@@ -432,7 +432,12 @@ fn write_files(
 }
 
 async fn write_file(dir: &Path, file: &File, chunks: &mut mpsc::Receiver<Chunk>) -> io::Result<()> {
-    let wrong = |what: &str| io::Error::other(format!("file {}: {what}", file.name));
+    let wrong = |problem: &'static str| {
+        io::Error::other(PeerError::BadFile {
+            name: file.name.clone(),
+            problem,
+        })
+    };
     let mut to = fs::File::create_new(dir.join(&file.name))?;
     let (mut crc, mut left) = (0, file.size);
     loop {

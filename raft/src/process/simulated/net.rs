@@ -175,7 +175,7 @@ impl TcpStream {
         Ok(())
     }
 
-    /// Does not wait: the server peeks to turn silent strangers away, and there are none here.
+    /// Does not wait: the server peeks to turn silent clients away, and there are none here.
     pub(crate) async fn peek(&self, _: &mut [u8]) -> io::Result<usize> {
         Ok(0)
     }

@@ -30,8 +30,8 @@ use crate::{
         Health, HsmConfig, HsmError,
         conn::unavailable,
         crypto::KeyShape,
-        figures,
         local::QUEUE,
+        metrics,
         shared::{lock, stopping},
     },
     secret::{SecretBytes, SecretString},
@@ -107,7 +107,7 @@ impl Link {
             Err(mpsc::RecvTimeoutError::Disconnected) => Err(lost()),
         };
         lock(&self.state).waiting.remove(&id);
-        figures::called(began.elapsed(), &outcome);
+        metrics::called(began.elapsed(), &outcome);
         outcome
     }
 
@@ -121,7 +121,7 @@ impl Link {
 
     /// Keeps a helper running until [`Link::stop`].
     pub(super) fn supervise(&self, helper: &Helper, pin: &SecretString) {
-        let restarts = figures::helper_restarts();
+        let restarts = metrics::helper_restarts();
         let mut pause = FIRST_PAUSE;
         while !lock(&self.state).stop {
             let began = Instant::now();

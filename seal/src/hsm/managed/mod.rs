@@ -389,7 +389,7 @@ impl ManagedKeys {
 /// [`guard::reset`] for all guards of a library; `false`: it has none.
 ///
 /// # Errors
-/// When one cannot be replaced, or a login is under way.
+/// When one cannot be replaced, or a login is in progress.
 pub fn reset_guards(library: &Library) -> io::Result<bool> {
     if !library.guards.try_exists()? {
         return Ok(false);

@@ -1,6 +1,6 @@
-//! `oidc/provider/…/authorize`, `token`, `userinfo`: how somebody logs in to a program (OpenID Connect Core 1.0, code flow; RFC 7636).
+//! `oidc/provider/…/authorize`, `token`, `userinfo`: how a user logs in to a program (OpenID Connect Core 1.0, code flow; RFC 7636).
 //!
-//! 1. Somebody who has a token here has a code made for the program (`authorize`). A page in their browser does so.
+//! 1. A user who has a token here has a code made for the program (`authorize`). A page in their browser does so.
 //! 2. The browser takes the code to the program, which shows it with its own secret (`token`), and is told who they are.
 //! 3. With the access token that comes with it the program can ask again (`userinfo`).
 //!

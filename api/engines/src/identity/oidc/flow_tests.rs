@@ -1,4 +1,4 @@
-//! Somebody logs in to a program, as programs go about it.
+//! A user logs in to a program, as programs go about it.
 
 use base64::{
     Engine as _,

@@ -55,7 +55,7 @@ pub(crate) struct Wanted {
     template: Option<String>,
     /// How long tokens are valid: a day if nothing is said, and no longer than the key is known.
     ttl: Option<Seconds>,
-    /// The audience of tokens; made up if nothing is said.
+    /// The audience of tokens; generated if none is given.
     client_id: Option<String>,
 }
 

@@ -1,5 +1,5 @@
 //! What a role's tokens say besides the usual: a JSON object with places (`{{identity.entity.name}}`) for what is known of an entity.
-//! Values go in as JSON, so that nothing that somebody is called can change what else is said.
+//! Values go in as JSON, so that no name or metadata of an entity, alias or group can change the other claims.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Failure, duration, fields::Texts};

@@ -27,7 +27,7 @@ struct Login {
     userinfo: Value,
     /// Codes are good for one exchange.
     is_used: bool,
-    /// A device's login is under way.
+    /// A device's login is in progress.
     is_pending: bool,
 }
 

@@ -81,12 +81,12 @@ pub(crate) fn add(counter: &AtomicU64, amount: u64) {
     counter.fetch_add(amount, Relaxed);
 }
 
-/// Sets a figure.
-pub(crate) fn set(figure: &AtomicU64, value: u64) {
-    figure.store(value, Relaxed);
+/// Sets a gauge.
+pub(crate) fn set(gauge: &AtomicU64, value: u64) {
+    gauge.store(value, Relaxed);
 }
 
 /// Sets a time, in microseconds.
-pub(crate) fn set_time(figure: &AtomicU64, time: Duration) {
-    set(figure, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+pub(crate) fn set_time(gauge: &AtomicU64, time: Duration) {
+    set(gauge, u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
 }

@@ -1,7 +1,7 @@
 //! The finished snapshots on this disk: the newest is kept.
 //!
 //! In: finished directories. Out: the newest, with a guard: a directory goes when it is not the newest any more
-//! *and* nobody streams or links it.
+//! *and* no task streams or links it.
 //!
 //! Invariants
 //! - A directory with a final name is whole: it was synced under another name before it was renamed.

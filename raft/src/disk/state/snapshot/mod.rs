@@ -34,8 +34,10 @@ pub(crate) use self::{
     kept::{Kept, Snapshots},
 };
 use super::{
-    Generation, Position, State, flush, generation_dir, generations, helpers::Helpers,
-    read_position, set_current, without_wal,
+    State,
+    generation::{Generation, generation_dir, generations, set_current},
+    helpers::Helpers,
+    stored::{Position, flush, read_position, without_wal},
 };
 use crate::{
     disk::{

@@ -6,14 +6,14 @@ use metrics::{Counter, Histogram, counter, describe_counter, describe_histogram,
 
 use super::error::HsmError;
 
-struct Figures {
+struct Metrics {
     time: Histogram,
     answered: Counter,
     rejected: Counter,
     failed: Counter,
 }
 
-static FIGURES: LazyLock<Figures> = LazyLock::new(|| {
+static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
     describe_histogram!(
         "strongroom.hsm_call_seconds",
         "Time that the HSM takes for a call, all attempts included"
@@ -23,7 +23,7 @@ static FIGURES: LazyLock<Figures> = LazyLock::new(|| {
         "Calls into the HSM, by outcome; `rejected` is about what it was given, `failed` about itself"
     );
     let outcome = |name: &'static str| counter!("strongroom.hsm_calls_total", "outcome" => name);
-    Figures {
+    Metrics {
         time: histogram!("strongroom.hsm_call_seconds"),
         answered: outcome("answered"),
         rejected: outcome("rejected"),
@@ -33,11 +33,11 @@ static FIGURES: LazyLock<Figures> = LazyLock::new(|| {
 
 /// A call has ended.
 pub(super) fn called<T>(took: Duration, outcome: &Result<T, HsmError>) {
-    FIGURES.time.record(took.as_secs_f64());
+    METRICS.time.record(took.as_secs_f64());
     match outcome {
-        Ok(_) => FIGURES.answered.increment(1),
-        Err(HsmError::Rejected) => FIGURES.rejected.increment(1),
-        Err(_) => FIGURES.failed.increment(1),
+        Ok(_) => METRICS.answered.increment(1),
+        Err(HsmError::Rejected) => METRICS.rejected.increment(1),
+        Err(_) => METRICS.failed.increment(1),
     }
 }
 

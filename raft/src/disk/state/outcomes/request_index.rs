@@ -6,7 +6,7 @@
 //! Invariants
 //! - Every command with the id that is within the window is among the candidates. So is another one now and then (for three of a
 //!   million ids): the caller compares whole ids.
-//! - The hash has a random key: nobody can choose ids that fill one bucket.
+//! - The hash has a random key: no client can choose ids that fill one bucket.
 
 use std::{
     hash::{BuildHasher as _, RandomState},

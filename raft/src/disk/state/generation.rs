@@ -1,0 +1,153 @@
+//! A generation: one database with what is known of it in memory, and the directories that generations lie in.
+//!
+//! Invariant: `CURRENT` names the live one, and is replaced atomically; any other that a start finds is a leftover, and is removed.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use rocksdb::{DB, IteratorMode};
+
+use super::{
+    apply::Changes,
+    outcomes::{self, Outcomes},
+    rows::{Look, Row, Rows, Ticket},
+    stored::{Position, index_of, split_value, stored},
+};
+use crate::{
+    disk::{
+        identity::write_atomically,
+        keys::{self, CURRENT_FILE},
+        rocks::cf,
+    },
+    process::lock,
+    types::{command::Applied, error::OpenError},
+};
+
+/// One database directory; a snapshot replaces it as a whole.
+pub(super) struct Generation {
+    pub(super) number: u64,
+    pub(super) db: Arc<DB>,
+    /// As in [`Position::restored`], for readers.
+    pub(super) restores: AtomicU64,
+    /// The family that is not live holds leftovers of a restore, or the data that one has replaced.
+    pub(super) leftovers: AtomicBool,
+    outcomes: Mutex<Outcomes>,
+    pub(super) rows: Rows,
+}
+
+impl Generation {
+    pub(super) fn new(number: u64, db: Arc<DB>, position: &Position) -> io::Result<Self> {
+        let family = cf(&db, keys::staging(position.restored.0))?;
+        let leftovers = position.staging.is_none()
+            && db.iterator_cf(family, IteratorMode::Start).next().is_some();
+        let outcomes = Outcomes::open(&db, index_of(position))?;
+        Ok(Self {
+            number,
+            db,
+            restores: position.restored.0.into(),
+            leftovers: leftovers.into(),
+            outcomes: Mutex::new(outcomes),
+            rows: Rows::default(),
+        })
+    }
+
+    /// After `changes` are written.
+    pub(super) fn remember(&self, changes: &Changes) -> io::Result<()> {
+        let mut outcomes = lock(&self.outcomes);
+        for (request, applied) in changes.remembered_requests() {
+            outcomes.remember(request, applied.index)?;
+        }
+        Ok(())
+    }
+
+    /// What repetitions of a request get; it may be due to be forgotten. Without a lock while the disk is read.
+    pub(super) fn remembered(&self, request: &[u8; 16]) -> io::Result<Option<Applied>> {
+        let candidates = lock(&self.outcomes).find(request)?;
+        outcomes::get(&self.db, request, &candidates)
+    }
+
+    /// The row under `key`. `family`: the live one.
+    pub(super) fn get(&self, family: &'static str, key: &[u8]) -> io::Result<Row> {
+        match self.rows.get(key) {
+            Look::Here(row) => Ok(row),
+            Look::Elsewhere(ticket) => self.look_up(family, key, &ticket, |row| {
+                row.map(|(mod_index, value)| (mod_index, Bytes::copy_from_slice(value)))
+            }),
+        }
+    }
+
+    /// Log index of the last write of `key`. `family`: the live one.
+    pub(super) fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
+        match self.rows.mod_index(key) {
+            Look::Here(index) => Ok(index),
+            Look::Elsewhere(ticket) => {
+                self.look_up(family, key, &ticket, |row| row.map(|(index, _)| index))
+            }
+        }
+    }
+
+    /// What the database has, which is kept if `ticket` allows. Without a lock, as the disk may hang.
+    fn look_up<T>(
+        &self,
+        family: &'static str,
+        key: &[u8],
+        ticket: &Ticket,
+        take: impl FnOnce(Option<(u64, &[u8])>) -> T,
+    ) -> io::Result<T> {
+        let stored = stored(&self.db, family, key)?;
+        let row = stored.as_deref().map(split_value).transpose()?;
+        // A restore that came meanwhile has made the other family the live one.
+        let is_live = || keys::live(self.restores.load(Ordering::Acquire)) == family;
+        self.rows.keep(key, ticket, row, is_live);
+        Ok(take(row))
+    }
+}
+
+/// Number of the live generation; `None`: there is none yet.
+pub(crate) fn current_generation(dir: &Path) -> Result<Option<u64>, OpenError> {
+    let path = dir.join(CURRENT_FILE);
+    let text = match std::fs::read_to_string(&path) {
+        Ok(text) => text,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(OpenError::Read { path, source }),
+    };
+    text.trim_end()
+        .strip_prefix("gen-")
+        .and_then(|number| number.parse().ok())
+        .map(Some)
+        .ok_or(OpenError::Damaged {
+            path,
+            why: "it names no generation".to_owned(),
+        })
+}
+
+/// Directory of generation `number`.
+pub(crate) fn generation_dir(dir: &Path, number: u64) -> PathBuf {
+    dir.join(format!("gen-{number}"))
+}
+
+/// Numbers of all generations in `dir`.
+pub(super) fn generations(dir: &Path) -> io::Result<Vec<u64>> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let number = name.to_str().and_then(|name| name.strip_prefix("gen-"));
+        found.extend(number.and_then(|number| number.parse::<u64>().ok()));
+    }
+    Ok(found)
+}
+
+/// The commit point of a change of generation.
+pub(super) fn set_current(dir: &Path, number: u64) -> io::Result<()> {
+    write_atomically(
+        &dir.join(CURRENT_FILE),
+        format!("gen-{number}\n").as_bytes(),
+    )
+}
