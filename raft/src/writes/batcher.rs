@@ -355,7 +355,7 @@ mod tests {
         }
 
         fn sync(&self) {
-            self.durable.send_modify(|progress| progress.batches += 1);
+            self.durable.send_modify(|progress| progress.durable += 1);
         }
     }
 

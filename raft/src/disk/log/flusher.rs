@@ -46,7 +46,7 @@ pub(super) type Persist = Box<dyn FnMut(&[Entry], &Summary) -> Result<(), String
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// Every change up to this number is on disk.
-    pub(crate) batches: u64,
+    pub(crate) durable: u64,
     /// Set once, for ever, when a write or a sync failed.
     pub(crate) failed: Option<String>,
 }
@@ -138,7 +138,7 @@ impl Flusher {
             }),
             wake: driver::Wake::new(),
             progress: watch::Sender::new(Progress {
-                batches: durable.number,
+                durable: durable.number,
                 failed: None,
             }),
         });
@@ -156,7 +156,7 @@ impl Flusher {
         })
     }
 
-    /// Queues one change, which appends `entries` and leaves the log as `after` says.
+    /// Queues one change, which appends `entries` and leaves the log as `after` says; only the `waiter`, if `after` is as it was.
     ///
     /// # Errors
     /// When nothing is written any more; `waiter` is not told then.
@@ -183,24 +183,20 @@ impl Flusher {
         Ok(())
     }
 
-    /// Gets a result once everything that has come before is durable.
-    pub(crate) fn sync(&self) -> oneshot::Receiver<io::Result<()>> {
-        let (tx, rx) = oneshot::channel();
-        let mut queue = lock(&self.shared.queue);
-        if queue.stop {
-            drop(queue);
-            Waiter::Sync(tx).complete(Err(self.stopped()));
-            return rx;
-        }
-        queue.waiters.push(Waiter::Sync(tx));
-        drop(queue);
-        self.shared.wake.notify_one();
-        rx
+    fn stopped(&self) -> io::Error {
+        self.check().err().unwrap_or_else(closed)
     }
 
-    fn stopped(&self) -> io::Error {
-        let failed = self.shared.progress.borrow().failed.clone();
-        io::Error::other(failed.unwrap_or_else(|| "the log is closed".to_owned()))
+    /// Fails if a write or a sync has.
+    pub(super) fn check(&self) -> io::Result<()> {
+        outcome(self.shared.progress.borrow().failed.as_deref())
+    }
+
+    /// Returns once `is_reached`, which is asked again after every round; or fails as [`Flusher::check`].
+    pub(super) async fn wait(&self, is_reached: impl Fn(&Progress) -> bool) -> io::Result<()> {
+        let mut progress = self.progress();
+        let progress = progress.wait_for(|now| now.failed.is_some() || is_reached(now));
+        outcome(progress.await.map_err(|_| closed())?.failed.as_deref())
     }
 
     /// Bytes that are not being written yet.
@@ -267,10 +263,10 @@ impl Worker {
             return true;
         }
         self.times.begin();
-        let outcome = (self.persist)(entries.as_slice(), &after);
+        let persisted = (self.persist)(entries.as_slice(), &after);
         let took = began.elapsed();
         self.times.end(took);
-        if let Err(why) = outcome {
+        if let Err(why) = persisted {
             shared.fail(&why, waiters);
             return false;
         }
@@ -287,7 +283,7 @@ impl Worker {
         shared.progress.send_modify(|p| {
             failed.clone_from(&p.failed);
             if failed.is_none() {
-                p.batches = p.batches.max(after.number);
+                p.durable = p.durable.max(after.number);
             }
         });
         complete_all(waiters, failed.as_deref());
@@ -297,11 +293,16 @@ impl Worker {
 
 fn complete_all(waiters: Vec<Waiter>, failed: Option<&str>) {
     for waiter in waiters {
-        waiter.complete(match failed {
-            None => Ok(()),
-            Some(why) => Err(io::Error::other(why.to_owned())),
-        });
+        waiter.complete(outcome(failed));
     }
+}
+
+fn outcome(failed: Option<&str>) -> io::Result<()> {
+    failed.map_or(Ok(()), |why| Err(io::Error::other(why)))
+}
+
+pub(super) fn closed() -> io::Error {
+    io::Error::other("the log is closed")
 }
 
 #[cfg(test)]
@@ -311,7 +312,7 @@ mod tests {
     use super::*;
 
     fn start(dir: &std::path::Path, persist: Persist) -> Flusher {
-        let (witness, _) = Witness::open(dir).unwrap();
+        let witness = Witness::open(dir, 0).unwrap();
         Flusher::start(persist, witness, Summary::default(), Arc::default()).unwrap()
     }
 
@@ -348,18 +349,18 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let mut later: Vec<_> = (2..10).map(|number| change(&flusher, number)).collect();
-        later.push(flusher.sync());
+        // No change, only a waiter.
+        later.push(change(&flusher, 9));
         syncs.send(Ok(())).unwrap();
         first.await.unwrap().unwrap();
-        assert_eq!(flusher.progress().borrow().batches, 1);
+        assert_eq!(flusher.progress().borrow().durable, 1);
         assert!(later.iter_mut().all(|waiter| waiter.try_recv().is_err()));
         syncs.send(Ok(())).unwrap();
         for waiter in later {
             waiter.await.unwrap().unwrap();
         }
-        assert_eq!(flusher.progress().borrow().batches, 9);
-        let (_, said) = Witness::open(dir.path()).unwrap();
-        assert_eq!(said, super::super::witness::Testimony::AtLeast(9));
+        assert_eq!(flusher.progress().borrow().durable, 9);
+        assert!(Witness::open(dir.path(), 9).is_ok() && Witness::open(dir.path(), 8).is_err());
         drop(syncs);
     }
 
@@ -369,10 +370,10 @@ mod tests {
         let flusher = start(dir.path(), Box::new(|_, _| Ok(())));
         flusher.write(numbered(1), None, &[]).unwrap();
         let mut progress = flusher.progress();
-        progress.wait_for(|p| p.batches == 1).await.unwrap();
+        progress.wait_for(|p| p.durable == 1).await.unwrap();
         flusher.write(numbered(2), None, &[]).unwrap();
         flusher.stop();
-        assert_eq!(progress.borrow().batches, 2);
+        assert_eq!(progress.borrow().durable, 2);
     }
 
     #[tokio::test]
@@ -386,8 +387,8 @@ mod tests {
         assert!(failed.contains("panicked"), "{failed}");
         // Taken by the thread or not, whoever waits is told.
         assert!(!matches!(waiting.await, Ok(Ok(()))));
-        assert!(flusher.sync().await.unwrap().is_err());
-        assert!(change(&flusher, 2).await.is_err());
+        assert!(flusher.wait(|_| false).await.is_err());
+        assert!(!matches!(change(&flusher, 2).await, Ok(Ok(()))));
         flusher.stop();
     }
 
@@ -407,14 +408,13 @@ mod tests {
             .await
             .unwrap()
             .clone();
-        assert_eq!(seen.batches, 0);
+        assert_eq!(seen.durable, 0);
         assert!(seen.failed.unwrap().contains("no such luck"));
-        assert!(flusher.sync().await.unwrap().is_err());
+        assert!(flusher.check().is_err() && flusher.wait(|_| true).await.is_err());
         assert!(change(&flusher, 2).await.is_err());
-        assert_eq!(flusher.progress().borrow().batches, 0);
-        let (_, said) = Witness::open(dir.path()).unwrap();
-        assert_eq!(said, super::super::witness::Testimony::None);
+        assert_eq!(flusher.progress().borrow().durable, 0);
+        assert!(Witness::open(dir.path(), 0).is_ok());
         flusher.stop();
-        assert!(flusher.sync().await.unwrap().is_err());
+        assert!(change(&flusher, 0).await.is_err());
     }
 }

@@ -38,7 +38,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::flusher::Progress;
 use self::{
-    flusher::{Flusher, Waiter},
+    flusher::{Flusher, Waiter, closed},
     record::{Head, Summary},
     recover::{Recovered, recover},
     segments::{Appender, Segments},
@@ -178,8 +178,7 @@ impl LogStore {
         });
         identity.check_owns(path, &last.owner)?;
         let now = last.summary();
-        let (witness, said) = Witness::open(path).map_err(read)?;
-        said.check(path, now.number)?;
+        let witness = Witness::open(path, now.number)?;
         if let Some(unused) = unused {
             std::fs::remove_file(segments.path(unused)).map_err(read)?;
         }
@@ -228,7 +227,7 @@ impl LogStore {
     /// The leader has shown that entry `index`, which this node had acknowledged to it, is not there any more. Nothing is
     /// written behind that, the node ends, and does not start on these data again: its vote would count for what it has lost.
     pub(crate) fn set_back(&self, index: u64) {
-        if self.0.flusher.progress().borrow().failed.is_some() {
+        if self.0.flusher.check().is_err() {
             return;
         }
         let why = format!(
@@ -257,24 +256,23 @@ impl LogStore {
     /// # Errors
     /// When a sync has failed.
     pub(crate) async fn barrier(&self) -> io::Result<()> {
-        let synced = {
+        let (tx, synced) = oneshot::channel();
+        {
             let writer = self.writer()?;
-            let durable = self.0.flusher.progress().borrow().batches;
-            (durable < writer.now.number).then(|| self.0.flusher.sync())
-        };
-        match synced {
-            None => Ok(()),
-            Some(synced) => synced
-                .await
-                .map_err(|_| io::Error::other("the log was closed"))?,
+            if self.progress().borrow().durable >= writer.now.number {
+                return Ok(());
+            }
+            let waiter = Some(Waiter::Sync(tx));
+            self.0.flusher.write(writer.now, waiter, &[])?;
         }
+        synced.await.map_err(|_| closed())?
     }
 
     /// Id of the entry at `index`, if the log has it. Blocks.
     pub(crate) fn id_at(&self, index: u64) -> io::Result<Option<LogId>> {
         let in_memory = {
             let writer = lock(&self.0.writer);
-            if index < writer.first || writer.now.last.is_none_or(|last| last.index < index) {
+            if !(writer.first..writer.now.indexes().end).contains(&index) {
                 return Ok(None);
             }
             writer.tail.read(index, index + 1, 0)
@@ -314,36 +312,19 @@ impl LogStore {
         lock(&self.0.writer).now.vote
     }
 
-    fn bounds(&self) -> (Option<LogId>, Option<LogId>) {
-        let writer = lock(&self.0.writer);
-        (writer.now.purged, writer.now.last)
-    }
-
     /// The writer, unless a write or a sync has failed: what is written behind that could only mislead.
     fn writer(&self) -> io::Result<MutexGuard<'_, Writer>> {
-        let failed = self.0.flusher.progress().borrow().failed.clone();
-        match failed {
-            Some(why) => Err(io::Error::other(why)),
-            None => Ok(lock(&self.0.writer)),
-        }
+        self.0.flusher.check()?;
+        Ok(lock(&self.0.writer))
     }
 
     /// Returns once there is room for more that is to be written.
     async fn room(&self) -> io::Result<()> {
-        if self.0.flusher.queued() <= QUEUED_BYTES {
+        let flusher = &self.0.flusher;
+        if flusher.queued() <= QUEUED_BYTES {
             return Ok(());
         }
-        // Looks again after every round.
-        let roomy = |progress: &Progress| {
-            progress.failed.is_some() || self.0.flusher.queued() <= QUEUED_BYTES
-        };
-        let mut progress = self.0.flusher.progress();
-        let roomy = progress.wait_for(roomy).await;
-        let failed = roomy
-            .map_err(|_| io::Error::other("the log is closed"))?
-            .failed
-            .clone();
-        failed.map_or(Ok(()), |why| Err(io::Error::other(why)))
+        flusher.wait(|_| flusher.queued() <= QUEUED_BYTES).await
     }
 
     fn append(
@@ -353,7 +334,7 @@ impl LogStore {
     ) -> io::Result<()> {
         // The log's size is what it takes of the disk.
         let mut overhead = std::mem::take(&mut lock(&self.0.segments.files).overhead);
-        let durable = self.0.flusher.progress().borrow().batches;
+        let durable = self.0.flusher.progress().borrow().durable;
         let mut writer = self.writer()?;
         let waiter = Some(Waiter::Append(callback));
         let was_empty = writer.now.last == writer.now.purged;
@@ -378,36 +359,22 @@ impl LogStore {
 
     /// Keeps few entries in memory until more are appended; who needs others reads them from the disk.
     pub(crate) fn release_memory(&self) {
-        let durable = self.0.flusher.progress().borrow().batches;
+        let durable = self.0.flusher.progress().borrow().durable;
         lock(&self.0.writer).settle(durable, QUIET_TAIL_BYTES);
     }
 
-    fn save_vote(&self, vote: &Vote) -> io::Result<oneshot::Receiver<io::Result<()>>> {
-        let (tx, synced) = oneshot::channel();
-        let mut writer = self.writer()?;
-        let waiter = Some(Waiter::Sync(tx));
-        let mut then = writer.now;
-        then.vote = Some(*vote);
-        writer.write(&self.0.flusher, waiter, then, &[])?;
-        Ok(synced)
-    }
-
-    fn save_committed(&self, committed: Option<&LogId>) -> io::Result<()> {
+    /// Queues a change that appends and removes nothing.
+    fn update(&self, waiter: Option<Waiter>, change: impl FnOnce(&mut Summary)) -> io::Result<()> {
         let mut writer = self.writer()?;
         let mut then = writer.now;
-        then.committed = committed.copied();
-        writer.write(&self.0.flusher, None, then, &[])
-    }
-
-    fn committed(&self) -> Option<LogId> {
-        lock(&self.0.writer).now.committed
+        change(&mut then);
+        writer.write(&self.0.flusher, waiter, then, &[])
     }
 
     fn truncate_after(&self, last: Option<LogId>) -> io::Result<()> {
         let mut writer = self.writer()?;
         let next = last.map_or(0, |id| id.index + 1);
-        let end = writer.now.last.map_or(0, |id| id.index + 1);
-        if next >= end {
+        if next >= writer.now.indexes().end {
             return Ok(());
         }
         let mut then = writer.now;
@@ -430,8 +397,7 @@ impl LogStore {
 
     pub(crate) fn purge(&self, upto: LogId) -> io::Result<()> {
         let mut writer = self.writer()?;
-        let first = writer.now.purged.map_or(0, |id| id.index + 1);
-        if upto.index < first {
+        if upto.index < writer.now.indexes().start {
             return Ok(());
         }
         let mut then = writer.now;
@@ -487,7 +453,7 @@ impl LogStore {
             let (indexes, removals) = {
                 let writer = lock(&self.0.writer);
                 let start = start.max(writer.first);
-                let end = end.min(writer.now.last.map_or(0, |id| id.index + 1));
+                let end = end.min(writer.now.indexes().end);
                 if start >= end {
                     return Ok(Vec::new());
                 }
@@ -513,20 +479,12 @@ impl LogStore {
     /// # Errors
     /// When a sync has failed.
     pub(crate) async fn wait_durable(&self, index: u64) -> io::Result<()> {
-        let mut progress = self.0.flusher.progress();
         let wanted = {
             let writer = lock(&self.0.writer);
             let append = writer.pending.iter().find(|(last, _)| *last >= index);
-            append.map_or(0, |(_, batch)| *batch)
+            append.map_or(0, |(_, number)| *number)
         };
-        let reached = progress
-            .wait_for(|p| p.batches >= wanted || p.failed.is_some())
-            .await
-            .map_err(|_| io::Error::other("the log is closed"))?;
-        match &reached.failed {
-            Some(why) => Err(io::Error::other(why.clone())),
-            None => Ok(()),
-        }
+        self.0.flusher.wait(|now| now.durable >= wanted).await
     }
 
     /// How long syncs take.

@@ -6,15 +6,19 @@ use std::{
     ops::{Bound, RangeBounds, RangeInclusive},
 };
 
-use futures_util::{Stream, stream};
+use futures_util::{Stream, TryStreamExt as _, stream};
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
+use tokio::sync::oneshot;
 
-use super::{CHUNK_BYTES, LogStore};
+use super::{
+    CHUNK_BYTES, LogStore,
+    flusher::{Waiter, closed},
+};
 use crate::{
-    process::runtime::spawn_blocking,
+    process::{lock, runtime::spawn_blocking},
     types::{Entry, LogId, TypeConfig, Vote},
 };
 
@@ -76,28 +80,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (start, end) = bounds(&range);
-        let state = (self.clone(), start, Vec::new().into_iter());
-        Box::pin(stream::unfold(
-            Some(state),
-            move |state: Option<(Self, u64, std::vec::IntoIter<Entry>)>| async move {
-                let (log, next, mut chunk) = state?;
-                if let Some(entry) = chunk.next() {
-                    return Some((Ok(entry), Some((log, next, chunk))));
-                }
-                if next >= end {
-                    return None;
-                }
-                match log.read(next, end, CHUNK_BYTES).await {
-                    Ok(entries) => {
-                        let after = entries.last()?.log_id.index + 1;
-                        let mut chunk = entries.into_iter();
-                        let entry = chunk.next()?;
-                        Some((Ok(entry), Some((log, after, chunk))))
-                    }
-                    Err(error) => Some((Err(error), None)),
-                }
-            },
-        ))
+        let chunks = stream::try_unfold((self.clone(), start), move |(log, next)| async move {
+            let entries = log.read(next, end, CHUNK_BYTES).await?;
+            let rest = entries.last().map(|last| (log, last.log_id.index + 1));
+            io::Result::Ok(rest.map(|rest| (stream::iter(entries.into_iter().map(Ok)), rest)))
+        });
+        Box::pin(chunks.try_flatten())
     }
 }
 
@@ -105,10 +93,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {
-        let (last_purged_log_id, last_log_id) = self.bounds();
+        let now = lock(&self.0.writer).now;
         Ok(LogState {
-            last_purged_log_id,
-            last_log_id,
+            last_purged_log_id: now.purged,
+            last_log_id: now.last,
         })
     }
 
@@ -117,18 +105,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let synced = Self::save_vote(self, vote)?;
-        synced
-            .await
-            .map_err(|_| io::Error::other("the log was closed"))?
+        let (tx, synced) = oneshot::channel();
+        self.update(Some(Waiter::Sync(tx)), |then| then.vote = Some(*vote))?;
+        synced.await.map_err(|_| closed())?
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
-        Self::save_committed(self, committed.as_ref())
+        self.update(None, |then| then.committed = committed)
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
-        Ok(self.committed())
+        Ok(lock(&self.0.writer).now.committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>

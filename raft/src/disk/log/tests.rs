@@ -4,7 +4,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use openraft::storage::{RaftLogReader, RaftLogStorage, RaftLogStorageExt};
 
 use openraft::EntryPayload;
@@ -117,19 +117,19 @@ async fn reads_are_the_same_from_memory_and_from_disk() {
 }
 
 #[tokio::test]
-async fn an_entry_is_durable_when_its_own_batch_is() {
+async fn an_entry_is_durable_when_its_own_change_is() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
     // Nothing appended: nothing to wait for.
     log.wait_durable(5).await.unwrap();
     log.blocking_append([entry(0), entry(1)]).await.unwrap();
     log.wait_durable(1).await.unwrap();
-    let before = log.progress().borrow().batches;
+    let before = log.progress().borrow().durable;
     RaftLogStorage::append(&mut log, [entry(2)], IOFlushed::noop())
         .await
         .unwrap();
     log.wait_durable(2).await.unwrap();
-    assert!(log.progress().borrow().batches > before);
+    assert!(log.progress().borrow().durable > before);
     log.close();
     assert!(
         RaftLogStorage::append(&mut log, [entry(3)], IOFlushed::noop())
@@ -245,7 +245,7 @@ async fn what_is_not_written_yet_is_read_as_if_it_were() {
     assert_eq!(before.len(), 6);
     let mut vote = vote();
     vote.leader_id.term = 6;
-    drop(LogStore::save_vote(&log, &vote).unwrap());
+    assert!(log.save_vote(&vote).now_or_never().is_none());
     drop(permit);
     log.close();
     let mut log = open(dir.path()).unwrap();
@@ -261,7 +261,7 @@ async fn what_is_not_written_yet_is_read_as_if_it_were() {
 async fn a_disk_that_hangs_fills_memory_up_to_a_bound() {
     let dir = tempfile::tempdir().unwrap();
     let (log, permit) = stuck(dir.path());
-    drop(LogStore::save_vote(&log, &vote()).unwrap());
+    assert!(log.clone().save_vote(&vote()).now_or_never().is_none());
     let filling = tokio::spawn({
         let mut log = log.clone();
         async move {
@@ -296,6 +296,12 @@ async fn a_disk_that_hangs_fills_memory_up_to_a_bound() {
     log.close();
     let mut log = open(dir.path()).unwrap();
     assert_eq!(log.try_get_log_entries(0..99).await.unwrap().len(), 61);
+    // In many chunks.
+    let streamed = log.entries_stream(3..50).await;
+    let indexes = streamed
+        .map_ok(|entry| entry.log_id.index)
+        .try_collect::<Vec<_>>();
+    assert_eq!(indexes.await.unwrap(), (3..50).collect::<Vec<_>>());
     log.close();
 }
 
@@ -543,13 +549,13 @@ async fn compare_with_a_list(steps: Vec<(u8, u64)>) {
             }
             6 | 7 => log.barrier().await.unwrap(),
             _ => {
-                let bounds = log.bounds();
+                let bounds = (log.purged(), log.last());
                 log.close();
                 let inspected: io::Result<Vec<_>> =
                     ReadOnlyLog::open(dir.path()).unwrap().entries().collect();
                 assert_eq!(inspected.unwrap(), list);
                 log = open(dir.path()).unwrap();
-                assert_eq!(log.bounds(), bounds);
+                assert_eq!((log.purged(), log.last()), bounds);
             }
         }
         let found = log.try_get_log_entries(first + amount..).await.unwrap();
