@@ -34,7 +34,7 @@ RESTARTS = 5
 FAILOVERS = 10
 # With --scale so many times as often: two medians are compared, and they may differ by a fifth only.
 OFTEN = 5
-# With --scale there are two more clusters of Strongroom, and none of OpenBao.
+# With --scale there are two more clusters of Strongroom, with --many-keys one more, and none of OpenBao.
 SCALE_PORTS = (18300, 18400)
 
 
@@ -263,7 +263,7 @@ def load(args, cluster, node, mount, operation, connections, start=0, token=None
     """One run of wrk over the keys of a mount, with the root token if no other is given."""
     what = [token or cluster.api.token, mount, operation, str(args.keys), str(args.size), str(start)]
     before = sum(each.processor_seconds() for each in cluster.nodes)
-    result = wrk(args, node, connections, "1" if connections == 1 or operation == "fill" else "2", what)
+    result = wrk(args, node, connections, "1" if connections == 1 or operation in ("fill", "scan") else "2", what)
     spent = sum(each.processor_seconds() for each in cluster.nodes) - before
     return {**result, "processor_us": spent * 1e6 / max(result["requests"], 1)}
 
@@ -280,14 +280,21 @@ def wrk(args, node, connections, threads, what):
     return result
 
 
+def each_key(args, cluster, mount, operation):
+    """Writes ("fill") or reads ("scan") every key at least once, in order; gives the runs that it took."""
+    leader, done, results = cluster.find_leader(), 0, []
+    while done < args.keys:
+        results.append(load(args, cluster, leader, mount, operation, 64, done))
+        # The last requests of a run are not waited for: those are sent again.
+        done += results[-1]["requests"] - 64
+    return results
+
+
 def fill(args, cluster):
     """Writes every key at least once, so that each GET finds one."""
     leader = cluster.find_leader()
     for mount in cluster.mounts:
-        written = 0
-        while written < args.keys:
-            # The last requests of a run are not waited for: those are sent again.
-            written += load(args, cluster, leader, mount, "fill", 64, written)["requests"] - 64
+        each_key(args, cluster, mount, "fill")
         last = cluster.api.call("GET", f"{leader.url}/v1/{mount}/key-{args.keys:07d}")
         assert len(last["data"]["value"]) == args.size
 
@@ -523,6 +530,31 @@ def measure_scale(args, new, used, large):
         print(f"| {name} | {first:.1f} | {before:.1f} | {after:.1f} | {after / before:.2f} |")
 
 
+def measure_keys(args, few, many):
+    """Prints what a GET costs among many keys and among few, once each key was read: they are meant to fit into the cache."""
+    more = argparse.Namespace(**{**vars(args), "keys": args.many_keys})
+    many.mounts = ["plain"]
+    fill(more, many)
+    *first, last = each_key(more, many, "plain", "scan")
+    if any(result["failed"] for result in (*first, last)):
+        sys.exit("not every key could be read")
+    # The last run goes on with keys that were read already.
+    rows = {f"{more.keys:,} keys, first read, right after the writes": (many, first)} if first else {}
+    turns = [
+        [load(its_args, cluster, cluster.find_leader(), "plain", "get", 64) for its_args, cluster in ((args, few), (more, many))]
+        for _ in range(args.rounds)
+    ]
+    rows[f"{more.keys:,} keys"] = many, [other for _, other in turns]
+    rows[f"{args.keys:,} keys"] = few, [one for one, _ in turns]
+    print("| GET x64, leader | processor time, µs | failed | leader's memory at the end, MiB |\n|---|---|---|---|")
+    for name, (cluster, results) in rows.items():
+        failed, memory = sum(result["failed"] for result in results), cluster.find_leader().resident_mib()
+        print(f"| {name} | {median(results, 'processor_us'):.0f} | {failed} | {memory:.0f} |")
+    # Round by round: a shared host has quick and slow spells, and the two medians may fall into different ones.
+    ratios = sorted(other["processor_us"] / one["processor_us"] for one, other in turns)
+    print(f"\nMany keys to few, median of the rounds: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
+
+
 def profile(args, cluster):
     """Flame graphs of the leader under 64 connections; needs perf and inferno (`cargo install inferno`)."""
     args.profile.mkdir(parents=True, exist_ok=True)
@@ -672,11 +704,12 @@ def main():
     parser.add_argument("--layers", action="store_true", help="measure only what policies, versions, audit, engines and logins cost")
     parser.add_argument("--scale", action="store_true", help="measure only what a million tokens and 10,000 mounts cost")
     parser.add_argument("--tokens", type=int, default=1_000_000, help="with --scale: another number than a million")
+    parser.add_argument("--many-keys", type=int, metavar="N", help="measure only what a GET costs among so many keys, beside --keys")
     parser.add_argument("--hsm-delay", type=int, metavar="MS", help="every call of the HSM takes so much longer; see the seal-wrapped column")
     parser.add_argument("--quick", action="store_true", help="only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="also write flame graphs of the leader under load there")
     args = parser.parse_args()
-    if not (args.bao or args.train or args.scale):
+    if not (args.bao or args.train or args.scale or args.many_keys):
         parser.error("--bao is needed")
     if args.profile and not all(map(shutil.which, ("perf", "inferno-collapse-perf", "inferno-flamegraph"))):
         parser.error("--profile needs perf (package linux-perf) and inferno (`cargo install inferno`)")
@@ -691,8 +724,8 @@ def run(args):
     try:
         strongroom, tls = strongroom_cluster(args, work)
         clusters.append(strongroom)
-        if args.scale:
-            for port in SCALE_PORTS:
+        if args.scale or args.many_keys:
+            for port in SCALE_PORTS if args.scale else SCALE_PORTS[:1]:
                 (work / str(port)).mkdir()
                 clusters.append(strongroom_cluster(args, work / str(port), port)[0])
         elif not args.train:
@@ -707,6 +740,9 @@ def run(args):
             return
         if args.scale:
             measure_scale(args, *clusters)
+            return
+        if args.many_keys:
+            measure_keys(args, *clusters)
             return
         if args.layers:
             print_layers(measure_layers(args, strongroom, bao, work))

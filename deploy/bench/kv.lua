@@ -1,6 +1,6 @@
 -- One worker of the benchmark: PUT or GET over a fixed set of keys, or one request again and again, through wrk.
--- Arguments: token, mount, "fill", "put" or "get", number of keys, bytes of a value, keys filled so far. "fill" writes the
--- keys in order behind those. Or: token, path, "post", the body. Prints one line of JSON at the end.
+-- Arguments: token, mount, "fill", "scan", "put" or "get", number of keys, bytes of a value, keys done so far. "fill" writes the
+-- keys in order behind those, "scan" reads them. Or: token, path, "post", the body. Prints one line of JSON at the end.
 
 -- Keys up to this number have their requests made once, at the start: the load and the servers share this machine.
 local MADE = 10000
@@ -31,7 +31,7 @@ function init(args)
   end
   math.randomseed(os.time() + number * 7919)
   -- The workers of one run start at different keys, or they would all write the same one.
-  n = operation == "fill" and tonumber(args[6]) or math.random(keys)
+  n = (operation == "fill" or operation == "scan") and tonumber(args[6]) or math.random(keys)
 end
 
 local function make(key)
@@ -39,7 +39,7 @@ local function make(key)
     return wrk.format("POST", "/v1/" .. mount, nil, body)
   end
   local path = string.format("/v1/%s/key-%07d", mount, key)
-  if operation == "get" then
+  if operation == "get" or operation == "scan" then
     return wrk.format("GET", path)
   end
   return wrk.format("PUT", path, nil, body)
