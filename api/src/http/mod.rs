@@ -14,6 +14,7 @@ mod certificate;
 pub(crate) mod client;
 mod cross_origin;
 pub mod error;
+mod form;
 mod here;
 pub(crate) mod in_flight;
 mod limits;

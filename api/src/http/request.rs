@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 use strongroom_engines::identity::Shown;
 use strongroom_kit::{Fields, Operation, duration};
 
-use super::{Label, certificate::Certificates, client::ClientAddr, error::ApiError};
+use super::{Label, certificate::Certificates, client::ClientAddr, error::ApiError, form};
 use crate::{namespaces, request_id::RequestId, token::Remembered};
 
 /// Strings (keys and values) a body may hold; more is an attempt to make parsing expensive.
@@ -242,24 +242,7 @@ fn is_unprintable(character: char) -> bool {
 
 /// The query's parameters, decoded; what does not decode is left out, as Vault does.
 pub(crate) fn query(uri: &Uri) -> Vec<(String, String)> {
-    uri.query().map(form).unwrap_or_default()
-}
-
-fn form(text: &str) -> Vec<(String, String)> {
-    let decode = |text: &str| {
-        let spaces = text.replace('+', " ");
-        percent_encoding::percent_decode_str(&spaces)
-            .decode_utf8()
-            .ok()
-            .map(std::borrow::Cow::into_owned)
-    };
-    text.split('&')
-        .filter(|pair| !pair.is_empty())
-        .filter_map(|pair| {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Some((decode(key)?, decode(value)?))
-        })
-        .collect()
+    uri.query().map(form::query).unwrap_or_default()
 }
 
 /// How much a body may hold.
@@ -277,39 +260,26 @@ pub(crate) fn fields(
     bounds: Bounds<impl FnMut(usize) -> Result<(), ApiError>>,
 ) -> Result<Map<String, Value>, ApiError> {
     let is_form = media_type(headers) == Some("application/x-www-form-urlencoded");
-    match body.first() {
-        None => Ok(Map::new()),
-        Some(b'{' | b'[') => json_fields(body, bounds),
-        Some(_) if is_form => form_fields(body),
-        Some(_) => json_fields(body, bounds),
+    // Editors on Windows begin a file with a byte order mark, which RFC 8259 §8.1 lets a parser ignore.
+    let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
+    if is_form && !form::is_json(body) {
+        form_fields(body)
+    } else {
+        json_fields(body, bounds)
     }
 }
 
-/// A field that comes more than once is joined with commas, as Vault does.
-fn form_fields(body: &Bytes) -> Result<Map<String, Value>, ApiError> {
+fn form_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     let text = std::str::from_utf8(body)
         .map_err(|_| ApiError::BadRequest("the body is not valid UTF-8".to_owned()))?;
     if text.split('&').count() > MAX_STRINGS / 2 {
         return Err(too_complex("strings"));
     }
-    let pairs = form(text);
-    let mut fields = Map::new();
-    for (key, value) in pairs {
-        match fields.get_mut(&key) {
-            Some(Value::String(joined)) => {
-                joined.push(',');
-                joined.push_str(&value);
-            }
-            Some(_) | None => {
-                fields.insert(key, Value::String(value));
-            }
-        }
-    }
-    Ok(fields)
+    form::fields(text)
 }
 
 fn json_fields(
-    body: &Bytes,
+    body: &[u8],
     mut bounds: Bounds<impl FnMut(usize) -> Result<(), ApiError>>,
 ) -> Result<Map<String, Value>, ApiError> {
     if body.iter().all(u8::is_ascii_whitespace) {
@@ -609,8 +579,8 @@ mod tests {
             ("FOO", &none, "kv/a", "", Err(405)),
         ] {
             let method = Method::from_bytes(method.as_bytes()).unwrap();
-            let got =
-                operation(&method, headers, &form(query)).map_err(|error| error.status().as_u16());
+            let got = operation(&method, headers, &form::query(query))
+                .map_err(|error| error.status().as_u16());
             assert_eq!(got, want, "{method} {path}?{query}");
         }
     }
@@ -746,6 +716,57 @@ mod tests {
     }
 
     #[test]
+    fn json_labelled_as_a_form_is_read_as_json() {
+        let headers = typed("application/x-www-form-urlencoded");
+        for prefix in ["", " ", "\n", "\r\n\t ", "\u{feff}", "\u{feff}\r\n"] {
+            let body = Bytes::from(format!("{prefix}{{\"a\":\"b=c&d\"}}\n"));
+            let got = Value::Object(fields(&headers, &body).unwrap());
+            assert_eq!(got.to_string(), r#"{"a":"b=c&d"}"#, "{prefix:?}");
+        }
+        for body in [" \n", "null", " null\n"] {
+            assert!(fields(&headers, &Bytes::from(body)).unwrap().is_empty());
+        }
+    }
+
+    #[test]
+    fn malformed_json_is_not_taken_for_a_form() {
+        let headers = typed("application/x-www-form-urlencoded");
+        let utf16 = r#"{"a":"hunter2="}"#.encode_utf16().flat_map(u16::to_be_bytes);
+        let texts = [
+            r#" {"a":"hunter2""#,
+            r#" ["hunter2"]"#,
+            r#""a":"hunter2"}"#,
+            r#""{\"a\":\"hunter2\"}""#,
+            r#"'{"a":"hunter2"}'"#,
+            r#"'{"a":"hunter2=="}'"#,
+            "'{a:hunter2}'",
+            "// comment\n{\"a\":\"hunter2=\"}",
+            "\u{a0}{\"a\":\"hunter2\"}",
+            "\u{c}{\"a\":\"hunter2\"}",
+            r#"x{"a":"hunter2="}"#,
+            "“a”:“hunter2=”",
+            "a: hunter2",
+            "a: hunter2==",
+            "a:hunter2",
+            "a = \"hunter2\"",
+            "a=b& c=hunter2",
+            "%7B%22a%22%3A%22hunter2%22%7D",
+            "%7B%22a%22%3A%22hunter2%22%7D=",
+            "@hunter2.json",
+            "hunter2.json",
+            "true",
+            "a=hunter2%E9&b=1",
+        ];
+        for body in texts.map(Bytes::from).into_iter().chain([utf16.collect()]) {
+            let Err(error) = fields(&headers, &body) else {
+                panic!("{body:?} was accepted");
+            };
+            assert_eq!(error.status().as_u16(), 400, "{body:?}");
+            assert!(!error.to_string().contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
     fn forms_are_read_as_fields() {
         let headers = typed("application/x-www-form-urlencoded");
         let read = |body: &'static str| {
@@ -755,6 +776,9 @@ mod tests {
             ("a=b&c=d&c=e", r#"{"a":"b","c":"d,e"}"#),
             ("pass+word=p%40ss%3D", r#"{"pass word":"p@ss="}"#),
             (r#"{"a":1}"#, r#"{"a":1}"#),
+            ("\n a=b", r#"{"a":"b"}"#),
+            (r#"a={"b":1}&force"#, r#"{"a":"{\"b\":1}","force":""}"#),
+            ("a%22=1&b[0]=2&c:d=3", r#"{"a\"":"1","b[0]":"2","c:d":"3"}"#),
             ("", "{}"),
         ] {
             assert_eq!(read(body).unwrap().to_string(), want, "{body}");

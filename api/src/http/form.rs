@@ -1,0 +1,91 @@
+//! Form-encoded text: query strings, and request bodies sent by `curl -d key=value`.
+//!
+//! `curl -d` labels every body as a form, JSON included, so the content decides. Almost any text is a valid form with one
+//! long field name. Read that way, a request would run without its parameters, and the audit log, which hashes values but not
+//! names, would hold the whole body in clear text. So a body is a form only if it cannot be mistyped JSON.
+
+use std::borrow::Cow;
+
+use serde_json::{Map, Value};
+
+use super::error::ApiError;
+
+/// The parameters of a query string. One that is not valid UTF-8 is left out.
+pub(super) fn query(text: &str) -> Vec<(String, String)> {
+    pairs(text)
+        .filter_map(|(name, value)| Some((decode(name)?, decode(value.unwrap_or_default())?)))
+        .collect()
+}
+
+/// Whether a body that is labelled as a form goes to the JSON parser instead.
+pub(super) fn is_json(body: &[u8]) -> bool {
+    matches!(
+        body.trim_ascii(),
+        [] | [b'{' | b'[' | b'"', ..] | b"null" | b"true" | b"false"
+    )
+}
+
+/// The fields of a form body. The values of a repeated field are joined with commas, as in Vault.
+pub(super) fn fields(text: &str) -> Result<Map<String, Value>, ApiError> {
+    let mut fields = Map::new();
+    for (position, (name, value)) in (1..).zip(pairs(text.trim_ascii_start())) {
+        let invalid = |cause: &str| {
+            ApiError::BadRequest(format!(
+                "the request body is neither a JSON object nor a form: field {position} {cause}"
+            ))
+        };
+        let (Some(decoded), Some(text)) = (decode(name), decode(value.unwrap_or_default())) else {
+            return Err(invalid("is not valid UTF-8"));
+        };
+        if value.is_none() && !is_identifier(name) {
+            return Err(invalid("has no \"=\""));
+        }
+        if !is_field_name(name) || decoded.trim_start().starts_with(['{', '[']) {
+            return Err(invalid(
+                "has braces, quotes, control characters or surrounding white space in its name",
+            ));
+        }
+        match fields.get_mut(&decoded) {
+            Some(Value::String(joined)) => {
+                joined.push(',');
+                joined.push_str(&text);
+            }
+            Some(_) | None => {
+                fields.insert(decoded, Value::String(text));
+            }
+        }
+    }
+    Ok(fields)
+}
+
+/// Names and values, still percent-encoded.
+fn pairs(text: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    text.split('&')
+        .filter(|pair| !pair.is_empty())
+        .map(|pair| match pair.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (pair, None),
+        })
+}
+
+fn decode(text: &str) -> Option<String> {
+    percent_encoding::percent_decode_str(&text.replace('+', " "))
+        .decode_utf8()
+        .ok()
+        .map(Cow::into_owned)
+}
+
+/// What may stand without a value, as in `curl -d force`.
+fn is_identifier(name: &str) -> bool {
+    name.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'))
+}
+
+/// A form encoder escapes all of these characters, so only other kinds of text have them.
+fn is_field_name(encoded: &str) -> bool {
+    let is_foreign = |c: char| c.is_control() || matches!(c, '{' | '}' | '"' | '“' | '”');
+    encoded.trim() == encoded
+        && !encoded.starts_with('\'')
+        && !encoded.contains(is_foreign)
+        && !encoded.contains(": ")
+}
