@@ -1,21 +1,13 @@
 //! What a request generates is given out once, and what it was answered is what is stored: while leaders change, answers get lost and
 //! requests pass one another.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::{sync::atomic::Ordering, time::Duration};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use strongroom_api::{HttpSettings, Service};
-use support::{
+
+use crate::support::{
     Answer, Fault,
     lab::{Lab, may, token_in},
     repeated, request, settings,

@@ -19,7 +19,7 @@ What can be enabled anywhere stands here under its type: `kv-v2/data/{path}` is 
 A token needs the capability that belongs to the method (`read`, `list`, `create` or `update`, `patch`, `delete`), unless it says otherwise:
 **sudo**: that capability besides; **any token**: a valid one is enough; **no token**: none is needed.
 
-<!-- Made from the tables in the code by a test, which also compares it: `STRONGROOM_WRITE_DOCS=1 cargo test -p strongroom-api --test sys reference` -->
+<!-- Made from the tables in the code by a test, which also compares it: `STRONGROOM_WRITE_DOCS=1 cargo test -p strongroom-api --test api sys::reference` -->
 ";
 
 fn method(operation: Operation) -> &'static str {
@@ -93,7 +93,7 @@ fn the_reference_is_as_the_tables_are() {
         .find(|(old, new)| old != new);
     assert!(
         written == page,
-        "docs/api.md is not what the tables say, from here on: {differs:?}\nhave it written: {WRITE}=1 cargo test -p strongroom-api --test sys reference"
+        "docs/api.md is not what the tables say, from here on: {differs:?}\nhave it written: {WRITE}=1 cargo test -p strongroom-api --test api sys::reference"
     );
 }
 

@@ -4,15 +4,6 @@
 //! what is sent before, the request and the answer. `"*"` stands for any value that differs from run to run; every
 //! other value, every key and the absence of further keys must be the same. Where Strongroom says more than the
 //! recording (Vault's own fields in `sys/health`), the file holds what Strongroom says.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::{
     fs,
@@ -22,7 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use serde_json::Value;
-use support::{Cluster, request};
+
+use crate::support::{Cluster, request};
 
 #[tokio::test]
 async fn answers_are_those_of_the_real_server() {

@@ -1,12 +1,4 @@
 //! What a node refuses when there is too much of it, and its metrics.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use std::{
     sync::{
@@ -19,7 +11,8 @@ use std::{
 use bytes::Bytes;
 use http::{Request, Version};
 use strongroom_api::{Connection, HttpSettings, Limits, MetricsAccess, Service, ports::Stream};
-use support::{Answer, Cluster, Fault, here, request, settings};
+
+use crate::support::{Answer, CLUSTER_ID, Cluster, Fault, here, request, settings};
 
 const MOUNT: &str = r#"{"type":"kv"}"#;
 
@@ -286,7 +279,7 @@ async fn an_index_out_of_reach_is_not_waited_for() {
         let mut asked = request("GET", path, token, "");
         for (name, value) in [
             ("x-strongroom-consistency", "stale".to_owned()),
-            ("x-vault-index", index(support::CLUSTER_ID, seen)),
+            ("x-vault-index", index(CLUSTER_ID, seen)),
         ] {
             asked.headers_mut().insert(name, value.parse().unwrap());
         }
@@ -403,7 +396,7 @@ async fn stale_reads_are_asked_for_and_marked() {
     let stale = ("x-strongroom-consistency", "stale".to_owned());
     let fail = ("x-vault-inconsistent", "fail".to_owned());
     let forward = ("x-vault-inconsistent", "forward-active-node".to_owned());
-    let seen = |value| ("x-vault-index", index(support::CLUSTER_ID, value));
+    let seen = |value| ("x-vault-index", index(CLUSTER_ID, value));
     let elsewhere = ("x-vault-index", index("other", now + 100));
     for (case, headers, with_leader, without) in [
         ("linearizable", vec![], 200, 503),

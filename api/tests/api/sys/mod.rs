@@ -1,11 +1,4 @@
 //! The small endpoints under `sys/`: what they answer, in the words of the real server where programs look for them.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
 
 mod browsers;
 mod caches;
@@ -14,14 +7,13 @@ mod quotas;
 mod reference;
 mod rights;
 mod second_factor;
-#[path = "../support/mod.rs"]
-mod support;
 
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 use strongroom_api::Broom;
-use support::{Cluster, Fault, NOW_MS, TestNode, request};
+
+use crate::support::{Answer, Cluster, Fault, NOW_MS, TestNode, request};
 
 /// Whether all that `wanted` says is in `found`.
 fn holds(found: &Value, wanted: &Value) -> bool {
@@ -34,16 +26,10 @@ fn holds(found: &Value, wanted: &Value) -> bool {
 }
 
 /// With time for passwords, which take long where nothing is optimised.
-async fn send(
-    node: &Arc<TestNode>,
-    method: &str,
-    path: &str,
-    token: &str,
-    body: &str,
-) -> support::Answer {
+async fn send(node: &Arc<TestNode>, method: &str, path: &str, token: &str, body: &str) -> Answer {
     let settings = strongroom_api::HttpSettings::default();
     let service = strongroom_api::Service::for_clients(node.port(), settings);
-    support::Answer::of(&service, request(method, path, token, body)).await
+    Answer::of(&service, request(method, path, token, body)).await
 }
 
 /// Requests, one after the other: method, path, body, status, and what the answer holds (of an error: its text).
@@ -181,7 +167,13 @@ async fn the_barrier_key_is_replaced_on_request_and_when_the_operator_wants() {
 async fn what_a_node_waits_for_is_shown() {
     let (cluster, nodes, token) = Cluster::start(1).await;
     cluster.fail_next_commits(&[Fault::Held]);
-    let write = nodes[0].send(request("PUT", "cubbyhole/a?x=1", &token, r#"{"a":1}"#));
+    // The list covers the whole process, so no other test may use this path.
+    let write = nodes[0].send(request(
+        "PUT",
+        "cubbyhole/in-flight?x=1",
+        &token,
+        r#"{"a":1}"#,
+    ));
     let look = async {
         cluster.held.notified().await;
         let answer = nodes[0]
@@ -195,7 +187,7 @@ async fn what_a_node_waits_for_is_shown() {
     let waits = json!({
         "start_time": "2026-11-23T17:40:35Z",
         "client_remote_address": "127.0.0.1",
-        "request_path": "/v1/cubbyhole/a",
+        "request_path": "/v1/cubbyhole/in-flight",
         "request_method": "PUT",
     });
     let mut shown = shown.as_object().unwrap().values();

@@ -1,21 +1,13 @@
 //! Shares replace themselves: which ones are valid at which moment, who may, and what becomes of it when something goes wrong.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::sync::{Arc, atomic::Ordering};
 
 use serde_json::{Value, json};
 use strongroom_api::{HttpSettings, Service, SharesSuffice};
-use support::{Answer, Cluster, Fault, TestNode, request, settings};
 
-const PGP_KEY: &str = include_str!("vectors/pgp/curve25519.txt");
+use crate::support::{Answer, Cluster, Fault, TestNode, request, settings};
+
+const PGP_KEY: &str = include_str!("../vectors/pgp/curve25519.txt");
 const OWNER: &str = "9683191fcd8b0fa54503a4cb41e449987b79eb9b";
 
 /// A caller at one node, by the newer paths or the older ones.

@@ -1,17 +1,8 @@
 //! A leader that has been deposed and does not know it yet: it answers nothing from its old state, and asks no peer when it need not.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::sync::atomic::Ordering;
 
-use support::{Cluster, request};
+use crate::support::{Cluster, request};
 
 const MOUNT: &str = r#"{"type":"kv"}"#;
 

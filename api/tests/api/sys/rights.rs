@@ -8,10 +8,8 @@ use serde_json::json;
 use strongroom_api::reference::{Part, parts};
 use strongroom_kit::{Operation, Row, Who};
 
-use crate::{
-    reference::{enable, example},
-    support::{Answer, Cluster, TestNode, request},
-};
+use super::reference::{enable, example};
+use crate::support::{Answer, Cluster, TestNode, request};
 
 /// All capabilities but `sudo`.
 const ALL: [&str; 6] = ["create", "read", "update", "delete", "list", "patch"];

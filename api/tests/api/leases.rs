@@ -1,15 +1,6 @@
 //! What an engine gives out for a time: it is revoked, whatever happens, and nothing is made that is never revoked.
 //!
 //! The engine of these tests makes things in the memory of the process, which stands for another system.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::{
     collections::BTreeMap,
@@ -22,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use strongroom_api::engines;
 use strongroom_kit::{Answer, Cx, Endpoints, Failure, Lease, Seconds, Where, read, write};
-use support::{
+
+use crate::support::{
     Answer as Answered, Fault,
     lab::{Lab, may, token_in},
 };

@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 use strongroom_api::{Broom, HttpSettings, Service, ports::Node as _, reference::parts};
 use strongroom_kit::{Operation, Where, Who};
 
-use crate::{
+use super::{
     holds,
     reference::example,
     rights::{all, is_refusal, request_for},
-    support::{
-        Answer, Fault, TestNode,
-        lab::{Lab, may, token_in},
-        repeated, request,
-    },
+};
+use crate::support::{
+    Answer, Fault, TestNode,
+    lab::{Lab, may, token_in},
+    repeated, request,
 };
 
 const EVERYTHING: [&str; 7] = [

@@ -1,10 +1,6 @@
 //! A cluster in memory: the ports of the API on maps, with faults that tests order.
 //!
 //! The ciphers here hide nothing; they bind a value to its path, which is what the API relies on.
-#![allow(
-    dead_code,
-    reason = "each test binary uses its own part of this module"
-)]
 
 pub(crate) mod lab;
 

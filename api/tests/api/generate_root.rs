@@ -1,13 +1,4 @@
 //! Recovery shares make a root token: who may, what tells what, and what a client without a token can do. And the end of a token.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -17,7 +8,8 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::{Value, json};
 use strongroom_api::{HttpSettings, Service, SharesSuffice};
-use support::{Answer, Cluster, NOW_MS, TestNode, request, settings};
+
+use crate::support::{Answer, Cluster, NOW_MS, TestNode, request, settings};
 
 const PASSWORD: &str = "abcdefghijklmnopqrstuvwxyz01";
 
@@ -463,7 +455,7 @@ async fn the_new_token_can_come_under_a_pgp_key() {
         shares_suffice: false,
         old: true,
     };
-    let key = include_str!("vectors/pgp/curve25519.txt");
+    let key = include_str!("../vectors/pgp/curve25519.txt");
     let begun = caller
         .done("PUT", "attempt", json!({ "pgp_key": key }))
         .await;

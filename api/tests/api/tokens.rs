@@ -1,16 +1,8 @@
 //! What tokens may do and for how long: the same on every node, from the moment at which a change has been answered.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use serde_json::{Value, json};
-use support::{
+
+use crate::support::{
     Fault,
     lab::{Lab, may, token_in},
 };

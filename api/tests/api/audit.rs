@@ -1,18 +1,10 @@
 //! Audit devices in the pipeline: what happens is written down before it is answered.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
-use support::{
+
+use crate::support::{
     Cluster,
     lab::{Lab, token_in},
     request,

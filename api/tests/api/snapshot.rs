@@ -1,17 +1,8 @@
 //! Snapshots over HTTP: who gives them, who restores them, what is bounded and what is not.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::sync::atomic::Ordering;
 
-use support::{Cluster, request};
+use crate::support::{Cluster, request};
 
 const SAVE: &str = "sys/storage/raft/snapshot";
 const FORCE: &str = "sys/storage/raft/snapshot-force";

@@ -1,16 +1,8 @@
 //! Leadership, membership and autopilot through the API: who carries it out, what it checks, what it looks like.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use serde_json::{Value, json};
-use support::{Cluster, request};
+
+use crate::support::{Cluster, request};
 
 const CONFIG: &str = "sys/storage/raft/autopilot/configuration";
 

@@ -1,14 +1,5 @@
 //! The request pipeline on a cluster in memory: who carries a request out, how often, and what a client gets to see
 //! when leaders, answers or the HSM are lost.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -22,8 +13,9 @@ use strongroom_api::{
     HttpSettings, Limits, NOT_LEADER, Service,
     ports::{StoredBatch, Stream},
 };
-use support::{Answer, Cluster, Fault, here, request, settings};
 use tokio::sync::Notify;
+
+use crate::support::{Answer, Cluster, Fault, here, request, settings};
 
 const MOUNT: &str = r#"{"type":"kv"}"#;
 const WRAPPED: &str = r#"{"type":"kv","seal_wrap":true}"#;

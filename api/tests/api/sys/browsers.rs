@@ -4,10 +4,8 @@ use bytes::Bytes;
 use http::Request;
 use serde_json::{Value, json};
 
-use crate::{
-    check,
-    support::{Answer, Cluster, request},
-};
+use super::check;
+use crate::support::{Answer, Cluster, request};
 
 fn from_page(method: &str, path: &str, headers: &[(&str, &str)]) -> Request<Bytes> {
     let mut asked = Request::builder().method(method).uri(path);

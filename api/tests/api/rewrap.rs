@@ -1,12 +1,4 @@
 //! What old keys protect is encrypted anew while everybody goes on: nothing is lost, nothing is left.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::indexing_slicing
-)]
-
-mod support;
 
 use std::{
     sync::atomic::Ordering,
@@ -15,7 +7,8 @@ use std::{
 
 use serde_json::{Value, json};
 use strongroom_api::{ports::Node as _, rewrap, seal_wrap::Converter, storage::StorageError};
-use support::{Fault, NOW_MS, lab::Lab};
+
+use crate::support::{Fault, NOW_MS, lab::Lab};
 
 const VALUES: usize = 150;
 

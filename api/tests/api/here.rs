@@ -1,14 +1,5 @@
 //! Writes that a follower carries out itself: when it does, when it leaves it to the leader, and that each is applied
 //! once and answered once.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -23,9 +14,10 @@ use strongroom_api::{
     request_id::RequestId,
     storage::{Batch, Layer, StorageError},
 };
-use support::{Cluster, Fault, TestBarrier, TestNode, request};
 use uuid::Uuid;
 use zeroize::Zeroizing;
+
+use crate::support::{Cluster, Fault, TestBarrier, TestNode, request};
 
 async fn with_mount() -> (Arc<Cluster>, Vec<Arc<TestNode>>, String) {
     let (cluster, nodes, token) = Cluster::start(2).await;

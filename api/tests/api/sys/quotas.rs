@@ -2,10 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::{
-    check,
-    support::{Cluster, request},
-};
+use super::check;
+use crate::support::{Cluster, request};
 
 #[tokio::test]
 async fn quotas_are_kept_with_their_mounts() {

@@ -1,19 +1,11 @@
 //! Mounts on a cluster in memory: changes at once, cut off, repeated; and who sees what.
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "a test may stop at the first surprise"
-)]
-
-mod support;
 
 use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use serde_json::json;
-use support::{Cluster, Fault, repeated, request};
+
+use crate::support::{Cluster, Fault, repeated, request};
 
 const MOUNT: &str = r#"{"type":"kv"}"#;
 

@@ -1,0 +1,28 @@
+//! The API on a cluster in memory. One binary, so that `support` is compiled and the API is linked once.
+//!
+//! Under `cargo test` these tests share a process: none may depend on being alone in it.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "a test may stop at the first surprise"
+)]
+
+mod audit;
+mod cluster;
+mod deposed;
+mod generate_root;
+mod here;
+mod leases;
+mod limits;
+mod mounts;
+mod once;
+mod pipeline;
+mod rekey;
+mod rewrap;
+mod snapshot;
+mod support;
+mod sys;
+mod tokens;
+mod vectors;
