@@ -58,7 +58,7 @@ impl AutopilotConfig {
         let Some(entry) = storage.get(PATH, Layer::Barrier).await? else {
             return Ok((Self::default(), Expect::Absent));
         };
-        let config = serde_json::from_slice::<Self>(&entry.value)
+        let config = strongroom_kit::record::decode::<Self>(&entry.value)
             .ok()
             .filter(|config| config.version == ENTRY_VERSION)
             .ok_or(StorageError::Malformed("autopilot configuration"))?;

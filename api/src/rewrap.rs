@@ -84,7 +84,7 @@ impl Progress {
         let Some(stored) = storage.get(PATH, Layer::Barrier).await? else {
             return Ok((None, Expect::Absent));
         };
-        let progress = serde_json::from_slice(&stored.value);
+        let progress = strongroom_kit::record::decode(&stored.value);
         let progress = progress.map_err(|_| StorageError::Malformed("rewrap"))?;
         Ok((Some(progress), Expect::ModIndex(stored.mod_index)))
     }

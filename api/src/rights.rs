@@ -191,7 +191,9 @@ impl Core {
         }
         let malformed = || StorageError::Malformed("policy");
         let stored = match stored {
-            Some(stored) => serde_json::from_slice(&stored.value).map_err(|_| malformed())?,
+            Some(stored) => {
+                strongroom_kit::record::decode(&stored.value).map_err(|_| malformed())?
+            }
             None => match StoredPolicy::built_in(name) {
                 Some(built_in) => built_in,
                 None => return Ok(None),

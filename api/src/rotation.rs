@@ -61,7 +61,8 @@ impl RotationConfig {
         let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
             return Ok(Self::default());
         };
-        serde_json::from_slice(&stored.value).map_err(|_| StorageError::Malformed(Self::FOLDER))
+        strongroom_kit::record::decode(&stored.value)
+            .map_err(|_| StorageError::Malformed(Self::FOLDER))
     }
 
     /// Finds what cannot be, in Vault's words.

@@ -85,7 +85,7 @@ pub enum StorageError {
     #[error(transparent)]
     Barrier(#[from] BarrierError),
     /// A stored entry does not parse.
-    #[error("a stored entry of kind `{0}` is malformed")]
+    #[error("a stored entry of kind `{0}` is malformed, or was written by a newer version")]
     Malformed(&'static str),
     /// A folder holds more names than one listing may return.
     #[error("more than {MAX_LISTED} names")]

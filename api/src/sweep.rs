@@ -57,14 +57,15 @@ impl Broom {
     /// # Errors
     /// The rest is done by the next round, whoever leads then.
     pub async fn sweep(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
+        let mut recorded = Ok(());
         if !self.recorded {
-            versions::record(core, now_ms, deadline()).await?;
-            self.recorded = true;
+            recorded = versions::record(core, now_ms, deadline()).await;
+            self.recorded = recorded.is_ok();
         }
         let cleared = clear_all(core, now_ms).await;
         let expired = expire(core, &mut self.next, now_ms).await;
         self.workers.attend(core, now_ms).await?;
-        expired.and(cleared)
+        recorded.and(expired).and(cleared)
     }
 
     /// Waits for what was begun: the revocation of leases' secrets, and the engines' regular work. For tests; a server never waits.

@@ -44,6 +44,9 @@ pub enum KeyringError {
         /// What this version writes.
         known: u32,
     },
+    /// Written by a newer version: storing it again would drop the field.
+    #[error("the keyring has a field that this version does not know; run a newer version")]
+    UnknownField,
     /// There are no more terms to rotate to.
     #[error("the keyring cannot hold another term")]
     Full,
@@ -288,7 +291,7 @@ impl Keyring {
     /// Opens what [`Keyring::encrypt`] gave.
     ///
     /// # Errors
-    /// `Damaged` when the bytes do not authenticate under `root_key`; `Format` when a newer version wrote them.
+    /// `Damaged` when the bytes do not authenticate under `root_key`; `Format` or `UnknownField` when a newer version wrote them.
     pub fn decrypt(root_key: &RootKey, stored: &[u8]) -> Result<Self, KeyringError> {
         let (&format, rest) = stored.split_first().ok_or(KeyringError::Damaged)?;
         if format != FORMAT {
@@ -310,8 +313,17 @@ impl Keyring {
             )
             .map(Zeroizing::new)
             .map_err(|_| KeyringError::Damaged)?;
-        let message = Message::decode(plaintext.as_slice()).map_err(|_| KeyringError::Damaged)?;
-        Self::from_message(&message)
+        Self::decode(&plaintext)
+    }
+
+    fn decode(plaintext: &[u8]) -> Result<Self, KeyringError> {
+        let message = Message::decode(plaintext).map_err(|_| KeyringError::Damaged)?;
+        let keyring = Self::from_message(&message)?;
+        // prost drops the fields that it does not know.
+        if message.encoded_len() < plaintext.len() {
+            return Err(KeyringError::UnknownField);
+        }
+        Ok(keyring)
     }
 
     fn to_message(&self) -> Message {
@@ -601,6 +613,23 @@ mod tests {
             let mut message = keyring.to_message();
             change(&mut message);
             assert!(Keyring::from_message(&message).is_err(), "{name}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_field_is_refused() {
+        let (_, keyring, _) = sample();
+        let known = keyring.to_message().encode_to_vec();
+        assert!(Keyring::decode(&known).is_ok());
+        // Field 15 with the value 1: in the keyring, and in one more term key.
+        let unknown = [0x78, 1];
+        let mut key = keyring.to_message().keys[1].clone();
+        key.term += 1;
+        let key = [&key.encode_to_vec(), &unknown[..]].concat();
+        let nested = [&[0x12, u8::try_from(key.len()).unwrap()], &key[..]].concat();
+        for added in [&unknown[..], &nested] {
+            let error = Keyring::decode(&[&known, added].concat()).unwrap_err();
+            assert_eq!(error, KeyringError::UnknownField);
         }
     }
 

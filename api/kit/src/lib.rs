@@ -31,6 +31,7 @@ pub mod made;
 pub mod managed;
 pub mod memory;
 pub mod password;
+pub mod record;
 pub mod reference;
 pub mod remote;
 pub mod request;

@@ -14,7 +14,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
-use super::{Answer, Change, Cx, Data, Failure, Keys, Lease, Secret, Text, answer, password};
+use super::{
+    Answer, Change, Cx, Data, Failure, Keys, Lease, Secret, Text, answer, password, record,
+};
 
 /// A value and which write it is from.
 #[derive(Debug)]
@@ -115,7 +117,7 @@ pub trait Storable: Sized + Send + Sync + 'static {
     /// What is stored of it.
     fn encode(&self) -> Result<Text, Failure>;
 
-    /// `None`: `stored` is malformed.
+    /// `None`: `stored` is malformed, or has a field that this version does not know.
     fn decode(stored: &[u8]) -> Option<Self>;
 
     /// Bytes of memory that it takes, roughly, having been decoded from `stored_len` bytes.
@@ -131,7 +133,7 @@ impl<T: Kept> Storable for T {
     }
 
     fn decode(stored: &[u8]) -> Option<Self> {
-        serde_json::from_slice(stored).ok()
+        record::decode(stored).ok()
     }
 
     fn memory(&self, stored_len: usize) -> usize {
@@ -147,7 +149,9 @@ fn place<T: Storable>(name: &str) -> String {
 }
 
 fn malformed(kind: &str) -> Failure {
-    Failure::Internal(format!("a stored value of kind `{kind}` is malformed"))
+    Failure::Internal(format!(
+        "a stored value of kind `{kind}` is malformed, or was written by a newer version"
+    ))
 }
 
 impl<'a> Transaction<'a> {

@@ -110,6 +110,24 @@ fn call<E: Sync + 'static, A: Ask, R: 'static, T: Send + 'static>(
     })
 }
 
+/// As [`call`], for a handler whose fields were stored with a token or a lease. It does not run if one of them is unknown: see
+/// [`record`](crate::record).
+fn call_with_stored<E: Sync + 'static, A: Ask, T: Send + 'static>(
+    kind: &'static str,
+    handler: impl for<'a> Handler<'a, E, A, T>,
+) -> Call<E, T> {
+    Box::new(move |cx, stored| {
+        let mut unknown = Vec::new();
+        match A::take(stored, &mut unknown) {
+            Ok(fields) if unknown.is_empty() => Box::pin(handler.start(cx, fields)),
+            Ok(_) => Box::pin(ready(Err(Failure::Internal(format!(
+                "the internal data of a {kind} was written by a newer version"
+            ))))),
+            Err(failure) => Box::pin(ready(Err(failure))),
+        }
+    })
+}
+
 /// A row and what carries it out.
 pub struct Endpoint<E = ()> {
     row: Row,
@@ -400,7 +418,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         mut self,
         renew: impl for<'a> Handler<'a, E, A, TokenSettings>,
     ) -> Self {
-        self.renew = Some(call(renew, |settings, _| Ok(settings)));
+        self.renew = Some(call_with_stored("token", renew));
         self
     }
 
@@ -420,7 +438,7 @@ impl<E: Sync + 'static> Endpoints<E> {
     /// more: what is not there any more, or never was, counts as revoked.
     #[must_use]
     pub fn revokes_by<A: Ask>(mut self, revoke: impl for<'a> Handler<'a, E, A, ()>) -> Self {
-        self.revoke = Some(call(revoke, |(), _| Ok(())));
+        self.revoke = Some(call_with_stored("lease", revoke));
         self
     }
 
@@ -439,7 +457,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         mut self,
         renew: impl for<'a> Handler<'a, E, A, Lease>,
     ) -> Self {
-        self.renew_lease = Some(call(renew, |lease, _| Ok(lease)));
+        self.renew_lease = Some(call_with_stored("lease", renew));
         self
     }
 

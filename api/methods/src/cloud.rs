@@ -89,7 +89,7 @@ pub(crate) struct Renewal {
 pub(crate) async fn renew<R: Bounds>(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Failure> {
     let role: R = role(cx, &kept.role).await?;
     let unreadable = |_| Failure::Internal("what a login has kept cannot be read".to_owned());
-    role.admit(&serde_json::from_str(&kept.client).map_err(unreadable)?)?;
+    role.admit(&strongroom_kit::record::decode(kept.client.as_bytes()).map_err(unreadable)?)?;
     let token = role.token();
     require(
         policies_as_text(&token.policies) == kept.policies,

@@ -42,6 +42,8 @@ const NAME_LEN: usize = 24;
 /// What stands in front of a name in a bucket of time: a lease ends then, or a debt is due again.
 const ENDS: char = 'l';
 const AGAIN: char = 'd';
+/// Delay before a lease or debt that cannot be decoded is read again, by then perhaps by a newer version.
+const UNREADABLE_RETRY_MS: u64 = 600_000;
 
 /// A lease as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -157,7 +159,8 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Found>, S
         return Ok(None);
     };
     let malformed = StorageError::Malformed("lease");
-    let entry: LeaseEntry = serde_json::from_slice(&stored.value).map_err(|_| malformed.clone())?;
+    let entry: LeaseEntry =
+        strongroom_kit::record::decode(&stored.value).map_err(|_| malformed.clone())?;
     if entry.version != ENTRY_VERSION {
         return Err(malformed);
     }
@@ -247,10 +250,17 @@ pub(crate) async fn is_time(
         if storage.mod_index(&key).await?.is_some() {
             batch.put(format!("{DUE}/{about}"), Vec::new(), Layer::Barrier);
         }
-    } else if let Some(found) = read(storage, &about).await?
-        && found.entry.is_over(now_ms)
-    {
-        end(&found, now_ms, batch)?;
+        return Ok(true);
+    }
+    match read(storage, &about).await {
+        Ok(Some(found)) if found.entry.is_over(now_ms) => end(&found, now_ms, batch)?,
+        Ok(_) => {}
+        Err(error @ StorageError::Malformed(_)) => {
+            tracing::warn!(%error, "an expired lease cannot be revoked; it will be tried again");
+            let later = ends_at(self::name(&about), now_ms + UNREADABLE_RETRY_MS);
+            batch.put(later, about.into_bytes(), Layer::Barrier);
+        }
+        Err(error) => return Err(error.into()),
     }
     Ok(true)
 }
@@ -269,8 +279,13 @@ pub(crate) async fn end_of_token(
         let place = format!("{folder}/{name}");
         let id = text_at(storage, &place).await?.unwrap_or_default();
         batch.delete(place);
-        if let Some(found) = read(storage, &id).await? {
-            end(&found, now_ms, batch)?;
+        match read(storage, &id).await {
+            Ok(Some(found)) => end(&found, now_ms, batch)?,
+            Ok(None) => {}
+            Err(error @ StorageError::Malformed(_)) => {
+                tracing::warn!(%error, "a lease of a revoked token stays until it expires");
+            }
+            Err(error) => return Err(error.into()),
         }
     }
     Ok(())

@@ -14,7 +14,7 @@ use futures_util::{StreamExt as _, stream};
 use metrics::counter;
 use strongroom_kit::Failure;
 
-use super::{AGAIN, DEBTS, DUE, Debt, Errand, errand, json, name};
+use super::{AGAIN, DEBTS, DUE, Debt, Errand, UNREADABLE_RETRY_MS, errand, json, name};
 use crate::{
     core::Core,
     http::error::ApiError,
@@ -92,7 +92,7 @@ async fn read(storage: &Storage, place: &str) -> Result<Option<(Debt, u64)>, Sto
     let Some(stored) = stored else {
         return Ok(None);
     };
-    let debt = serde_json::from_slice(&stored.value);
+    let debt = strongroom_kit::record::decode(&stored.value);
     let debt = debt.map_err(|_| StorageError::Malformed("debt"))?;
     Ok(Some((debt, stored.mod_index)))
 }
@@ -106,7 +106,17 @@ pub(crate) async fn settle(
 ) -> Result<Settled, ApiError> {
     let storage = core.storage();
     for _ in 0..ATTEMPTS {
-        let Some((debt, mod_index)) = read(storage, place).await? else {
+        let found = match read(storage, place).await {
+            Err(error @ StorageError::Malformed(_)) => {
+                tracing::warn!(%error, "a revocation is postponed");
+                let mut batch = Batch::default();
+                retry_at(place, now_ms + UNREADABLE_RETRY_MS, &mut batch);
+                commit(storage, batch, deadline).await?;
+                return Ok(Settled::Refused(error.into()));
+            }
+            found => found?,
+        };
+        let Some((debt, mod_index)) = found else {
             let mut batch = Batch::default();
             batch.delete(format!("{DUE}/{place}"));
             commit(storage, batch, deadline).await?;
@@ -171,6 +181,13 @@ fn forget(place: &str, batch: &mut Batch) {
     batch.delete(format!("{DUE}/{place}"));
 }
 
+/// Takes a debt out of its queue until `due_ms`.
+fn retry_at(place: &str, due_ms: u64, batch: &mut Batch) {
+    let again = format!("{EXPIRY}/{}/{AGAIN}{}", token::bucket(due_ms), name(place));
+    batch.put(again, place.as_bytes().to_vec(), Layer::Barrier);
+    batch.delete(format!("{DUE}/{place}"));
+}
+
 /// Writes down what was said. Refused, it is tried again later; if the system is away, as soon as that answers.
 fn postpone(
     place: &str,
@@ -186,10 +203,7 @@ fn postpone(
         let pause = FIRST
             .saturating_mul(1 << debt.attempts.min(16))
             .min(LONGEST);
-        let bucket = token::bucket(now_ms + pause * 1000);
-        let again = format!("{EXPIRY}/{bucket}/{AGAIN}{}", name(place));
-        batch.put(again, place.as_bytes().to_vec(), Layer::Barrier);
-        batch.delete(format!("{DUE}/{place}"));
+        retry_at(place, now_ms + pause * 1000, batch);
     }
     debt.attempts = debt.attempts.saturating_add(1);
     debt.error = error.to_string().chars().take(MAX_ERROR).collect();

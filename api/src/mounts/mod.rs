@@ -581,8 +581,8 @@ pub enum Change {
 }
 
 fn parse(entry: &Entry, limits: LeaseLimits) -> Result<Mount, StorageError> {
-    let mut mount: Mount =
-        serde_json::from_slice(&entry.value).map_err(|_| StorageError::Malformed("mount"))?;
+    let mut mount: Mount = strongroom_kit::record::decode(&entry.value)
+        .map_err(|_| StorageError::Malformed("mount"))?;
     if mount.version != ENTRY_VERSION {
         return Err(StorageError::Malformed("mount"));
     }

@@ -356,8 +356,8 @@ struct LastChange {
 /// UUIDs of the mounts that the last change was about, if `known` is the version before it.
 async fn changed_since(storage: &Storage, known: u64) -> Result<Option<Vec<String>>, StorageError> {
     let version = storage.get(VERSION, Layer::Barrier).await?;
-    let last =
-        version.and_then(|version| serde_json::from_slice::<LastChange>(&version.value).ok());
+    let last = version
+        .and_then(|version| strongroom_kit::record::decode::<LastChange>(&version.value).ok());
     Ok(last
         .filter(|last| last.after == known && known != 0)
         .map(|last| last.uuids))
@@ -375,7 +375,7 @@ async fn read_settings<T: Kept + Default>(
     if stored.mod_index == known.0 {
         return Ok(known.clone());
     }
-    let settings = serde_json::from_slice(&stored.value);
+    let settings = strongroom_kit::record::decode(&stored.value);
     let settings = settings.map_err(|_| StorageError::Malformed(T::FOLDER))?;
     Ok((stored.mod_index, Arc::new(settings)))
 }

@@ -205,7 +205,7 @@ pub(crate) async fn password_policy(
     let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
         return Ok(None);
     };
-    let policy: PasswordPolicy = serde_json::from_slice(&stored.value)
+    let policy: PasswordPolicy = strongroom_kit::record::decode(&stored.value)
         .map_err(|_| StorageError::Malformed("password policy"))?;
     Ok(Some(policy.policy))
 }

@@ -87,7 +87,7 @@ impl Outcome {
     }
 }
 
-/// Every schedule with what came of it, by name.
+/// Every schedule with what came of it, by name. One that cannot be decoded is left out.
 ///
 /// # Errors
 /// When the state cannot be read.
@@ -95,9 +95,17 @@ pub async fn schedules(core: &Core) -> Result<Vec<(String, Schedule, Outcome)>, 
     let storage = core.storage();
     let mut found = Vec::new();
     for name in storage.list(CONFIGS).await? {
-        if let Some(schedule) = get(storage, CONFIGS, &name).await? {
-            let outcome = get(storage, OUTCOMES, &name).await?.unwrap_or_default();
-            found.push((name, schedule, outcome));
+        let schedule = get(storage, CONFIGS, &name).await;
+        match (schedule, get(storage, OUTCOMES, &name).await) {
+            (Err(error @ StorageError::Malformed(_)), _)
+            | (_, Err(error @ StorageError::Malformed(_))) => {
+                tracing::warn!(%error, "a snapshot schedule is skipped");
+            }
+            (schedule, outcome) => {
+                if let Some(schedule) = schedule? {
+                    found.push((name, schedule, outcome?.unwrap_or_default()));
+                }
+            }
         }
     }
     Ok(found)
@@ -133,7 +141,7 @@ async fn get<T: serde::de::DeserializeOwned>(
     else {
         return Ok(None);
     };
-    serde_json::from_slice(&entry.value)
+    strongroom_kit::record::decode(&entry.value)
         .map(Some)
         .map_err(|_| StorageError::Malformed("snapshot schedule"))
 }

@@ -89,7 +89,7 @@ async fn take(cx: At<'_>, holder: &Caller) -> Result<Text, Failure> {
         .get(&path, rows.layer(true))
         .await?
         .ok_or_else(invalid)?;
-    let wrapped: Wrapped = serde_json::from_slice(&found.value)
+    let wrapped: Wrapped = strongroom_kit::record::decode(&found.value)
         .map_err(|_| Failure::Internal("a wrapped answer is malformed".to_owned()))?;
     let mut batch = Batch::default();
     // Only one can have it, and nobody once the token has been revoked.

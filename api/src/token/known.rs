@@ -142,6 +142,6 @@ async fn open_batch(storage: &Storage, inside: &str) -> Option<TokenEntry> {
     }
     let sealed = BASE64_URL.decode(inside).ok()?;
     let json = storage.decrypt(BATCH_TOKEN, &sealed).await.ok()?;
-    let entry: TokenEntry = serde_json::from_slice(&json).ok()?;
+    let entry: TokenEntry = strongroom_kit::record::decode(&json).ok()?;
     (entry.version == ENTRY_VERSION && entry.is_batch && !entry.is_root()).then_some(entry)
 }

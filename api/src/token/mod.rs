@@ -368,8 +368,8 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Read>, St
         let Some(stored) = storage.get(&at, layer).await? else {
             continue;
         };
-        let entry: TokenEntry =
-            serde_json::from_slice(&stored.value).map_err(|_| StorageError::Malformed("token"))?;
+        let entry: TokenEntry = strongroom_kit::record::decode(&stored.value)
+            .map_err(|_| StorageError::Malformed("token"))?;
         // Else somebody who has the barrier's keys and a disk would have made a root token.
         if entry.version != ENTRY_VERSION || entry.is_root() != is_root {
             return Err(StorageError::Malformed("token"));

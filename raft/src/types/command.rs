@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - Keys, values and answers are opaque here and never appear in `Debug`.
-//! - An unknown format is an error, never skipped: a node that cannot read an entry must not go past it.
+//! - An unknown format, operation or field is an error, never skipped: a node that cannot read an entry must not go past it.
 
 use std::fmt;
 
@@ -314,6 +314,12 @@ impl Command {
         if proto.format != FORMAT {
             return Err(CommandError::UnknownFormat(proto.format));
         }
+        // prost drops the fields that it does not know. Applying the rest would make this node's state differ.
+        if proto.encoded_len() < encoded.0.len() {
+            return Err(CommandError::Malformed(
+                "an operation or field of unknown kind; this node runs an older version than the leader",
+            ));
+        }
         let request_id = <[u8; 16]>::try_from(&proto.request_id[..])
             .map_err(|_| CommandError::Malformed("the request id is not 16 bytes"))?;
         let mut ops = Vec::with_capacity(proto.ops.len());
@@ -501,6 +507,19 @@ pub(crate) mod tests {
         };
         let error = Command::decode(&Encoded(proto.encode_to_vec().into())).unwrap_err();
         assert!(matches!(error, CommandError::UnknownFormat(_)), "{error}");
+    }
+
+    #[test]
+    fn an_unknown_field_is_refused() {
+        let known = Command::default().encode();
+        let decode = |added: &[u8]| Command::decode(&Encoded([&known.0, added].concat().into()));
+        // A deletion of the key `k`.
+        assert!(decode(&[0x22, 5, 0x12, 3, 0x0a, 1, b'k']).is_ok());
+        // Field 15 with the value 1: in the command, and in that deletion.
+        for added in [&[0x78, 1][..], &[0x22, 7, 0x12, 5, 0x0a, 1, b'k', 0x78, 1]] {
+            let error = decode(added).unwrap_err().to_string();
+            assert!(error.contains("field of unknown kind"), "{error}");
+        }
     }
 
     #[test]

@@ -361,21 +361,31 @@ async fn settle(cx: Cx<'_>, name: &str, connection: Connection) -> Result<Connec
 /// Finishes changes of passwords that were cut off.
 pub(crate) async fn finish_rotations(cx: Cx<'_>) -> Result<(), Failure> {
     for name in cx.store.names::<Rotation>("").await? {
-        let Some(rotation) = cx.store.get::<Rotation>(&name).await? else {
-            continue;
-        };
-        // Who began it may still be at it.
-        let patience_ms = strongroom_kit::lease::ANNOUNCED.as_secs() * 1000;
-        if cx.request.now_ms < rotation.since_ms + patience_ms {
-            continue;
-        }
-        match cx.store.get::<Connection>(&name).await? {
-            Some(connection) if connection.next_password.is_some() => {
-                // The database may be away; it is tried again.
-                let _ = settle(cx, &name, connection).await;
+        match finish_rotation(cx, &name).await {
+            Err(Failure::Internal(error)) => {
+                tracing::warn!(error, "the rotation of a root password is skipped");
             }
-            _ => cx.store.remove::<Rotation>(&name),
+            finished => finished?,
         }
+    }
+    Ok(())
+}
+
+async fn finish_rotation(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
+    let Some(rotation) = cx.store.get::<Rotation>(name).await? else {
+        return Ok(());
+    };
+    // Who began it may still be at it.
+    let patience_ms = strongroom_kit::lease::ANNOUNCED.as_secs() * 1000;
+    if cx.request.now_ms < rotation.since_ms + patience_ms {
+        return Ok(());
+    }
+    match cx.store.get::<Connection>(name).await? {
+        Some(connection) if connection.next_password.is_some() => {
+            // The database may be away; it is tried again.
+            let _ = settle(cx, name, connection).await;
+        }
+        _ => cx.store.remove::<Rotation>(name),
     }
     Ok(())
 }

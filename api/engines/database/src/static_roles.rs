@@ -244,7 +244,13 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
             break;
         }
         for name in cx.store.list(&format!("{TURNS}/{folder}")).await? {
-            let role = cx.store.get::<StaticRole>(&name).await?;
+            let role = match cx.store.get::<StaticRole>(&name).await {
+                Err(Failure::Internal(error)) => {
+                    tracing::warn!(error, "the rotation of a static role is skipped");
+                    continue;
+                }
+                role => role?,
+            };
             let Some(role) = role.filter(|role| format!("{:012}", role.account.due) == folder)
             else {
                 cx.store
@@ -261,6 +267,7 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
                     }
                     Err(Failure::Away(_)) => away.push(database),
                     Err(Failure::Refused(_) | Failure::BadRequest(_)) => {}
+                    Err(Failure::Internal(error)) => tracing::warn!(error, "a rotation failed"),
                     Err(error) => return Err(error),
                 }
                 tracing::warn!("a password could not be changed; it will be tried again");

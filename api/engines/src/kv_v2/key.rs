@@ -95,20 +95,24 @@ impl Storable for Key {
 
     fn decode(stored: &[u8]) -> Option<Self> {
         if *stored.first()? == b'{' {
-            return serde_json::from_slice(stored).ok();
+            return strongroom_kit::record::decode(stored).ok();
         }
         let mut proto = KeyProto {
             versions: VersionsProto::with_capacity(MAX_VERSIONS as usize),
             ..KeyProto::default()
         };
         proto.merge(stored).ok()?;
+        // prost drops the fields that it does not know.
+        if proto.encoded_len() < stored.len() {
+            return None;
+        }
         Some(Self {
             current_version: proto.current_version,
             oldest_version: proto.oldest_version,
             versions: proto.versions.versions()?,
             settings: match proto.settings.as_slice() {
                 [] => Settings::default(),
-                json => serde_json::from_slice(json).ok()?,
+                json => strongroom_kit::record::decode(json).ok()?,
             },
             settings_version: proto.settings_version,
             created: proto.created,

@@ -156,6 +156,10 @@ fn a_malformed_key_is_refused() {
         ("the end of no version", "1a0a0a01021201001a020801"),
         ("settings that are no JSON", "220178"),
         ("JSON that is cut off", "7b"),
+        ("an unknown field", "1a004001"),
+        ("an unknown field of the versions", "1a022001"),
+        ("unknown settings", "1a0022077b2278223a317d"),
+        ("an unknown field in JSON", "7b2278223a317d"),
     ] {
         assert_eq!(shown(&hex::decode(stored).unwrap()), None, "{why}");
     }

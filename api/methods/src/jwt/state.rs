@@ -67,7 +67,7 @@ impl StateKey {
         let nonce = text.split_off(text.len().checked_sub(NONCE_LEN)?);
         let nonce = Nonce::try_assume_unique_for_key(&nonce).ok()?;
         let text = self.cipher()?.open_in_place(nonce, Aad::empty(), &mut text);
-        let begun: Begun = serde_json::from_slice(text.ok()?).ok()?;
+        let begun: Begun = strongroom_kit::record::decode(text.ok()?).ok()?;
         (now < begun.until).then_some(begun)
     }
 
