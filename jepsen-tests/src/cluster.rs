@@ -804,6 +804,10 @@ impl Drop for Cluster {
                 node.config.name,
                 logs::tail(&node.log(), 25)
             );
+            // Also those before the tail: `deploy/test` retries no test in which a node has panicked.
+            for line in logs::panics(&node.log()) {
+                eprintln!("{line}");
+            }
         }
         if keep.is_some()
             && let Some(dir) = self.dir.take()
