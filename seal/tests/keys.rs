@@ -291,7 +291,7 @@ fn a_key_made_by_another_process_is_found() {
             let file = token.dir.join("config.json");
             let output = std::process::Command::new(std::env::current_exe().unwrap())
                 .env("STRONGROOM_SEAL_TEST_OUTPUT", &file)
-                .args(["another_process", "--exact"])
+                .args(["another_process", "--exact", "--ignored"])
                 .output()
                 .unwrap();
             assert!(output.status.success(), "{output:?}");
@@ -310,7 +310,7 @@ fn processes_that_start_together_all_get_in() {
         let start = || {
             std::process::Command::new(std::env::current_exe().unwrap())
                 .env("STRONGROOM_SEAL_TEST_OUTPUT", &file)
-                .args(["another_process", "--exact"])
+                .args(["another_process", "--exact", "--ignored"])
                 .spawn()
                 .unwrap()
         };
@@ -324,12 +324,11 @@ fn processes_that_start_together_all_get_in() {
     });
 }
 
-/// The other process of the tests above; does nothing by itself.
+/// The other process of the tests above.
 #[test]
+#[ignore = "the process that the others start"]
 fn another_process() {
-    let Some(file) = std::env::var_os("STRONGROOM_SEAL_TEST_OUTPUT") else {
-        return;
-    };
+    let file = std::env::var_os("STRONGROOM_SEAL_TEST_OUTPUT").unwrap();
     let token = Token::at(std::path::Path::new(&file).parent().unwrap());
     if let Ok(json) = std::fs::read(&file) {
         return block_on(async {
