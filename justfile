@@ -4,22 +4,20 @@
 default:
     @just --list
 
-# Format, lints, documentation, bans and licences, every test: changes no file
-verify:
-    deploy/test
+# The default tier of checks and tests; `just verify --full` runs all, `just verify STAGE` one. Changes no file
+verify *args:
+    deploy/test {{args}}
 
 # The quick part of `verify`: no server is started
 check:
-    deploy/cargo fmt --all --check
-    deploy/cargo clippy --locked --workspace --all-targets -- -D warnings
-    deploy/cargo deny --locked check bans licenses sources
+    deploy/test format shell python dependencies clippy
 
 # Rewrites files: format, and what clippy can repair by itself
 fix:
     deploy/cargo fmt --all
     deploy/cargo clippy --locked --workspace --all-targets --fix --allow-dirty --allow-staged
 
-# Every test, or those that match: `just test forwarding`
+# The Rust tests that are not ignored, or those of them that match: `just test forwarding`
 test *args:
     deploy/cargo nextest run --locked --workspace {{args}}
 

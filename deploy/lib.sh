@@ -31,15 +31,13 @@ use_paths() {
   export PATH
 }
 
+# require_root PURPOSE: exits unless as_root can work. The stages of deploy/test replace it by one that skips the stage.
+require_root() { [ "$(id -u)" -eq 0 ] || command -v sudo >/dev/null || die "root or sudo is needed to $1"; }
+
 # Runs a command as root: directly, or through sudo.
 as_root() {
-  if [ "$(id -u)" -eq 0 ]; then
-    "$@"
-  elif command -v sudo >/dev/null; then
-    sudo "$@"
-  else
-    die "this needs root and there is no sudo; run as root: $*"
-  fi
+  require_root "run: $*"
+  if [ "$(id -u)" -eq 0 ]; then "$@"; else sudo "$@"; fi
 }
 
 # ensure_packages PACKAGE…: installs the Debian packages that are missing, in one go.
@@ -50,10 +48,16 @@ ensure_packages() {
     [ "$(dpkg-query -W -f '${db:Status-Status}' "$package" 2>/dev/null)" = installed ] || missing+=("$package")
   done
   [ ${#missing[@]} -eq 0 ] && return
+  require_root "install ${missing[*]}"
   say "installing Debian packages: ${missing[*]}"
   as_root apt-get update -q >&2
   # Machines that were just started often install something of their own.
   as_root env DEBIAN_FRONTEND=noninteractive apt-get install -o DPkg::Lock::Timeout=300 -q -y --no-install-recommends "${missing[@]}" >&2
+}
+
+# For `apt-get download`: fresh images have no lists, and old lists name files that are gone. Without root the old ones must do.
+ensure_package_lists() {
+  if [ "$(id -u)" -eq 0 ] || sudo -n true 2>/dev/null; then as_root apt-get update -q >&2; fi
 }
 
 version_at_least() { # HAVE WANT
@@ -113,6 +117,14 @@ ensure_hvac_tests() {
   tar -xzf "$HVAC_SOURCE.tar.gz" -C "$STRONGROOM_CACHE"
 }
 
+# The linter and the type checker for Python.
+ensure_python_linters() {
+  ensure_packages python3 python3-venv
+  [ -x "$STRONGROOM_VENV/bin/pip" ] || python3 -m venv "$STRONGROOM_VENV"
+  # Needs no network if these versions are installed.
+  "$STRONGROOM_VENV/bin/pip" install -q --disable-pip-version-check 'ruff==0.17.8' 'mypy==2.5.0' >&2
+}
+
 # What renders and checks the chart for Kubernetes.
 ensure_chart_tools() {
   "$STRONGROOM_CHART_VENV/bin/python" -c 'import helm_python, kubernetes_validate' 2>/dev/null && return
@@ -151,6 +163,7 @@ ensure_promtool() {
   local work
   command -v promtool >/dev/null && return
   work=$(mktemp -d)
+  ensure_package_lists
   (cd "$work" && apt-get download -q prometheus >&2 && dpkg-deb -x prometheus_*.deb .) || die 'the Debian package prometheus could not be fetched'
   mkdir -p "$STRONGROOM_TOOLS/bin"
   mv "$work/usr/bin/promtool" "$STRONGROOM_TOOLS/bin/"
@@ -163,6 +176,7 @@ ensure_sshd() {
   [ -d "$STRONGROOM_TOOLS/sshd" ] && return
   mkdir -p "$STRONGROOM_TOOLS"
   work=$(mktemp -d "$STRONGROOM_TOOLS/sshd.XXXXXX")
+  ensure_package_lists
   (cd "$work" && apt-get download -q openssh-server >&2 && dpkg-deb -x ./*.deb .) || die 'the Debian package openssh-server could not be fetched'
   mapfile -t libraries < <(dpkg-deb -f "$work"/*.deb Depends | grep -oE '\blib[^ ,]+')
   ensure_packages "${libraries[@]}"
@@ -177,6 +191,19 @@ ensure_cargo_tool() {
   # Debug information and optimisation only cost time here.
   CARGO_PROFILE_RELEASE_LTO=off CARGO_PROFILE_RELEASE_DEBUG=0 CARGO_PROFILE_RELEASE_CODEGEN_UNITS=16 CARGO_PROFILE_RELEASE_OPT_LEVEL=0 \
     cargo install "$crate" --version "$version" --locked --root "$STRONGROOM_TOOLS" >&2
+}
+
+# Puts mdBook on PATH. Debian 12 has none. Compiling it takes minutes, so conda-forge's is taken where that can be had.
+ensure_mdbook() {
+  local version=0.5.2
+  PATH=$STRONGROOM_TOOLS/mdbook/bin:$PATH
+  if ! command -v mdbook >/dev/null && command -v micromamba >/dev/null; then
+    micromamba create -q -y -p "$STRONGROOM_TOOLS/mdbook" -c conda-forge "mdbook=$version" >&2 || note 'conda-forge has not given mdBook'
+  fi
+  command -v mdbook >/dev/null && return
+  ensure_packages "${BUILD_PACKAGES[@]}"
+  ensure_rust
+  ensure_cargo_tool mdbook mdbook "$version"
 }
 
 # What it takes to compile (RocksDB: a C++ compiler and libclang), and to have an HSM in software.

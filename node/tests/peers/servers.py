@@ -23,8 +23,20 @@ def listens(port):
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
+def claim(port):
+    """Keeps the port from test runs beside this one until this process exits, as jepsen-tests/src/machine.rs does."""
+    name = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    try:
+        name.bind(f"\0strongroom-test-port-{port}")
+    except OSError:
+        name.close()
+        return False
+    name.detach()
+    return True
+
+
 def free_port():
-    return next(port for port in PORTS if not listens(port) and not listens(port + 1))
+    return next(port for port in PORTS if claim(port) and not listens(port) and not listens(port + 1))
 
 
 def wait_for(condition):

@@ -1,0 +1,67 @@
+"""The stages of `deploy/test`, in the order in which they start.
+
+A stage NAME is two functions of a file in stages/: `prepare_NAME` checks and installs what it needs, and `run_NAME` runs it.
+Hyphens in the name become underscores.
+"""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class Stage:
+    name: str
+    file: Path
+    description: str
+    # Must have passed before this one starts, and is selected with it.
+    after: tuple[str, ...] = ()
+    # Not in the default tier.
+    full: bool = False
+    # Uses every core or is disturbed by load, so no other stage runs beside it.
+    alone: bool = False
+    # A run without it proves nothing, so it fails where others are skipped.
+    required: bool = False
+    timeout_seconds: float = 2 * 3600
+
+
+LINTS, RUST, CLIENTS, FAULTS, DEPLOYMENT = (
+    Path(__file__).resolve().parent / "stages" / f"{name}.sh" for name in ("lints", "rust", "clients", "faults", "deployment")
+)
+BUILD = ("build",)
+
+STAGES = (
+    Stage("format", LINTS, "rustfmt"),
+    Stage("shell", LINTS, "ShellCheck on every shell script"),
+    Stage("python", LINTS, "ruff and mypy on Python files that ruff.toml does not exempt"),
+    Stage("dependencies", LINTS, "bans, licences and sources of crates"),
+    Stage("advisories", LINTS, "known vulnerabilities of crates; needs the RustSec database"),
+    Stage("site", LINTS, "docs/ as a site, with its links checked"),
+    Stage("runner", LINTS, "tests of deploy/test itself"),
+    Stage("clippy", LINTS, "Clippy on every target", alone=True),
+    Stage("rustdoc", LINTS, "rustdoc without warnings", full=True, alone=True),
+    Stage("build", RUST, "the server, the test programs and the Rust tests", alone=True, required=True),
+    Stage("tests", RUST, "Rust tests, with real clusters, HSMs and databases", BUILD, alone=True, required=True),
+    Stage("root-tests", RUST, "Rust tests that cut networks and mount disks; needs root", BUILD, alone=True),
+    Stage("console", CLIENTS, "the console in Chromium, against three nodes behind HAProxy", BUILD),
+    Stage("docs", CLIENTS, 'the commands in docs/; needs root; PAGES="ssh pki" selects pages', BUILD),
+    Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD),
+    Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD),
+    Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD),
+    Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD),
+    Stage("unit", DEPLOYMENT, "the systemd unit", BUILD),
+    Stage("haproxy", DEPLOYMENT, "the HAProxy configurations"),
+    Stage("samples", DEPLOYMENT, "the sample configurations", BUILD),
+    Stage("alerts", DEPLOYMENT, "the Prometheus alert rules"),
+    Stage("baseline", FAULTS, "builds the previous release, once; needs the git history", alone=True),
+    Stage("upgrade", FAULTS, "a short rolling upgrade from the previous release, under load", ("build", "baseline"), alone=True),
+    Stage("upgrade-full", FAULTS, "upgrade, rollback and finalization, in place and by replacement", ("build", "baseline"), full=True, alone=True),
+    Stage("faults-full", FAULTS, "every workload under twelve kinds of fault; needs root", BUILD, full=True, alone=True),
+    Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, full=True, alone=True),
+    Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, full=True, alone=True),
+    Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", full=True, alone=True),
+    Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, full=True),
+    Stage("helm", DEPLOYMENT, "the Helm chart", BUILD, full=True),
+    Stage("ansible", DEPLOYMENT, "the Ansible playbooks, on three local nodes", BUILD, full=True),
+    Stage("packages", DEPLOYMENT, "builds a release and installs its packages; needs root", BUILD, full=True, alone=True),
+    Stage("image", DEPLOYMENT, "runs the container image; needs root", ("packages",), full=True, alone=True),
+)

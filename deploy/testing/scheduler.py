@@ -1,0 +1,185 @@
+"""Prepares the selected stages one by one, then runs them, and judges each.
+
+Invariants
+- Every step is a shell process of its own, so `set -e` holds in it and a failure stops nothing else.
+- Stages start in the order of the catalog. One that runs `alone` waits for all before it, and all after it wait for it.
+- No stage is retried. `suite.py` may retry single tests.
+"""
+
+import os
+import re
+import signal
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import processes
+from catalog import Stage
+from report import Result, Status, duration, read_lines, read_records, say
+
+STEP = Path(__file__).resolve().with_name("step.sh")
+# The stages that share the machine wait for servers much of the time.
+SIDE_BY_SIDE = max(2, min(4, len(os.sched_getaffinity(0)) // 2))
+PROGRESS_SECONDS = 60
+FAILURE_LINES = 150
+SKIP_CODE = 77
+# How apt, pip, curl, git and Cargo report a missing network.
+OFFLINE = re.compile(r"Could not resolve|Couldn't resolve|Temporary failure (resolving|in name resolution)|Name or service not known|Network is unreachable")
+
+
+@dataclass
+class Step:
+    """The preparation or the run of a stage, while its process exists."""
+
+    stage: Stage
+    preparing: bool
+    began: float
+    timed_out: bool = False
+
+
+class Scheduler:
+    def __init__(self, stages: Sequence[Stage], logs: Path, flaky_fails: bool) -> None:
+        self.stages, self.logs, self.flaky_fails = stages, logs, flaky_fails
+        self.results = {stage.name: Result(stage.name) for stage in stages}
+        self.running: dict[int, Step] = {}
+        self.interrupted = False
+        self.sudo = processes.Sudo()
+        self.last_progress = time.monotonic()
+        self.work = Path(tempfile.mkdtemp(prefix="strongroom-test-"))
+
+    def run(self) -> list[Result]:
+        processes.adopt_orphans()
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            # Under nohup a hangup stays ignored.
+            if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN:
+                signal.signal(number, self.interrupt)
+        say(f"Logs: {self.logs}\nInstalling what is missing")
+        try:
+            for stage in self.stages:
+                # Package managers cannot run side by side.
+                self.start(stage, preparing=True)
+                self.wait_while(lambda: bool(self.running))
+            for stage in self.stages:
+                if not self.results[stage.name].status:
+                    self.wait_for_turn(stage)
+                    self.start(stage, preparing=False)
+            self.wait_while(lambda: bool(self.running))
+        finally:
+            self.stop_leftovers()
+            processes.remove(self.work)
+        for step in self.running.values():
+            self.record_time(step)
+            self.conclude(step.stage, "FAILED", "interrupted")
+        for result in self.results.values():
+            if not result.status:
+                result.status, result.remark = "skipped", "interrupted"
+        return list(self.results.values())
+
+    def interrupt(self, *_: object) -> None:
+        self.interrupted = True
+
+    def log(self, stage: Stage) -> Path:
+        return self.logs / f"{stage.name}.log"
+
+    def report_file(self, stage: Stage) -> Path:
+        return self.work / f"{stage.name}.report"
+
+    def wait_for_turn(self, stage: Stage) -> None:
+        def must_wait() -> bool:
+            others = [step.stage for step in self.running.values()]
+            return len(others) >= SIDE_BY_SIDE or any(stage.alone or other.alone or other.name in stage.after for other in others)
+
+        self.wait_while(must_wait)
+
+    def start(self, stage: Stage, preparing: bool) -> None:
+        if self.interrupted:
+            return
+        for name in stage.after:
+            earlier = self.results.get(name)
+            if earlier and earlier.status in ("FAILED", "skipped"):
+                return self.conclude(stage, "skipped", f"{name} failed" if earlier.status == "FAILED" else f"{name} was skipped: {earlier.remark}")
+        if not preparing:
+            say(f"{stage.name}: started")
+        work = self.work / stage.name
+        work.mkdir(exist_ok=True)
+        self.report_file(stage).write_text("")
+        environment = {
+            **os.environ,
+            "WORK": str(work),
+            "STAGE_REPORT": str(self.report_file(stage)),
+            "STAGE_FILES": str(self.logs / stage.name),
+            "STAGE_HAS_ROOT": "yes" if os.geteuid() == 0 or self.sudo.usable else "",
+        }
+        function = f"{'prepare' if preparing else 'run'}_{stage.name.replace('-', '_')}"
+        pid = processes.start(["bash", str(STEP), str(stage.file), function], environment, self.log(stage))
+        self.running[pid] = Step(stage, preparing, time.monotonic())
+
+    def wait_while(self, condition: Callable[[], bool]) -> None:
+        while condition() and not self.interrupted:
+            time.sleep(processes.POLL_SECONDS)
+            finished = [(self.running.pop(pid), code) for pid, code in processes.reap().items() if pid in self.running]
+            for step, _ in finished:
+                self.record_time(step)
+            if finished and not self.running:
+                self.stop_leftovers()
+            for step, code in finished:
+                self.judge(step, code)
+            self.watch()
+
+    def watch(self) -> None:
+        now = time.monotonic()
+        for pid, step in self.running.items():
+            if now - step.began > step.stage.timeout_seconds:
+                step.timed_out = True
+                processes.kill_tree(pid)
+        if now - self.last_progress > PROGRESS_SECONDS:
+            self.last_progress = now
+            self.sudo.refresh()
+            for step in self.running.values():
+                doing = "preparing" if step.preparing else "running"
+                say(f"{step.stage.name}: {doing} for {duration(now - step.began)}: {self.last_line(step.stage)}")
+
+    def last_line(self, stage: Stage) -> str:
+        return "".join(read_lines(self.log(stage))[-1:]).strip()[:140]
+
+    def stop_leftovers(self) -> None:
+        if survivors := processes.stop_all():
+            say(f"warning: these processes could not be stopped: {survivors}")
+
+    def record_time(self, step: Step) -> None:
+        result, seconds = self.results[step.stage.name], time.monotonic() - step.began
+        if step.preparing:
+            result.setup_seconds += seconds
+        else:
+            result.run_seconds = seconds
+
+    def judge(self, step: Step, code: int) -> None:
+        stage, result = step.stage, self.results[step.stage.name]
+        result.records = read_records(self.report_file(stage))
+        remark, reason = "; ".join(result.of("summary")), "; ".join(result.of("skip")) if code == SKIP_CODE else ""
+        if step.preparing and code and not reason and any(map(OFFLINE.search, read_lines(self.log(stage))[-30:])):
+            reason = "no network to install what it needs"
+
+        if step.timed_out:
+            self.conclude(stage, "FAILED", f"timed out after {duration(stage.timeout_seconds)}")
+        elif result.of("failed"):
+            self.conclude(stage, "FAILED", remark)
+        elif step.preparing and reason.startswith("needs root") and self.sudo.ask():
+            self.start(stage, preparing=True)
+        elif reason:
+            self.conclude(stage, "FAILED" if stage.required else "skipped", reason)
+        elif code:
+            self.conclude(stage, "FAILED", f"{'setup: ' * step.preparing}exit code {code}: {remark or self.last_line(stage)}")
+        elif result.of("flaky"):
+            self.conclude(stage, "FAILED" if self.flaky_fails else "flaky", remark)
+        elif not step.preparing:
+            self.conclude(stage, "passed", remark)
+
+    def conclude(self, stage: Stage, status: Status, remark: str) -> None:
+        result = self.results[stage.name]
+        result.status, result.remark = status, remark
+        if status in ("FAILED", "flaky") and not self.interrupted:
+            say("\n".join([f"---- end of {self.log(stage)}", *read_lines(self.log(stage))[-FAILURE_LINES:], "----"]))
+        say(f"{stage.name}: {status} ({duration(result.run_seconds)}) {remark}".rstrip())

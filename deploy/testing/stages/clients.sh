@@ -1,0 +1,133 @@
+# shellcheck shell=bash
+# The built server together with other programs: clients, a browser, directories, PKCS#11 modules.
+
+# Below the ports of the Python tests, of the Rust tests and of outgoing connections.
+random_port() { echo $((10000 + RANDOM % 2000)); }
+
+# Sets $VAULT_ADDR and $VAULT_TOKEN. The server stops when this shell exits.
+start_dev_server() {
+  local log=$WORK/dev.log address
+  trap stop_dev_server EXIT
+  for _ in {1..10}; do
+    address=127.0.0.1:$(random_port)
+    : >"$log"
+    "$STRONGROOM_BIN" server -dev -dev-kv-v1 -dev-no-store-token -dev-root-token-id=root -dev-listen-address="$address" >>"$log" 2>&1 &
+    DEV_PID=$!
+    eventually dev_server_started_or_exited
+    if grep -q '^Root Token:' "$log"; then
+      export VAULT_ADDR=http://$address VAULT_TOKEN=root
+      return
+    fi
+    grep -q 'Address already in use' "$log" || break
+  done
+  cat "$log"
+  die 'the development server did not start'
+}
+
+dev_server_started_or_exited() { grep -q '^Root Token:' "$WORK/dev.log" || ! kill -0 "$DEV_PID" 2>/dev/null; }
+
+stop_dev_server() {
+  kill "$DEV_PID" 2>/dev/null || true
+  wait "$DEV_PID" || true
+  cp "$WORK/dev.log" "$STAGE_FILES-server.log"
+}
+
+# python_tests pytest|browser [NAME=VALUE…] -- ARGUMENT…: without the tokens that clients look for in the environment and in the home directory.
+python_tests() {
+  local framework=$1 variables=()
+  shift
+  while [ "$1" != -- ]; do variables+=("$1"); shift; done
+  test_suite "$framework" env -u VAULT_ADDR -u VAULT_TOKEN -u VAULT_NAMESPACE HOME="$WORK" STRONGROOM_BIN="$STRONGROOM_BIN" "${variables[@]}" \
+    "$STRONGROOM_VENV/bin/python" -m pytest "${@:2}"
+}
+
+prepare_console() {
+  ensure_packages "${RUN_PACKAGES[@]}" redis-server slapd
+  need_pytest
+  ensure_browser
+}
+# The nodes' files and logs are kept if a test has failed or was flaky.
+run_console() {
+  mkdir "$STAGE_FILES"
+  python_tests browser PYTEST_DEBUG_TEMPROOT="$STAGE_FILES" -- --timeout=180 node/tests/console
+  grep -q ^flaky "$STAGE_REPORT" || rm -rf "$STAGE_FILES"
+}
+
+prepare_docs() {
+  require_namespaces
+  ensure_packages "${RUN_PACKAGES[@]}" ansible-core curl gnupg iproute2 jq libnss3-tools mariadb-server oathtool openssh-client postgresql \
+    rabbitmq-server redis-server slapd xxd
+  need_pytest
+  ensure_certbot
+  ensure_sshd
+}
+run_docs() {
+  local pages
+  read -ra pages <<<"${PAGES:-}"
+  summarized as_root "$STRONGROOM_VENV/bin/python" -B node/tests/docs/run.py "$STRONGROOM_BIN" "$STRONGROOM_CACHE" "${pages[@]}"
+}
+
+prepare_hvac() {
+  ensure_packages slapd
+  need_pytest
+}
+# All tests that node/tests/hvac/pass.txt names must pass.
+run_hvac() {
+  local tests recovery_key
+  mapfile -t tests <node/tests/hvac/pass.txt
+  start_dev_server
+  recovery_key=$(sed -n 's/^Recovery Key: //p' "$WORK/dev.log")
+  cd "$HVAC_SOURCE" || exit
+  python_tests pytest PYTHONPATH="$STRONGROOM_REPO/node/tests/hvac:$STRONGROOM_REPO/node/tests/peers" \
+    STRONGROOM_ADDR="$VAULT_ADDR" STRONGROOM_TOKEN=root STRONGROOM_RECOVERY_KEY="$recovery_key" -- \
+    -o addopts= -p attach -p no:warnings --timeout=60 "${tests[@]}"
+  require_passed ${#tests[@]}
+}
+
+prepare_peers() {
+  ensure_packages openssl slapd
+  need_pytest
+  ensure_moto
+}
+run_peers() { python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=180 node/tests/peers; }
+
+prepare_acme() {
+  require_namespaces
+  ensure_packages curl iproute2 jq openssl python3 python3-venv
+  ensure_certbot
+}
+# ACME prescribes the ports 80 and 443, so this runs in a network namespace, where they are free.
+run_acme() {
+  as_root env PATH="$PATH" STRONGROOM_CACHE="$STRONGROOM_CACHE" CARGO_TARGET_DIR="$CARGO_TARGET_DIR" HOME="$WORK" WORK="$WORK" \
+    STAGE_FILES="$STAGE_FILES" unshare --net bash deploy/testing/step.sh deploy/testing/stages/clients.sh issue_by_acme
+}
+
+# certbot answers http-01, with an external account binding; proofs.py answers dns-01 and tls-alpn-01.
+issue_by_acme() {
+  local url binding name=localhost certbot dns_port
+  ip link set lo up
+  start_dev_server
+  url=$VAULT_ADDR/v1/pki
+  "$STRONGROOM_BIN" secrets enable pki
+  "$STRONGROOM_BIN" write -field=certificate pki/root/generate/internal common_name=Root key_type=ec ttl=700h >"$WORK/root.pem"
+  "$STRONGROOM_BIN" write pki/config/cluster path="$url"
+  "$STRONGROOM_BIN" write pki/roles/bound allow_any_name=true key_type=any
+  "$STRONGROOM_BIN" write pki/config/acme enabled=true eab_policy=new-account-required
+  binding=$("$STRONGROOM_BIN" write -f -format=json pki/roles/bound/acme/new-eab)
+  certbot=("$STRONGROOM_CERTBOT/bin/certbot" -n --config-dir "$WORK/certbot" --work-dir "$WORK/certbot" --logs-dir "$WORK/certbot"
+    --server "$url/roles/bound/acme/directory")
+  "${certbot[@]}" certonly --standalone --agree-tos --register-unsafely-without-email -d "$name" \
+    --eab-kid "$(jq -r .data.id <<<"$binding")" --eab-hmac-key="$(jq -r .data.key <<<"$binding")"
+  openssl verify -CAfile "$WORK/root.pem" "$WORK/certbot/live/$name/cert.pem"
+  "${certbot[@]}" revoke --cert-name "$name" --no-delete-after-revoke
+  curl -sS "$url/crl/pem" | openssl crl -noout -text | grep 'Serial Number: ' || die 'the revoked certificate is not in the CRL'
+  dns_port=$(random_port)
+  "$STRONGROOM_BIN" write pki/config/acme eab_policy=not-required dns_resolver="127.0.0.1:$dns_port"
+  "$STRONGROOM_CERTBOT/bin/python" -W ignore node/tests/acme/proofs.py "$url/acme/directory" "$dns_port"
+}
+
+prepare_modules() {
+  require_namespaces
+  ensure_packages curl iproute2 jq libnss3-tools opensc p11-kit-modules softhsm2
+}
+run_modules() { deploy/modules proxy nss nss3; }

@@ -1,0 +1,76 @@
+# shellcheck shell=bash
+# Stages that check consistency: under faults, across upgrades and in the simulation. Nothing here is ever retried.
+
+# jepsen ARGUMENT…: the report is kept beside the log. Disks are mounted in a namespace of the run's own, so no stage beside it holds on
+# to them, and they go away after Ctrl-C.
+jepsen() {
+  local command=(env STRONGROOM_TEST_BIN="$STRONGROOM_BIN" "$CARGO_TARGET_DIR/debug/jepsen-tests" "$@" --out "$STAGE_FILES")
+  mkdir "$STAGE_FILES"
+  if has_loop_devices; then
+    trap 'as_root chown -R "$(id -u)" "$STAGE_FILES"' EXIT
+    command=(as_root unshare --mount "${command[@]}")
+  fi
+  "${command[@]}" | tee "$WORK/output"
+}
+
+# check_workloads FAULTS RATE: every workload, and one turn of each of these faults.
+check_workloads() {
+  jepsen run --nemesis "$1" --time 0 --seed 0 --rate "$2"
+  record summary "$(grep -v '^report: ' "$WORK/output" | tail -n 1)"
+}
+
+prepare_faults() {
+  ensure_packages "${RUN_PACKAGES[@]}" gcc libc6-dev redis-server
+  if has_loop_devices; then ensure_packages iproute2 nftables e2fsprogs xfsprogs python3; fi
+}
+run_faults() {
+  if has_loop_devices; then
+    check_workloads kill,pause,partition,power 50
+  else
+    record skipped 'partitions and power loss: they need root, namespaces and loop devices'
+    check_workloads kill,pause 50
+  fi
+}
+
+prepare_faults_full() {
+  require_loop_devices
+  prepare_faults
+}
+# All but the two rolling faults, which take long and have tests of their own.
+run_faults_full() { check_workloads kill,pause,stop,wipe,partition,hsm,clock,rotate,disk-full,sync,bit-flip,power 100; }
+
+prepare_planted() { prepare_faults_full; }
+run_planted() { jepsen planted; }
+
+prepare_simulation() {
+  need_compiler
+  ensure_rust_components
+}
+run_simulation() {
+  deploy/simulate
+  deploy/simulate lint
+}
+
+prepare_baseline() {
+  ensure_packages git
+  need_compiler
+}
+run_baseline() {
+  local code=0
+  { deploy/baseline 2>&1 >"$WORK/path" | tee "$WORK/messages"; } || code=$?
+  [ $code -ne 77 ] || skip "$(tail -n 1 "$WORK/messages")"
+  return $code
+}
+
+upgrade() {
+  local old
+  old=$(deploy/baseline)
+  STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} STRONGROOM_TEST_HISTORIES=$STAGE_FILES \
+    summarized "$CARGO_TARGET_DIR/debug/upgrade" --old "$old" --new "$STRONGROOM_BIN" "$@"
+}
+
+prepare_upgrade() { ensure_packages "${RUN_PACKAGES[@]}"; }
+run_upgrade() { upgrade --short; }
+
+prepare_upgrade_full() { prepare_upgrade; }
+run_upgrade_full() { upgrade; }

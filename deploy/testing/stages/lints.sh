@@ -1,0 +1,83 @@
+# shellcheck shell=bash
+# Stages that read the source and start no server.
+
+DENY_VERSION=0.20.2
+
+prepare_format() {
+  need_rust
+  ensure_rust_components
+}
+run_format() { cargo fmt --all --check; }
+
+prepare_shell() { ensure_packages shellcheck; }
+# A script is a file named *.sh, or one whose first line names a shell.
+run_shell() {
+  local scripts
+  find . \( -name .git -o -name target -o -path ./release \) -prune -o -type f -exec awk '
+    FILENAME ~ /\.sh$/ || /^#!.*[\/ ](ba|da)?sh( |$)/ { print FILENAME }
+    { nextfile }' {} + | sort >"$WORK/scripts"
+  mapfile -t scripts <"$WORK/scripts"
+  shellcheck -x -P SCRIPTDIR "${scripts[@]}"
+  record summary "${#scripts[@]} scripts"
+}
+
+prepare_python() { ensure_python_linters; }
+run_python() {
+  local files file folder code=0
+  local -A sources=()
+  "$STRONGROOM_VENV/bin/ruff" check --no-cache || code=$?
+  "$STRONGROOM_VENV/bin/ruff" check --no-cache --show-files >"$WORK/files"
+  mapfile -t files < <(grep '\.py$' "$WORK/files")
+  for file in "${files[@]#"$(pwd -P)"/}"; do
+    case /$file in
+      */tests/* | */test_*.py | */conftest.py) ;;
+      *) sources[$(dirname "$file")]+=$file$'\n' ;;
+    esac
+  done
+  # Folder by folder: scripts in different folders may have the same module name.
+  for folder in "${!sources[@]}"; do
+    printf %s "${sources[$folder]}" >"$WORK/sources"
+    "$STRONGROOM_VENV/bin/mypy" --cache-dir "$STRONGROOM_CACHE/mypy/$folder" "@$WORK/sources" || code=$?
+  done
+  [ $code -ne 0 ] || record summary "${#files[@]} files"
+  return $code
+}
+
+prepare_dependencies() {
+  need_crates
+  ensure_cargo_tool cargo-deny cargo-deny "$DENY_VERSION"
+}
+run_dependencies() { cargo deny --locked check bans licenses sources; }
+
+prepare_advisories() {
+  ensure_packages git ca-certificates
+  GIT_TERMINAL_PROMPT=0 timeout 60 git ls-remote https://github.com/RustSec/advisory-db HEAD 2>"$WORK/error" ||
+    skip "no network access to the advisory database: $(tail -n 1 "$WORK/error")"
+  prepare_dependencies
+}
+run_advisories() { cargo deny --locked check advisories; }
+
+prepare_site() {
+  ensure_packages python3
+  ensure_mdbook
+}
+run_site() { deploy/site/build "$WORK"; }
+
+prepare_runner() {
+  need_pytest
+  need_nextest
+}
+run_runner() { test_suite pytest "$STRONGROOM_VENV/bin/python" -m pytest --timeout=180 deploy/testing/tests; }
+
+prepare_clippy() {
+  need_compiler
+  ensure_rust_components
+}
+run_clippy() { deploy/cargo clippy --locked --workspace --all-targets --keep-going -- -D warnings; }
+
+prepare_rustdoc() { need_compiler; }
+# Private items are documented too, so links to them lead somewhere.
+run_rustdoc() {
+  RUSTDOCFLAGS='-D warnings -A rustdoc::private_intra_doc_links' \
+    deploy/cargo doc --locked --workspace --no-deps --document-private-items --quiet --keep-going
+}

@@ -1,0 +1,56 @@
+# shellcheck shell=bash
+# The build and the Rust tests. Every test runs in its own process: the HSM's library keeps one state per process.
+
+# The tests marked `#[ignore = "needs root…"]`.
+ROOT_TESTS=(
+  cut_off::a_node_that_is_cut_off_serves_nothing_old_unless_asked_to
+  cut_off::a_joiner_that_the_leader_does_not_reach_says_so
+  disk::a_full_disk
+  disk::tests::a_disk_without_power_keeps_what_was_synced_and_nothing_else
+)
+# Ignored functions that are not tests: child processes of other tests, and a measurement. `slow-tests` runs every other ignored one.
+NOT_TESTS=(
+  crash::victim
+  another_process
+  snapshots::how_fast_writes_are_while_snapshots_are_built_sent_and_installed
+)
+
+# any_of NAME…: a nextest filter.
+any_of() {
+  local IFS='|'
+  printf 'test(/^(%s)$/)' "$*"
+}
+
+# The directory of a cluster whose test fails is kept; the test's output says where.
+nextest() { STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} test_suite nextest deploy/cargo nextest run --locked --workspace "$@"; }
+
+prepare_build() { need_compiler; }
+run_build() { deploy/cargo build --locked --workspace --all-targets; }
+
+prepare_tests() {
+  ensure_packages "${RUN_PACKAGES[@]}" openssh-client postgresql mariadb-server redis-server
+  need_venv
+  need_compiler
+  need_nextest
+}
+run_tests() { nextest; }
+
+prepare_root_tests() {
+  local test
+  # If the stage is skipped, each of them is.
+  for test in "${ROOT_TESTS[@]}"; do record skipped "$test"; done
+  require_loop_devices
+  ensure_packages "${RUN_PACKAGES[@]}" iproute2 nftables e2fsprogs xfsprogs
+  need_compiler
+  need_nextest
+}
+# Only the tests run as root, not Cargo. What they mount goes away with their mount namespace, also after Ctrl-C.
+run_root_tests() {
+  local runner='"unshare", "--mount"'
+  [ "$(id -u)" -eq 0 ] || runner="\"sudo\", \"-n\", \"-E\", $runner"
+  nextest --run-ignored only -E "$(any_of "${ROOT_TESTS[@]}")" --config "target.'cfg(unix)'.runner = [$runner]"
+  require_passed ${#ROOT_TESTS[@]}
+}
+
+prepare_slow_tests() { prepare_tests; }
+run_slow_tests() { nextest --run-ignored only -E "not $(any_of "${ROOT_TESTS[@]}" "${NOT_TESTS[@]}")"; }

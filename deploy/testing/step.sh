@@ -1,0 +1,89 @@
+# shellcheck shell=bash disable=SC2153
+# step.sh FILE FUNCTION: runs one function of a file in stages/, in the repository's root. Any command that fails, fails the stage.
+#
+# The scheduler sets $WORK (temporary, and beside that of every other stage), $STAGE_FILES (a path beside the log, which is kept),
+# $STAGE_REPORT (see report.py) and $STAGE_HAS_ROOT.
+set -euo pipefail
+shopt -s inherit_errexit
+# shellcheck source=../lib.sh
+. "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
+use_paths
+export PYTHONDONTWRITEBYTECODE=1 STRONGROOM_TEST_BAO=$STRONGROOM_VENV/bin/bao
+
+record() { printf '%s\t%s\n' "$1" "${2//$'\n'/ }" >>"$STAGE_REPORT"; }
+
+# skip REASON: this stage cannot run here.
+skip() {
+  record skip "$1"
+  exit 77
+}
+
+# summarized COMMAND…: the last line of its standard output becomes the stage's remark, also if it fails. Not for shell functions with
+# several steps: `set -e` does not hold here.
+summarized() {
+  local code=0
+  "$@" | tee "$WORK/output" || code=$?
+  record summary "$(tail -n 1 "$WORK/output")"
+  return $code
+}
+
+# test_suite nextest|pytest|browser COMMAND…: records every test, and retries what retry_policy.py allows.
+test_suite() { python3 "$STRONGROOM_REPO/deploy/testing/suite.py" "$@"; }
+
+# require_passed COUNT: a test that was selected by name and has not run must not go unnoticed.
+require_passed() {
+  local count
+  count=$(grep -cE '^(passed|flaky)' "$STAGE_REPORT" || true)
+  [ "$count" -eq "$1" ] || { record summary "$1 were expected to pass"; die "$count tests have passed, not $1"; }
+}
+
+require_root() { [ -n "$STAGE_HAS_ROOT" ] || skip "needs root to $1"; }
+
+# Root in a container often has neither.
+has_namespaces() { [ -n "$STAGE_HAS_ROOT" ] && as_root unshare --mount --net true; }
+has_loop_devices() { has_namespaces && as_root losetup --find >/dev/null; }
+
+require_namespaces() {
+  require_root 'create namespaces'
+  has_namespaces || skip 'this machine does not allow network and mount namespaces'
+}
+
+require_loop_devices() {
+  require_namespaces
+  has_loop_devices || skip 'this machine has no loop devices'
+}
+
+need_rust() {
+  ensure_packages "${BUILD_PACKAGES[@]}"
+  ensure_rust
+}
+
+need_crates() {
+  need_rust
+  cargo fetch --locked
+}
+
+need_compiler() {
+  need_crates
+  ensure_rocksdb
+}
+
+need_nextest() {
+  need_rust
+  ensure_cargo_tool cargo-nextest cargo-nextest 0.9.143
+}
+
+need_venv() {
+  ensure_packages python3 python3-venv
+  ensure_venv
+}
+
+need_pytest() {
+  need_venv
+  ensure_hvac_tests
+}
+
+# shellcheck source=/dev/null
+. "$1"
+cd "$STRONGROOM_REPO"
+"$2"

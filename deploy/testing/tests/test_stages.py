@@ -1,0 +1,136 @@
+"""Selection, order, results and clean-up of stages."""
+
+import re
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+from catalog import STAGES
+
+REPO = Path(__file__).resolve().parents[3]
+# An orphan in a session of its own, as a daemon is.
+SERVER = """(setsid bash -c 'echo $$ >"$SHARED/pid"; {} exec sleep 600' &); eventually test -s "$SHARED/pid" """
+
+
+def server_exists(runner):
+    return Path("/proc", (runner.home / "pid").read_text().strip()).exists()
+
+
+def test_a_failure_in_the_middle_fails_its_stage_and_skips_only_dependents(runner):
+    runner.stage("broken", 'echo the cause; false; touch "$SHARED/continued"')
+    runner.stage("piped", "false | cat; true")
+    runner.stage("substituted", "value=$(false; echo x); true")
+    runner.stage("summarized", "summarized sh -c 'echo verdict; exit 3'; true")
+    runner.stage("dependent", 'touch "$SHARED/continued"', after=("broken",))
+    runner.stage("good", "record summary '5 things'")
+    assert runner.run() == 1
+    assert list(runner.status.values()) == ["FAILED"] * 4 + ["skipped", "passed"]
+    assert (runner.remark["dependent"], runner.remark["good"], runner.remark["summarized"]) == ("broken failed", "5 things", "exit code 3: verdict")
+    assert runner.last_line == "1 passed, 4 failed, 1 skipped"
+    assert not (runner.home / "continued").exists()
+    logs = Path(re.search(r"Logs: (.*)", runner.output)[1])
+    assert (logs / "broken.log").read_text() == "the cause\n"
+    assert runner.output.endswith((logs / "summary.txt").read_text())
+
+
+def test_what_cannot_run_is_skipped_with_its_reason(runner):
+    runner.stage("history", "skip 'no git history'")
+    runner.stage("dependent", "false", after=("history",))
+    runner.stage("offline", "false", prepare="echo 'Could not resolve host: example.com'; false")
+    runner.stage("rootless", "false", prepare="STAGE_HAS_ROOT=; ensure_packages no-such-package")
+    runner.stage("partial", "record skipped 'partitions: needs root'")
+    assert runner.run() == 0
+    assert runner.remark == {
+        "history": "no git history",
+        "dependent": "history was skipped: no git history",
+        "offline": "no network to install what it needs",
+        "rootless": "needs root to install no-such-package",
+        "partial": "",
+    }
+    assert "    skipped: partitions: needs root" in runner.output
+    assert runner.last_line == "1 passed, 0 failed, 5 skipped"
+
+
+def test_failures_do_not_pass_for_skips(runner):
+    runner.stage("setup", prepare="false")
+    runner.stage("code", "exit 77")
+    runner.stage("resolver", "echo 'Could not resolve host'; false")
+    runner.stage("required", prepare="skip 'no compiler'", required=True)
+    runner.stage("hanging", "sleep 600", timeout_seconds=0.5)
+    assert runner.run() == 1
+    assert runner.last_line == "0 passed, 5 failed, 0 skipped"
+    assert runner.remark["hanging"].startswith("timed out")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "selected"),
+    [
+        ([], ["build", "quick"]),
+        (["--full"], ["build", "quick", "slow", "slower"]),
+        (["slower"], ["build", "slow", "slower"]),
+        (["slow", "--no-build", "quick"], ["quick", "slow"]),
+    ],
+)
+def test_only_selected_stages_are_prepared_and_run(runner, arguments, selected):
+    for name, after in {"build": (), "quick": (), "slow": ("build",), "slower": ("slow",)}.items():
+        runner.stage(name, prepare=f'echo {name} >>"$SHARED/prepared"', after=after, full="slow" in name)
+    assert runner.run(*arguments) == 0
+    assert list(runner.status) == (runner.home / "prepared").read_text().split() == selected
+
+
+def test_an_unknown_stage_is_refused_before_anything_runs(runner):
+    runner.stage("known", prepare='touch "$SHARED/prepared"')
+    assert runner.run("known", "knwon") == 2
+    assert "unknown stage: knwon. The stages are: known" in runner.output
+    assert not (runner.home / "prepared").exists()
+
+
+def test_stages_run_side_by_side_unless_one_must_be_alone(runner):
+    runner.stage("one", 'touch "$SHARED/one"; eventually test -e "$SHARED/two"; touch "$SHARED/one-done"')
+    runner.stage("two", 'touch "$SHARED/two"; eventually test -e "$SHARED/one"')
+    runner.stage("alone", alone=True)
+    runner.stage("last")
+    assert runner.run() == 0
+    events = re.findall(r"^(\w+): (started|passed)", runner.output, re.MULTILINE)
+    assert events[4:] == [("alone", "started"), ("alone", "passed"), ("last", "started"), ("last", "passed")]
+
+
+def test_a_server_that_a_stage_leaves_is_stopped(runner):
+    runner.stage("leaky", SERVER.format(""))
+    assert runner.run() == 0
+    assert not server_exists(runner)
+
+
+@pytest.mark.parametrize(("number", "server"), [(signal.SIGINT, "kill -STOP $$;"), (signal.SIGTERM, 'trap "" TERM;')])
+def test_an_interrupt_leaves_no_server(runner, number, server):
+    runner.stage("serving", SERVER.format(server) + '; echo "$WORK" >"$SHARED/ready"; sleep 600', alone=True)
+    runner.stage("later")
+    process = runner.start()
+    ready = runner.home / "ready"
+    while not (ready.exists() and ready.read_text()):
+        with pytest.raises(subprocess.TimeoutExpired):
+            process.wait(0.05)
+    process.send_signal(number)
+    assert runner.finish(process) == 130
+    assert runner.status == {"serving": "FAILED", "later": "skipped"}
+    assert not server_exists(runner)
+    assert not Path(ready.read_text().strip()).exists()
+
+
+def test_the_catalog_matches_the_stage_files():
+    seen = {}
+    for stage in STAGES:
+        assert all(name in seen and (stage.full or not seen[name].full) for name in stage.after), stage
+        seen[stage.name] = stage
+    expected = sorted((stage.file, f"{step}_{stage.name.replace('-', '_')}") for stage in STAGES for step in ("prepare", "run"))
+    files = {stage.file for stage in STAGES}
+    assert expected == sorted((file, name) for file in files for name in re.findall(r"^((?:prepare|run)_\w+)\(\)", file.read_text(), re.MULTILINE))
+
+
+def test_every_rust_test_that_needs_root_is_in_its_stage():
+    marked = set()
+    for source in (path for crate in ("api", "jepsen-tests", "node", "raft", "seal") for path in (REPO / crate).rglob("*.rs")):
+        marked.update(re.findall(r'#\[ignore = "needs root.*\s+(?:async )?fn (\w+)', source.read_text()))
+    listed = re.search(r"ROOT_TESTS=\((.*?)\)", (REPO / "deploy/testing/stages/rust.sh").read_text(), re.DOTALL)[1].split()
+    assert marked == {name.rpartition("::")[2] for name in listed}
