@@ -1,0 +1,101 @@
+//! Attributes and tokens of syntax nodes.
+
+use proc_macro2::{TokenStream, TokenTree};
+use quote::ToTokens;
+use syn::{Attribute, Meta};
+
+/// The options in all attributes of one name. `#[serde(a, b = "x", c(d = "y"))]` has `a`, `b` with the value `x`, and `c.d` with `y`.
+pub(crate) struct Options(pub(crate) Vec<(String, String)>);
+
+impl Options {
+    pub(crate) fn of(attributes: &[Attribute], name: &str) -> Self {
+        let mut options = Self(Vec::new());
+        for attribute in attributes.iter().filter(|one| one.path().is_ident(name)) {
+            if let Meta::List(list) = &attribute.meta {
+                options.add("", list.tokens.clone());
+            }
+        }
+        options
+    }
+
+    fn add(&mut self, prefix: &str, tokens: TokenStream) {
+        let tokens: Vec<_> = tokens.into_iter().collect();
+        for option in tokens.split(|token| is_punct(token, ',')) {
+            match option {
+                [name, TokenTree::Group(inner)] => self.add(&format!("{name}."), inner.stream()),
+                [name, equals, value] if is_punct(equals, '=') => {
+                    let value = value.to_string().trim_matches('"').to_owned();
+                    self.0.push((format!("{prefix}{name}"), value));
+                }
+                // A word, or the last segment of a path.
+                [.., name] => self.0.push((format!("{prefix}{name}"), String::new())),
+                [] => {}
+            }
+        }
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        let option = self.0.iter().find(|(known, _)| known == name);
+        option.map(|(_, value)| value.as_str())
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.get(name).is_some()
+    }
+}
+
+pub(crate) fn derives(attributes: &[Attribute], name: &str) -> bool {
+    Options::of(attributes, "derive").has(name)
+}
+
+pub(crate) fn is_test_only(attributes: &[Attribute]) -> bool {
+    let conditions = Options::of(attributes, "cfg");
+    conditions.has("test") || conditions.has("all.test")
+}
+
+pub(crate) fn is_punct(token: &TokenTree, wanted: char) -> bool {
+    matches!(token, TokenTree::Punct(punct) if punct.as_char() == wanted)
+}
+
+/// The tokens of a node, without attributes, doc comments and commas, whose presence depends on formatting.
+pub(crate) fn tokens(node: &impl ToTokens) -> Vec<String> {
+    let mut flat = Vec::new();
+    let mut stream = node.to_token_stream().into_iter();
+    while let Some(token) = stream.next() {
+        match token {
+            _ if is_punct(&token, '#') => drop(stream.next()),
+            _ if is_punct(&token, ',') => {}
+            TokenTree::Group(group) => {
+                flat.push("(".to_owned());
+                flat.extend(tokens(&group.stream()));
+                flat.push(")".to_owned());
+            }
+            _ => flat.push(token.to_string()),
+        }
+    }
+    flat
+}
+
+/// A node as one line of text.
+pub(crate) fn text(node: &impl ToTokens) -> String {
+    let text = node.to_token_stream().to_string();
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+pub(crate) fn segments(path: &syn::Path) -> Vec<String> {
+    let segments = path.segments.iter();
+    segments.map(|segment| segment.ident.to_string()).collect()
+}
+
+/// The type arguments of the last segment of a path.
+pub(crate) fn type_arguments(path: &syn::Path) -> Vec<&syn::Type> {
+    let arguments = path.segments.last().map(|segment| &segment.arguments);
+    let Some(syn::PathArguments::AngleBracketed(arguments)) = arguments else {
+        return Vec::new();
+    };
+    let types = arguments.args.iter().filter_map(|argument| match argument {
+        syn::GenericArgument::Type(ty) => Some(ty),
+        _ => None,
+    });
+    types.collect()
+}

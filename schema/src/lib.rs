@@ -1,0 +1,42 @@
+//! The schema of everything that Strongroom stores or sends between nodes. `README.md` describes how to change a format.
+//!
+//! In: the sources of a workspace, and one checked-in file for each feature level. Out: the changes that are not allowed.
+//!
+//! Invariants
+//! - Nothing of the product is compiled, so the sources of any commit can be read.
+//! - The text that is extracted for unchanged sources never changes: released levels are compared with it.
+#![allow(
+    clippy::wildcard_enum_match_arm,
+    reason = "only a few of the many variants of a syntax node matter here"
+)]
+
+mod attributes;
+mod check;
+mod code;
+mod features;
+mod json;
+mod proto;
+mod schema;
+mod scope;
+mod sources;
+mod workspace;
+
+pub use self::{
+    check::{HELP, check},
+    features::feature_levels,
+    schema::Schema,
+    sources::Sources,
+    workspace::Workspace,
+};
+
+/// Extracts the schema of a workspace.
+///
+/// # Errors
+/// A stored type uses something that the schema, or the strict decoder of records, cannot handle.
+pub fn extract(workspace: &Workspace) -> Result<Schema, String> {
+    let mut schema = Schema::default();
+    json::extract(workspace, &mut schema)?;
+    proto::extract(workspace, &mut schema)?;
+    code::extract(workspace, &mut schema);
+    Ok(schema)
+}

@@ -1,0 +1,22 @@
+//! `print_schema [WORKSPACE]` prints the schema that the sources of a workspace have now.
+
+use std::{env, path::Path, process::ExitCode};
+
+use strongroom_schema::{Sources, Workspace, extract};
+
+fn main() -> ExitCode {
+    let root = env::args().nth(1).unwrap_or_else(|| ".".to_owned());
+    let schema = Sources::read(Path::new(&root))
+        .and_then(|sources| Workspace::parse(&sources))
+        .and_then(|workspace| extract(&workspace));
+    match schema {
+        Ok(schema) => {
+            print!("{schema}");
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::FAILURE
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! What belongs to the schema. Most of it is found by the rules at the top; the lists below add what they miss and exclude what they
+//! find wrongly. An exclusion cannot hide anything of an existing level: that is then reported as removed.
+//!
+//! An entry of a list is a path prefix, or `CRATE NAME`. `CRATE` is the last part of the crate's directory, and `NAME` may be
+//! `Type::name`.
+
+use crate::workspace::Definition;
+
+/// Workspace members that are not part of the server.
+pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "schema"];
+/// Crates in which each top-level module is an engine or auth method with storage of its own.
+pub(crate) const COLLECTIONS: &[&str] = &["engines", "methods"];
+/// Methods of `Endpoints` whose handler gets data that was stored with a token or a lease.
+pub(crate) const HANDLERS: &[&str] = &["renews_by", "renews_leases_by", "revokes_by"];
+/// A constant with one of these words in its name is part of a format.
+pub(crate) const CONSTANT_NAMES: &[&str] = &["ALPN", "FORMAT", "MAGIC", "PROTOCOL", "VERSION"];
+/// So is a constant with a string that starts like this: storage paths, and headers between nodes.
+pub(crate) const CONSTANT_PREFIXES: &[&str] = &["core/", "sys/", "x-strongroom-"];
+/// A function with one of these names is a hand-written encoding.
+pub(crate) const ENCODER_NAMES: &[&str] = &["decode", "deserialize", "encode", "serialize"];
+/// So is a function that calls one of these.
+pub(crate) const BYTE_CONVERSIONS: &[&str] = &[
+    "from_be_bytes",
+    "from_le_bytes",
+    "put_u16",
+    "put_u32",
+    "put_u64",
+    "to_be_bytes",
+    "to_le_bytes",
+];
+/// Options that change the table files, which travel in Raft snapshots. Those that are not set have the defaults of the locked version.
+pub(crate) const ROCKSDB_OPTIONS: &[&str] = &[
+    "set_checksum_type",
+    "set_comparator",
+    "set_compression_type",
+    "set_enable_blob_files",
+    "set_format_version",
+    "set_index_type",
+    "set_merge_operator",
+    "set_ribbon_filter",
+];
+
+/// Nothing in these paths is written to storage or sent to another node.
+const EXCLUDED: &[&str] = &[
+    "api/kit/src/testing.rs",
+    "node/src/cli/",
+    "node/src/config/",
+    "node/src/discovery/",
+    "raft/src/process/",
+    // Spoken between a server and its own child process.
+    "seal/src/hsm/helper/",
+];
+
+/// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between nodes.
+pub(crate) const JSON: &[&str] = &[];
+
+/// Types that derive both, and are neither stored nor sent between nodes.
+pub(crate) const NOT_STORED: &[&str] = &[];
+
+/// More constants that are part of a format.
+pub(crate) const CONSTANTS: &[&str] = &[
+    "api AGAIN",
+    "api BATCH_PREFIX",
+    "api BUCKET",
+    "api ENDS",
+    "api NAME_LEN",
+    "api RESPONSE",
+    "database TURNS",
+    "engines MEMBERS",
+    "engines MERGED",
+    "engines WRAPPED",
+    "methods DUE",
+    "methods USED",
+    "node FILE",
+    "node MARK",
+    "node META",
+    "node STATE",
+    "node SUMS",
+    "pki FOLDER",
+    "pki USED",
+    "raft FAMILIES",
+    "raft FILE",
+    "raft MAX_ANSWER",
+    "raft MAX_FRAME",
+    "raft REMEMBERED_ENTRIES",
+    "raft/src/disk/keys.rs",
+];
+
+/// Constants that the rules find, and that are no part of a stored format.
+pub(crate) const NOT_CONSTANTS: &[&str] = &[];
+
+/// More functions that decide stored bytes or storage paths.
+pub(crate) const ENCODINGS: &[&str] = &[];
+
+/// Functions that the rules find, and that implement no format of Strongroom's own.
+pub(crate) const NOT_ENCODINGS: &[&str] = &[];
+
+/// The list that also gets the name in every `Endpoints::new`.
+pub(crate) const MOUNT_TYPES: &str = "mount types";
+
+/// Lists of names that are stored as strings, and the functions and constants whose one-word string literals they are.
+pub(crate) const WORDS: &[(&str, &[&str])] = &[
+    (
+        MOUNT_TYPES,
+        &["database table", "engines table", "methods TABLES"],
+    ),
+    (
+        "audit device types and options",
+        &["api/src/audit/settings.rs"],
+    ),
+    ("database plugins", &["database Kind::ALL"]),
+    ("policy capabilities", &["api NAMES", "api shorthand"]),
+    ("policy keywords", &["api rule"]),
+    ("policy template parameters", &["api/src/policy/subject.rs"]),
+    ("transit key types", &["engines Kind::ALL"]),
+];
+
+pub(crate) fn is_listed(list: &[&str], definition: &Definition) -> bool {
+    list.iter().any(|entry| match entry.split_once(' ') {
+        Some((member, name)) => {
+            member == definition.place.member && name == definition.qualified_name()
+        }
+        None => definition.place.file.starts_with(entry),
+    })
+}
+
+/// Whether a definition is in `list`, or in a path that is excluded altogether.
+pub(crate) fn is_ignored(list: &[&str], definition: &Definition) -> bool {
+    is_listed(EXCLUDED, definition) || is_listed(list, definition)
+}
