@@ -200,11 +200,8 @@ mod tests {
 
     /// What is synced stays, what is not synced goes: else the runs on these disks would prove nothing.
     #[test]
+    #[ignore = "needs root: deploy/test root-tests"]
     fn a_disk_without_power_keeps_what_was_synced_and_nothing_else() {
-        if !rustix::process::geteuid().is_root() {
-            eprintln!("NOT TESTED: mounting needs root");
-            return;
-        }
         let dir = tempfile::tempdir().unwrap();
         for kind in [Kind::Ext4, Kind::Xfs] {
             let disk = Disk::make(&dir.path().join(format!("{kind:?}")), kind);

@@ -112,7 +112,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Whether this user can make networks at all. A test without one says so and does nothing.
+    /// Whether this user can make networks at all.
     #[must_use]
     pub fn is_possible() -> bool {
         rustix::process::geteuid().is_root()

@@ -6,7 +6,7 @@ use std::{
     net::{SocketAddr, TcpStream},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -26,29 +26,45 @@ use crate::tls::Tls;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Connects to a port all the time and never says anything, until it is dropped.
-pub struct Flood(Arc<AtomicBool>);
+pub struct Flood {
+    stop: Arc<AtomicBool>,
+    connections: Arc<AtomicUsize>,
+}
 
 impl Flood {
     /// A new connection every `interval`; the last few hundred stay open.
     #[must_use]
     pub fn of(addr: SocketAddr, interval: Duration) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let flood = Self(Arc::clone(&stop));
+        let connections = Arc::new(AtomicUsize::new(0));
+        let flood = Self {
+            stop: Arc::clone(&stop),
+            connections: Arc::clone(&connections),
+        };
         thread::spawn(move || {
             let mut silent = VecDeque::new();
             while !stop.load(Ordering::Relaxed) {
-                silent.extend(TcpStream::connect_timeout(&addr, PATIENCE));
+                if let Ok(connection) = TcpStream::connect_timeout(&addr, PATIENCE) {
+                    silent.push_back(connection);
+                    connections.fetch_add(1, Ordering::Relaxed);
+                }
                 silent.drain(..silent.len().saturating_sub(400));
                 thread::sleep(interval);
             }
         });
         flood
     }
+
+    /// How many connections it has opened so far.
+    #[must_use]
+    pub fn connections(&self) -> usize {
+        self.connections.load(Ordering::Relaxed)
+    }
 }
 
 impl Drop for Flood {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.stop.store(true, Ordering::Relaxed);
     }
 }
 

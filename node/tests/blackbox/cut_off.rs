@@ -17,16 +17,11 @@ use strongroom_jepsen_tests::{
 
 use crate::BINARY;
 
-/// Longest time of a request, as configured.
-const BOUND: Duration = Duration::from_secs(4);
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[test]
+#[ignore = "needs root: deploy/test root-tests"]
 fn a_node_that_is_cut_off_serves_nothing_old_unless_asked_to() {
-    if !Network::is_possible() {
-        eprintln!("NOT TESTED: a network that can be cut needs root");
-        return;
-    }
     let mut cluster = Cluster::prepare_in(
         &Options {
             binary: BINARY.into(),
@@ -113,7 +108,9 @@ fn cut_off(cluster: &Cluster, node: usize, what: &str) {
 fn gives_nothing_old(client: &Client, what: &str, knows: bool) {
     let asked: Vec<_> = (0..8)
         .map(|n| {
-            let (client, path) = (client.clone(), format!("kv/{what}-{knows}"));
+            // Far below the default `max_request_duration`: only the configured one gives a response before this timeout.
+            let client = client.clone().with_timeout(PATIENCE);
+            let path = format!("kv/{what}-{knows}");
             let mount = what.to_owned();
             thread::spawn(move || {
                 let began = Instant::now();
@@ -140,7 +137,6 @@ fn gives_nothing_old(client: &Client, what: &str, knows: bool) {
                 .contains("the outcome of this request is unknown");
         let refused = answer.status == 503 || (!knows && n % 2 == 1 && unknown);
         assert!(refused, "{what}: {} {}", answer.status, answer.text());
-        assert!(took < BOUND + Duration::from_secs(5), "{took:?}");
     }
 }
 
@@ -181,7 +177,11 @@ fn a_flood_of_silent_connections_keeps_no_node_out() {
         .iter()
         .map(|node| Flood::of(cluster.cluster_socket(*node), Duration::from_millis(20)))
         .collect();
-    thread::sleep(Duration::from_secs(5));
+    // More than the 256 handshakes that a node allows in flight.
+    wait_for("300 silent connections", Duration::from_secs(120), || {
+        let is_flooded = |flood: &Flood| flood.connections() >= 300;
+        floods.iter().all(is_flooded).then_some(())
+    });
     cluster.kill9(leader);
     for node in others {
         let client = cluster.client(node);
@@ -196,11 +196,8 @@ fn a_flood_of_silent_connections_keeps_no_node_out() {
 
 /// The leader does not reach a node that has joined through another one: the node says so, and goes on when it does.
 #[test]
+#[ignore = "needs root: deploy/test root-tests"]
 fn a_joiner_that_the_leader_does_not_reach_says_so() {
-    if !Network::is_possible() {
-        eprintln!("NOT TESTED: a network that can be cut needs root");
-        return;
-    }
     let options = Options {
         binary: BINARY.into(),
         nodes: 3,

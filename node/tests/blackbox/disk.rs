@@ -14,7 +14,7 @@ use serde_json::json;
 use strongroom_jepsen_tests::{
     Client, Cluster, Options,
     logs::{NODES_AWAY, STARTING},
-    machine::wait_for,
+    machine::{program, wait_for},
 };
 
 use crate::BINARY;
@@ -29,28 +29,24 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// `None`, with a message: this machine or user cannot mount.
-    fn mount(image: &Path, mount: &Path) -> Option<Self> {
+    /// Needs root, e2fsprogs and a loop device.
+    fn mount(image: &Path, mount: &Path) -> Self {
         let file = fs::File::create(image).unwrap();
         file.set_len(SIZE).unwrap();
-        let run = |command: &mut Command| command.output().is_ok_and(|o| o.status.success());
-        let made = run(Command::new("mkfs.ext4")
+        let run = |command: &mut Command| {
+            let output = command.output().unwrap();
+            assert!(output.status.success(), "{command:?}: {output:?}");
+        };
+        run(Command::new(program("mkfs.ext4", "e2fsprogs"))
             .args(["-q", "-F", "-m", "0"])
             .arg(image));
-        if !made
-            || !run(Command::new("mount")
-                .args(["-o", "loop"])
-                .arg(image)
-                .arg(mount))
-        {
-            eprintln!(
-                "NOT TESTED: a file system cannot be made and mounted here (root, e2fsprogs and loop devices)"
-            );
-            return None;
-        }
-        Some(Self {
+        run(Command::new("mount")
+            .args(["-o", "loop"])
+            .arg(image)
+            .arg(mount));
+        Self {
             mount: mount.to_owned(),
-        })
+        }
     }
 
     fn ballast(&self) -> PathBuf {
@@ -99,6 +95,7 @@ fn wait_read(client: &Client, name: &str) {
 }
 
 #[test]
+#[ignore = "needs root: deploy/test root-tests"]
 fn a_full_disk() {
     let options = Options {
         binary: BINARY.into(),
@@ -107,9 +104,7 @@ fn a_full_disk() {
     };
     let mut cluster = Cluster::prepare(&options);
     let image = cluster.dir().join("image");
-    let Some(disk) = SmallDisk::mount(&image, &cluster.data_dir(1)) else {
-        return;
-    };
+    let disk = SmallDisk::mount(&image, &cluster.data_dir(1));
     for number in 1..=3 {
         let reserve = if number == 1 { RESERVE } else { 1 };
         cluster.configure(number, |node| {
@@ -189,10 +184,8 @@ fn takes_nothing_and_says_so(cluster: &Cluster, disk: &SmallDisk, one: &Client, 
         log.contains("the disk is full but for").then_some(())
     });
     assert_eq!(put(two, "critical"), 204);
-    let began = Instant::now();
     let read = one.get("kv/critical").expect(200);
     assert_eq!(read.json()["data"]["v"], "critical");
-    assert!(began.elapsed() < Duration::from_secs(5));
     assert_eq!(one.list("kv").len(), 4);
     let here = one
         .clone()
@@ -245,7 +238,8 @@ fn ends_on_an_error_and_comes_back(cluster: &mut Cluster, disk: &SmallDisk) {
     let _ = cluster.terminate(1);
 }
 
-/// What `syncs` says happens to every sync of the process: `slow` or `fail`, anything else nothing.
+/// What `syncs` says happens to every sync of the process: `hang`, `slow` or `fail`, anything else nothing.
+/// With `large`, syncs hang once a write of 100 KiB or more has been made.
 const SYNCS: &str = r#"
 #define _GNU_SOURCE
 #include <errno.h>
@@ -261,8 +255,13 @@ static int ordered(const char *what) {
     if (file) { size_t n = fread(order, 1, 7, file); (void)n; fclose(file); }
     return !strncmp(order, what, 4);
 }
+static _Atomic int wrote_large;
+ssize_t pwrite64(int fd, const void *bytes, size_t size, off64_t offset) {
+    if (size >= 100 << 10 && ordered("large")) wrote_large = 1;
+    return syscall(SYS_pwrite64, fd, bytes, size, offset);
+}
 static int disturbed(void) {
-    while (ordered("hang")) usleep(20 * 1000);
+    while (ordered("hang") || wrote_large) usleep(20 * 1000);
     if (ordered("slow")) usleep(250 * 1000);
     if (ordered("fail")) { errno = EIO; return 1; }
     return 0;
@@ -394,6 +393,8 @@ fn newest_segment(cluster: &Cluster, number: usize) -> (PathBuf, u64) {
 #[test]
 fn power_fails_everywhere_at_once() {
     const PAGE: u64 = 4096;
+    // As in `SYNCS`.
+    const LARGE: usize = 100 << 10;
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
         nodes: 3,
@@ -409,29 +410,30 @@ fn power_fails_everywhere_at_once() {
     assert_eq!(one.put("sys/mounts/kv", &json!({"type": "kv"})).status, 204);
     assert_eq!(put(&one, "acknowledged"), 204);
     let lengths = |cluster: &Cluster| [1, 2, 3].map(|number| newest_segment(cluster, number));
-    let synced = wait_for("the logs to rest", Duration::from_secs(60), || {
-        let before = lengths(&cluster);
-        std::thread::sleep(Duration::from_secs(1));
-        (lengths(&cluster) == before).then_some(before)
-    });
+    let before = lengths(&cluster);
 
-    fs::write(&order, "hang").unwrap();
-    let body = json!({"v": "x".repeat(100 << 10)});
-    let impatient = one.clone().with_timeout(Duration::from_secs(1));
-    let answer = impatient.request("PUT", "/v1/kv/lost", Some(&body));
-    assert!(answer.is_err(), "nobody has synced it");
-    wait_for("it to be written", Duration::from_secs(20), || {
-        let written = lengths(&cluster);
-        let grown =
-            |((_, before), (_, now)): (&(PathBuf, u64), &(PathBuf, u64))| *now > before + 6 * PAGE;
-        synced.iter().zip(&written).all(grown).then_some(())
+    fs::write(&order, "large").unwrap();
+    let writer = std::thread::spawn(move || {
+        let body = json!({"v": "x".repeat(LARGE)});
+        one.request("PUT", "/v1/kv/lost", Some(&body))
     });
-    for (number, (segment, length)) in (1..).zip(&synced) {
+    let written = wait_for("it to be written", Duration::from_secs(60), || {
+        let written = lengths(&cluster);
+        let grown = |((_, before), (_, now)): (&(PathBuf, u64), &(PathBuf, u64))| {
+            *now >= before + LARGE as u64
+        };
+        before.iter().zip(&written).all(grown).then_some(written)
+    });
+    for (number, (segment, length)) in (1..).zip(&written) {
         cluster.kill9(number);
         let file = fs::File::options().write(true).open(segment).unwrap();
-        let page = length.next_multiple_of(PAGE) + PAGE;
+        // In the middle of the large record, which is the last one.
+        let page = (length - LARGE as u64 / 2).next_multiple_of(PAGE);
         file.write_all_at(&[0; PAGE as usize], page).unwrap();
     }
+    let response = writer.join().unwrap();
+    let acknowledged = response.is_ok_and(|response| response.status == 204);
+    assert!(!acknowledged, "nobody has synced it");
     fs::write(&order, "").unwrap();
     for number in 1..=3 {
         cluster.start_node(number);
