@@ -45,6 +45,7 @@ prepare_console() {
   ensure_packages "${RUN_PACKAGES[@]}" redis-server slapd
   need_pytest
   ensure_browser
+  ensure_promtool
 }
 # The nodes' files and logs are kept if a test has failed or was flaky.
 run_console() {
@@ -56,7 +57,7 @@ run_console() {
 prepare_docs() {
   require_namespaces
   ensure_packages "${RUN_PACKAGES[@]}" ansible-core curl gnupg iproute2 jq libnss3-tools mariadb-server oathtool openssh-client postgresql \
-    rabbitmq-server redis-server slapd xxd
+    rabbitmq-server redis-server slapd systemd xxd
   need_pytest
   ensure_certbot
   ensure_sshd

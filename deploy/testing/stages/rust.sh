@@ -28,7 +28,7 @@ prepare_build() { need_compiler; }
 run_build() { deploy/cargo build --locked --workspace --all-targets; }
 
 prepare_tests() {
-  ensure_packages "${RUN_PACKAGES[@]}" openssh-client postgresql mariadb-server redis-server
+  ensure_packages "${RUN_PACKAGES[@]}" gnupg openssh-client postgresql mariadb-server redis-server
   need_venv
   need_compiler
   need_nextest
