@@ -130,7 +130,7 @@ def test_the_catalog_matches_the_stage_files():
 
 def test_every_rust_test_that_needs_root_is_in_its_stage():
     marked = set()
-    for source in (path for crate in ("api", "jepsen-tests", "node", "raft", "seal") for path in (REPO / crate).rglob("*.rs")):
+    for source in (path for crate in REPO.glob("*/Cargo.toml") for path in crate.parent.rglob("*.rs")):
         marked.update(re.findall(r'#\[ignore = "needs root.*\s+(?:async )?fn (\w+)', source.read_text()))
     listed = re.search(r"ROOT_TESTS=\((.*?)\)", (REPO / "deploy/testing/stages/rust.sh").read_text(), re.DOTALL)[1].split()
     assert marked == {name.rpartition("::")[2] for name in listed}
