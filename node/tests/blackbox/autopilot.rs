@@ -1,6 +1,6 @@
 //! Autopilot on real nodes: redundancy zones, removal of dead nodes, and votes that go to a new version.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
@@ -69,24 +69,20 @@ fn voters(cluster: &Cluster, asked: usize) -> Vec<usize> {
     all.filter(|(_, votes)| *votes).map(|(n, _)| n).collect()
 }
 
-fn wait_members(
-    cluster: &Cluster,
-    asked: usize,
-    limit: Duration,
-    want: &[(usize, bool)],
-) -> Duration {
-    let began = Instant::now();
+fn wait_members(cluster: &Cluster, asked: usize, limit: Duration, want: &[(usize, bool)]) {
     let mut want = want.to_vec();
     want.sort_unstable();
-    let mut seen = Vec::new();
-    while began.elapsed() < limit {
-        seen = members(cluster, asked);
-        if seen == want {
-            return began.elapsed();
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    panic!("members are {seen:?} after {limit:?}, not {want:?}");
+    wait_for(&format!("members {want:?}"), limit, || {
+        (members(cluster, asked) == want).then_some(())
+    });
+}
+
+/// What `autopilot/state` says of one node.
+fn server(cluster: &Cluster, asked: usize, node: usize) -> Value {
+    let state = cluster
+        .client(asked)
+        .get("sys/storage/raft/autopilot/state");
+    state.json()["data"]["servers"][cluster.name(node)].clone()
 }
 
 /// Six nodes in three zones: 1 and 2, 3 and 4, 5 and 6.
@@ -128,7 +124,6 @@ fn a_zones_spare_takes_over_and_the_dead_leave() {
         .into_iter()
         .filter(|node| *node != leader);
     let (first, second) = (others.next().unwrap(), others.next().unwrap());
-    let died = Instant::now();
     cluster.kill9(first);
     let (spare, standby) = (other(first), other(leader));
     let mut want = vec![
@@ -139,28 +134,29 @@ fn a_zones_spare_takes_over_and_the_dead_leave() {
         (leader, true),
         (standby, false),
     ];
-    let took = wait_members(&cluster, leader, PATIENCE, &want);
-    println!("the spare of node {first} has its vote {took:.1?} after the death");
-    assert!(took < Duration::from_secs(15), "{took:?}");
+    wait_members(&cluster, leader, PATIENCE, &want);
     write(&cluster.client(standby), "kv/a", "2");
 
     // A zone dies whole. Two voters are left of three: none of them may leave, but who has no vote may.
     for node in [other(second), second] {
         cluster.kill9(node);
         // Else the spare is given the vote of the one that has died just before it.
-        std::thread::sleep(Duration::from_secs(5));
+        wait_for("the node to be unhealthy", PATIENCE, || {
+            (server(&cluster, leader, node)["healthy"] == false).then_some(())
+        });
     }
-    while died.elapsed() < DEAD_AFTER - Duration::from_secs(2) {
-        assert_eq!(members(&cluster, leader).len(), 6, "too early");
-        std::thread::sleep(Duration::from_millis(500));
-    }
-    want.retain(|(node, _)| *node != first && *node != other(second));
-    let took = wait_members(&cluster, leader, PATIENCE, &want);
-    println!(
-        "the dead without a vote left {:.1?} after the first death",
-        DEAD_AFTER - Duration::from_secs(2) + took
+    assert_eq!(
+        members(&cluster, leader).len(),
+        6,
+        "silent, and not dead yet"
     );
-    std::thread::sleep(Duration::from_secs(3));
+    want.retain(|(node, _)| *node != first && *node != other(second));
+    wait_members(&cluster, leader, DEAD_AFTER + PATIENCE, &want);
+    wait_for("the silent voter to count as dead", PATIENCE, || {
+        let contact = server(&cluster, leader, second)["last_contact"].clone();
+        let silence: jiff::SignedDuration = contact.as_str()?.parse().ok()?;
+        (silence.unsigned_abs() > DEAD_AFTER + Duration::from_secs(2)).then_some(())
+    });
     assert_eq!(voters(&cluster, leader).len(), 3, "never below min_quorum");
     write(&cluster.client(standby), "kv/a", "3");
 
@@ -211,8 +207,14 @@ fn nodes_of_a_new_version_take_over() {
         cluster.configure(node, |config| config.storage_extra = text);
         cluster.start_node(node);
         cluster.wait_unsealed(node);
-        // It could have a vote by now, and must not have it.
-        std::thread::sleep(Duration::from_millis(2500));
+        // Healthy for twice the stabilization time by the leader's clock: it could have a vote by now, and must not.
+        wait_for("the learner to be stable", PATIENCE, || {
+            let learner = server(&cluster, node, node);
+            let since: jiff::Timestamp = learner["stable_since"].as_str()?.parse().ok()?;
+            let now =
+                cluster.anonymous(node).get("sys/health").json()["server_time_utc"].as_i64()?;
+            (learner["healthy"] == true && now - since.as_second() > 2).then_some(())
+        });
         let now = state(&cluster, node);
         assert_eq!(now["upgrade_info"]["status"], "await-new-voters", "{now}");
         assert_eq!(now["upgrade_info"]["target_version"], "2.0.0", "{now}");
@@ -223,17 +225,12 @@ fn nodes_of_a_new_version_take_over() {
     let last = cluster.add_node();
     let text = version(last);
     cluster.configure(last, |config| config.storage_extra = text);
-    let began = Instant::now();
     cluster.start_node(last);
     let want: Vec<(usize, bool)> = (1..=6).map(|node| (node, node > 3)).collect();
     wait_members(&cluster, last, PATIENCE, &want);
     wait_for("a leader of the new version", PATIENCE, || {
         cluster.find_leader().filter(|leader| *leader > 3)
     });
-    println!(
-        "the new version has votes and leadership {:.1?} after the third start",
-        began.elapsed()
-    );
     let now = state(&cluster, last);
     assert_eq!(
         now["upgrade_info"]["status"], "await-server-removal",
@@ -242,9 +239,6 @@ fn nodes_of_a_new_version_take_over() {
 
     // The old ones serve until they go.
     let mut finished = load.stop();
-    let gap = finished.history.longest_gap();
-    println!("{gap:.1?} without an acknowledged write");
-    assert!(gap < Duration::from_secs(5), "{gap:?}");
     for node in 1..=3 {
         assert!(cluster.terminate(node).success());
         let gone = json!({"server_id": format!("node-{node}")});

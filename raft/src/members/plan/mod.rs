@@ -9,6 +9,7 @@
 //! 4. Nodes of a new version take over from those of an old one when there are enough of them ([`upgrade`]).
 //! 5. A learner that may vote, has caught up and is stable, is promoted; a voter of its name leaves in the same change.
 //!    A learner that may not vote takes its name's place likewise. Of a redundancy zone one votes ([`zones`]).
+//!    If the cluster would otherwise not survive another failure, a learner takes over the vote of a silent voter.
 //! 6. Nodes that have been silent for long are removed, if the operator wants that.
 //! 7. Leadership goes to a node that should rather have it ([`lead`]).
 //!
@@ -277,10 +278,44 @@ impl View {
                 .is_quorate(&after)
                 .then_some(Action::Promote { id, replaces });
         }
-        if !self.is_stable(id) || upgrade::holds_back(self, id) {
+        if !self.is_stable(id) {
             return None;
         }
-        zones::promotion(self, id)
+        let promotion = zones::promotion(self, id)?;
+        // It replaces the silent voter of its zone, whatever its version.
+        if matches!(promotion, Action::Reshape { .. }) {
+            return Some(promotion);
+        }
+        if upgrade::holds_back(self, id) || self.is_too_few_with(id) {
+            return self.replace_silent_voter(id);
+        }
+        Some(promotion)
+    }
+
+    /// Whether unresponsive voters would leave no failure tolerance even with `id` as one more voter. A fourth voter beside a dead
+    /// one raises the quorum from two to three, so that the next node to be replaced takes the cluster down.
+    fn is_too_few_with(&self, id: u64) -> bool {
+        let mut after = self.voters();
+        after.insert(id);
+        let responsive = after.iter().filter(|id| self.answers(**id)).count();
+        after.len() > ENOUGH && responsive <= majority(after.len())
+    }
+
+    /// Gives learner `id` the vote of the voter that has been silent longest. That one stays a member, as a learner.
+    fn replace_silent_voter(&self, id: u64) -> Option<Action> {
+        let threshold = self.autopilot.as_ref()?.last_contact_threshold;
+        let voters = self.voters();
+        let silent = voters
+            .iter()
+            .copied()
+            .filter(|voter| !self.answers(*voter) && self.silence(*voter) > threshold)
+            .max_by_key(|voter| self.silence(*voter))?;
+        let mut after = without(&voters, &[silent]);
+        after.insert(id);
+        self.is_quorate(&after).then(|| Action::Reshape {
+            promote: vec![id],
+            demote: vec![silent],
+        })
     }
 
     fn dead(&self) -> Option<Action> {

@@ -408,6 +408,62 @@ fn a_new_version_takes_over_when_there_are_enough_of_it() {
 }
 
 #[test]
+fn a_learner_takes_over_the_vote_of_a_silent_or_removed_voter() {
+    let three: &[&[u64]] = &[&[1, 2, 3]];
+    for version in ["0.9.0", "1.0.0", "2.0.0"] {
+        let new = node(4, "d").version(version);
+        let with = |third: Node| [node(1, "a"), node(2, "b"), third, new.clone()];
+        let late = node(3, "c").silent_for(Duration::from_secs(5));
+        assert_eq!(planned(three, &with(late)), None, "{version}");
+        for dead in [node(3, "c").silent_for(LONG), node(3, "c").never_heard_of()] {
+            assert_eq!(
+                planned(three, &with(dead)),
+                reshape(&[4], &[3]),
+                "{version}"
+            );
+        }
+        let left = [node(1, "a"), node(2, "b"), new.clone()];
+        assert_eq!(planned(&[&[1, 2]], &left), promote(4, &[]), "{version}");
+        let mut zoned = with(node(3, "c").zone("z").silent_for(LONG));
+        zoned[3] = new.zone("z");
+        assert_eq!(planned(three, &zoned), reshape(&[4], &[3]), "{version}");
+    }
+}
+
+#[test]
+fn replacing_voters_one_at_a_time_keeps_quorum() {
+    for (count, version) in [3, 4, 5]
+        .into_iter()
+        .flat_map(|count| ["0.9.0", "1.0.0", "2.0.0"].map(|version| (count, version)))
+    {
+        let ids: Vec<u64> = (1..=count).collect();
+        let nodes: Vec<_> = ids.iter().map(|id| node(*id, &id.to_string())).collect();
+        let mut now = view(&[&ids], &nodes);
+        for old in ids.into_iter().rev() {
+            let new = node(100 + old, &format!("new-{old}")).version(version);
+            let mut infos: BTreeMap<_, _> = now
+                .membership
+                .nodes()
+                .map(|(id, info)| (*id, info.clone()))
+                .collect();
+            infos.insert(new.id, new.info);
+            now.membership = Membership::new(vec![now.voters()], infos).unwrap();
+            now.progress.insert(new.id, now.progress(1));
+            for _ in 0..20 {
+                let Some(action) = plan(&now) else { break };
+                now = carried_out(&now, &action);
+            }
+            now.progress.insert(old, Progress::default());
+            if now.leader == old {
+                let others = without(&now.voters(), &[old]);
+                now.leader = others.into_iter().max().unwrap();
+            }
+            assert!(now.is_quorate(&now.voters()), "{count} of {version}: {old}");
+        }
+    }
+}
+
+#[test]
 fn an_upgrade_in_place_changes_no_votes() {
     let three: &[&[u64]] = &[&[1, 2, 3]];
     let nodes = [

@@ -2,7 +2,8 @@
 //!
 //! New nodes of a new version stay without a vote until there are as many of them as voters of older versions. Then one
 //! change gives them the vote and takes it from the old ones, and leadership follows. A cluster whose nodes are upgraded
-//! in place has no new nodes, so nothing of this happens there.
+//! in place has no new nodes, so nothing of this happens there. Where old nodes go before that, a new one takes over the vote
+//! of each: quorum comes before a uniform version.
 //!
 //! Source: Vault Enterprise's automated upgrades; the order (leader last) and the least number of voters are ours.
 
@@ -102,7 +103,10 @@ pub(super) fn holds_back(view: &View, id: u64) -> bool {
     };
     let is_newer = of_voters().any(|version| version < own);
     let is_older = of_voters().any(|version| version > own);
-    is_newer || (is_older && voters.len() >= ENOUGH)
+    let min_quorum = usize::try_from(view.settings().min_quorum).unwrap_or(usize::MAX);
+    let are_enough = voters.len() >= min_quorum.max(ENOUGH);
+    // A single voter is replaced by `migrate`: with two, neither could be stopped.
+    (is_newer && (are_enough || voters.len() == 1)) || (is_older && are_enough)
 }
 
 /// The change that gives a new version the votes, if its time has come.
