@@ -1,0 +1,253 @@
+//! Converts the encrypted records of format 0 to feature level 1. No request runs this code.
+//!
+//! In: every encrypted row of a state of format 0. Out: the few rows to write and to delete; all others are valid as they are.
+//!
+//! | Format 0 | Level 1 |
+//! |---|---|
+//! | the root token is in `sys/token/id`, seal-wrapped | it is in `sys/token/root`, sealed by the HSM itself |
+//! | `auth/token/` is not stored, its identifiers are derived | it is a mount, with the same identifiers |
+//! | a `generic` mount is KV version 1 whatever its options say | its option `version` selects the engine |
+//! | no `sys/rights-version` | every cluster has one |
+//!
+//! Invariants
+//! - Every row is decrypted once. One that is damaged or unknown is an error.
+//! - No error holds a secret's name or value.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::json;
+
+use crate::{
+    autopilot::AutopilotConfig,
+    mounts::{self, Mount},
+    namespaces,
+    ports::{Barrier, BarrierError, SealWrap, StoredBatch},
+    request_id::RequestId,
+    rights,
+    storage::{self, Batch, Layer},
+    sys::snapshot_auto::{Outcome, Schedule},
+    token::{self, ROOT_POLICY, TokenEntry},
+};
+
+/// The mount types of format 0.
+const MOUNT_TYPES: [&str; 5] = ["kv", "generic", "cubbyhole", "system", "identity"];
+
+/// Why records cannot be converted. A record is named by its path, cut off before any secret's name.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The record, or its name, does not decrypt.
+    #[error("the record {0} cannot be decrypted")]
+    Decrypt(String, #[source] BarrierError),
+    /// Format 0 has no such record.
+    #[error("the record {0} is unknown in format 0")]
+    Unknown(String),
+    /// The record decrypts, but is not what format 0 stores there.
+    #[error("the record {0} is malformed")]
+    Malformed(String),
+    /// Format 0 always has exactly one token.
+    #[error("the data holds {0} root tokens instead of one")]
+    RootTokens(usize),
+    /// A value lacks the layer that its mount promises.
+    #[error("the seal-wrapped mount `{0}` holds a secret that is not seal-wrapped")]
+    NotWrapped(String),
+    /// The new records were not encrypted.
+    #[error("encrypting the converted records failed")]
+    Encrypt(#[source] BarrierError),
+}
+
+/// Prefixes of stored keys. Every later format has a key with one of them, and format 0 has none.
+///
+/// # Errors
+/// When `barrier` cannot encrypt a name.
+pub fn later_key_prefixes(barrier: &dyn Barrier) -> Result<[Vec<u8>; 2], BarrierError> {
+    // The second: 0.1.0 restored snapshots of format 0 as they were, and such a cluster is usable after `generate-root`.
+    Ok([
+        barrier.key("sys/rights-version")?,
+        barrier.prefix("sys/token/root")?,
+    ])
+}
+
+/// The result of a conversion.
+#[derive(Debug)]
+pub struct Converted {
+    /// The rows to write and to delete.
+    pub changes: StoredBatch,
+    /// Number of key/value mounts.
+    pub mounts: usize,
+    /// Number of secrets in them and in the cubbyhole.
+    pub secrets: u64,
+}
+
+/// A token entry of format 0.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RootToken {
+    version: u32,
+    accessor: String,
+    policies: Vec<String>,
+    creation_time: u64,
+    creation_ttl: u64,
+    display_name: String,
+    path: String,
+    num_uses: u64,
+    orphan: bool,
+}
+
+/// The values stored under one mount's UUID.
+#[derive(Default)]
+struct Contents {
+    secrets: u64,
+    has_unwrapped: bool,
+}
+
+/// Takes the rows one by one, in any order.
+pub struct Converter<'a> {
+    barrier: &'a dyn Barrier,
+    wrap: &'a dyn SealWrap,
+    batch: Batch,
+    root_tokens: usize,
+    mounts: Vec<Mount>,
+    contents: BTreeMap<String, Contents>,
+}
+
+impl<'a> Converter<'a> {
+    /// A converter that uses the keys of the data to convert.
+    #[must_use]
+    pub fn new(barrier: &'a dyn Barrier, wrap: &'a dyn SealWrap) -> Self {
+        Self {
+            barrier,
+            wrap,
+            batch: Batch::default(),
+            root_tokens: 0,
+            mounts: Vec::new(),
+            contents: BTreeMap::new(),
+        }
+    }
+
+    /// Verifies one row other than the wrapped keys and the seal configuration.
+    ///
+    /// # Errors
+    /// `Decrypt`, `Unknown` or `Malformed`.
+    pub async fn add(&mut self, key: &[u8], stored: &[u8]) -> Result<(), Error> {
+        let path = self.barrier.path(key).map_err(|source| {
+            Error::Decrypt(format!("with the stored key {}", hex::encode(key)), source)
+        })?;
+        let path = path.ok_or_else(|| Error::Unknown(format!("`{}`", key.escape_ascii())))?;
+        let failed = |source| Error::Decrypt(describe(&path), source);
+        let is_wrapped = self.wrap.wrapped_by(stored).is_some();
+        let value = if is_wrapped {
+            let ciphertext = self.wrap.unwrap(&path, stored).await.map_err(failed)?;
+            self.barrier.decrypt(&path, &ciphertext)
+        } else {
+            self.barrier.decrypt(&path, stored)
+        };
+        let value = value.map_err(failed)?;
+        let segments: Vec<&str> = path.split('/').collect();
+        match (segments.as_slice(), is_wrapped) {
+            (["logical", uuid, _, ..], _) => {
+                let contents = self.contents.entry((*uuid).to_owned()).or_default();
+                contents.secrets += 1;
+                contents.has_unwrapped |= !is_wrapped;
+            }
+            (["sys", "token", "id", id], true) => self.add_root_token(&path, id, &value)?,
+            (["core", "mounts", _], false) => self.add_mount(&path, &value)?,
+            (["core", "raft", "autopilot"], false) => _ = parse::<AutopilotConfig>(&path, &value)?,
+            (["core", "snapshot-auto", "config", ..], false) => {
+                parse::<Schedule>(&path, &value)?;
+            }
+            (["core", "snapshot-auto", "status", ..], false) => {
+                parse::<Outcome>(&path, &value)?;
+            }
+            // Only its log index counts.
+            (["core", "mounts-version"], false) => {
+                self.batch.put(&path, Vec::new(), Layer::Barrier);
+            }
+            (["sys", "token", "accessor", _], false) => {}
+            _ => return Err(Error::Unknown(describe(&path))),
+        }
+        Ok(())
+    }
+
+    fn add_root_token(&mut self, path: &str, id: &str, value: &[u8]) -> Result<(), Error> {
+        let old: RootToken = parse(path, value)?;
+        let is_unlimited = old.creation_ttl == 0 && old.num_uses == 0 && old.orphan;
+        if old.version != 1 || old.policies != [ROOT_POLICY] || !is_unlimited {
+            return Err(Error::Malformed(describe(path)));
+        }
+        let entry = serde_json::from_value::<TokenEntry>(json!({
+            "version": 1,
+            "accessor": old.accessor,
+            "policies": old.policies,
+            "path": old.path,
+            "display_name": old.display_name,
+            "issued_ms": old.creation_time.saturating_mul(1000),
+        }));
+        let entry = entry.map_err(|_| Error::Malformed(describe(path)))?;
+        token::put(self.barrier, id, &entry, &mut self.batch)
+            .map_err(|_| Error::Malformed(describe(path)))?;
+        self.batch.delete(path);
+        self.root_tokens += 1;
+        Ok(())
+    }
+
+    fn add_mount(&mut self, path: &str, value: &[u8]) -> Result<(), Error> {
+        let mut mount: Mount = parse(path, value)?;
+        if !MOUNT_TYPES.contains(&mount.kind.as_str()) || mount.is_versioned() {
+            let name = format!("`{path}`, a mount of type `{}`,", mount.kind);
+            return Err(Error::Unknown(name));
+        }
+        let options = mount.options.as_mut();
+        if let Some(version) = options.and_then(|options| options.get_mut("version"))
+            && version == "2"
+        {
+            "1".clone_into(version);
+            mounts::put(&mut self.batch, &mount);
+        }
+        self.mounts.push(mount);
+        Ok(())
+    }
+
+    /// Checks the rows against each other, and encrypts the new ones.
+    ///
+    /// # Errors
+    /// `RootTokens`, `NotWrapped` or `Encrypt`.
+    pub async fn finish(mut self) -> Result<Converted, Error> {
+        if self.root_tokens != 1 {
+            return Err(Error::RootTokens(self.root_tokens));
+        }
+        let (mut stores, mut secrets) = (0, 0);
+        for mount in self.mounts.iter().filter(|mount| !mount.tainted) {
+            let contents = self.contents.remove(&mount.uuid).unwrap_or_default();
+            if mount.seal_wrap && contents.has_unwrapped {
+                return Err(Error::NotWrapped(mount.path.clone()));
+            }
+            stores += usize::from(matches!(mount.kind.as_str(), "kv" | "generic"));
+            secrets += contents.secrets;
+        }
+        let [.., mut tokens] = mounts::built_in(&namespaces::ROOT);
+        tokens.identify(&self.barrier.hmac("mount", b"auth/token/"));
+        mounts::put(&mut self.batch, &tokens);
+        rights::changed(&mut self.batch);
+        let id = RequestId::random();
+        let encrypted = storage::encrypt(self.barrier, self.wrap, self.batch, &id).await;
+        Ok(Converted {
+            changes: encrypted.map_err(Error::Encrypt)?.batch,
+            mounts: stores,
+            secrets,
+        })
+    }
+}
+
+/// The parser's message is dropped: it may quote the plaintext.
+fn parse<T: DeserializeOwned>(path: &str, value: &[u8]) -> Result<T, Error> {
+    strongroom_kit::record::decode(value).map_err(|_| Error::Malformed(describe(path)))
+}
+
+/// The first two segments of `path`: they say what kind of record it is, or which mount's.
+fn describe(path: &str) -> String {
+    match path.match_indices('/').nth(1) {
+        Some((at, _)) => format!("`{}/…`", path.get(..at).unwrap_or_default()),
+        None => format!("`{path}`"),
+    }
+}

@@ -1,0 +1,118 @@
+//! Opens a RocksDB database of format 0 read-only, and reads its `meta` column family.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    path::Path,
+};
+
+use prost::Message as _;
+use rocksdb::{DB, DBRecoveryMode, Options};
+
+use crate::{
+    disk::{
+        keys::{CF_META, META_FORMAT, be_u64},
+        manifest,
+        rocks::cf,
+    },
+    types::{LogId, error::OpenError, proto::LogIdProto},
+};
+
+/// Size of a block in a write-ahead log, and of a record's header: `crc u32 | length u16 LE | kind u8`.
+const WAL_BLOCK: usize = 32 << 10;
+const WAL_HEADER: usize = 7;
+
+/// An error for data that fails a check.
+pub(super) fn invalid(why: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why.into())
+}
+
+/// The cause of `error`, without the advice that is meant for a starting node.
+pub(super) fn cause(error: OpenError) -> io::Error {
+    if let OpenError::Damaged { path, why } = &error {
+        return invalid(format!("{}: {why}", path.display()));
+    }
+    io::Error::other(error)
+}
+
+/// Opens the database at `path`, which may have the column families `known`. Its write-ahead log is replayed in memory.
+pub(super) fn open(path: &Path, known: &[&str]) -> io::Result<DB> {
+    manifest::check(path, false).map_err(cause)?;
+    let mut options = Options::default();
+    options.set_paranoid_checks(true);
+    options.set_max_open_files(512);
+    options.set_atomic_flush(true);
+    // The default mode silently drops everything behind a damaged record.
+    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
+    options.set_track_and_verify_wals_in_manifest(true);
+    let families = DB::list_cf(&options, path).map_err(io::Error::other)?;
+    let is_unknown = |name: &&String| *name != "default" && !known.contains(&name.as_str());
+    if let Some(name) = families.iter().find(is_unknown) {
+        return Err(invalid(format!("column family `{name}` is unknown")));
+    }
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|ending| ending == "log") {
+            check_record_kinds(&file)?;
+        }
+    }
+    DB::open_cf_for_read_only(&options, path, families, false).map_err(io::Error::other)
+}
+
+/// Refuses a write-ahead log with a record of a recycled log: none was ever written, and RocksDB would read it in an endless loop.
+fn check_record_kinds(path: &Path) -> io::Result<()> {
+    let (file, mut block) = (File::open(path)?, Vec::with_capacity(WAL_BLOCK));
+    while (&file).take(WAL_BLOCK as u64).read_to_end(&mut block)? > 0 {
+        let mut rest = block.as_slice();
+        while let Some((&[.., low, high, kind], body)) = rest.split_first_chunk::<WAL_HEADER>() {
+            match (kind, u16::from_le_bytes([low, high])) {
+                (5..=8 | 11 | 131, _) => {
+                    let why = format!("{} holds a record of an invalid kind", path.display());
+                    return Err(invalid(why));
+                }
+                (0, 0) => break,
+                (_, length) => rest = body.get(usize::from(length)..).unwrap_or_default(),
+            }
+        }
+        block.clear();
+    }
+    Ok(())
+}
+
+/// The row `key` of `meta`, parsed by `parse`.
+pub(super) fn meta<T>(
+    db: &DB,
+    key: &[u8],
+    parse: impl FnOnce(&[u8]) -> Option<T>,
+) -> io::Result<Option<T>> {
+    let row = db.get_cf(cf(db, CF_META)?, key).map_err(io::Error::other)?;
+    let malformed = || invalid(format!("row `{}` is malformed", key.escape_ascii()));
+    row.map(|row| parse(&row).ok_or_else(malformed)).transpose()
+}
+
+/// A counter in `meta`; 0 if it is absent.
+pub(super) fn counter(db: &DB, key: &[u8]) -> io::Result<u64> {
+    Ok(meta(db, key, be_u64)?.unwrap_or(0))
+}
+
+/// A log id in `meta`.
+pub(super) fn log_id(db: &DB, key: &[u8]) -> io::Result<Option<LogId>> {
+    meta(db, key, |row| LogIdProto::decode(row).ok().map(LogId::from))
+}
+
+/// Checks that the row `layout u32 BE | cluster id 16 | raft id u64 BE` has one of `layouts`, and then begins with `owner`.
+pub(super) fn check_owner(db: &DB, layouts: &[u32], owner: &[u8]) -> io::Result<()> {
+    let parse = |row: &[u8]| {
+        let (layout, rest) = row.split_first_chunk()?;
+        Some((u32::from_be_bytes(*layout), rest.starts_with(owner)))
+    };
+    let path = db.path().display();
+    Err(invalid(match meta(db, META_FORMAT, parse)? {
+        None => format!("{path} has no format row"),
+        Some((layout, _)) if !layouts.contains(&layout) => {
+            format!("{path} has the unknown layout {layout}")
+        }
+        Some((_, false)) => format!("{path} belongs to another node than node.json"),
+        Some((_, true)) => return Ok(()),
+    }))
+}

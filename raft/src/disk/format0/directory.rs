@@ -1,0 +1,161 @@
+//! One data directory of format 0: its identity, its newest state on disk, and the log entries that follow that state.
+
+use std::{
+    fs::{self, File, TryLockError},
+    io,
+    path::{Path, PathBuf},
+};
+
+use openraft::EntryPayload;
+use rocksdb::DB;
+
+use super::{
+    Error,
+    database::{self, cause, invalid},
+    is_format0,
+    log::{self, Log},
+};
+use crate::{
+    disk::{
+        identity::Identity,
+        keys::{
+            CF_KV, CF_KV_B, CF_META, FIRST_GENERATION, LOCK_FILE, LOG_DIR, META_INSTALLED,
+            SNAPSHOT_DIR, STATE_DIR,
+        },
+        state::{Position, current_generation, generation_dir, read_position},
+    },
+    types::{Entry, LogId, Membership, log_id},
+};
+
+/// Layouts of the state: 2 once requests are remembered by time.
+const STATE_LAYOUTS: [u32; 2] = [1, 2];
+
+/// An open, checked directory.
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) identity: Identity,
+    pub(super) state: DB,
+    pub(super) position: Position,
+    /// The entries that `state` has not applied.
+    pub(super) tail: Vec<Entry>,
+    _lock: Option<File>,
+}
+
+impl Directory {
+    pub(super) fn open(path: &Path) -> Result<Self, Error> {
+        let unreadable = |source| Error::Unreadable(path.to_owned(), source);
+        fs::read_dir(path).map_err(unreadable)?;
+        if !is_format0(path) {
+            return Err(Error::OtherFormat(path.to_owned()));
+        }
+        // A server creates the file before it opens anything; a copy of the directory may lack it.
+        let lock = match File::open(path.join(LOCK_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            file => Some(file.map_err(unreadable)?),
+        };
+        match lock.as_ref().map_or(Ok(()), File::try_lock_shared) {
+            Ok(()) => Self::read(path, lock).map_err(unreadable),
+            Err(TryLockError::WouldBlock) => Err(Error::Locked(path.to_owned())),
+            Err(TryLockError::Error(source)) => Err(unreadable(source)),
+        }
+    }
+
+    fn read(path: &Path, lock: Option<File>) -> io::Result<Self> {
+        let identity = Identity::load(path).map_err(io::Error::other)?;
+        let identity = identity.ok_or_else(|| invalid("node.json is missing"))?;
+        let owner = [&identity.cluster_id[..], &identity.raft_id.to_be_bytes()].concat();
+        let states = path.join(STATE_DIR);
+        let generation = current_generation(&states).map_err(cause)?;
+        let live = generation_dir(&states, generation.unwrap_or(FIRST_GENERATION));
+        let (mut state, mut position) = open_state(&live, &owner)?;
+        let mut installed = database::log_id(&state, META_INSTALLED)?;
+        // A crash has interrupted the installation of a snapshot from the leader.
+        if let Some((covers, snapshot)) = newest_snapshot(path)?
+            && Some(covers) > position.applied
+        {
+            (state, position) = open_state(&snapshot, &identity.cluster_id)?;
+            if position.applied != Some(covers) {
+                let why = format!("{} does not match its name", snapshot.display());
+                return Err(invalid(why));
+            }
+            installed = Some(covers);
+        }
+        let applied = position.applied;
+        let from = applied.map_or(0, |id| id.index);
+        let log = log::read(&path.join(LOG_DIR), &owner, from)?;
+        Ok(Self {
+            path: path.to_owned(),
+            identity,
+            state,
+            position,
+            tail: tail(log, applied, installed)?,
+            _lock: lock,
+        })
+    }
+
+    /// Id of the last entry, in the log or in the state.
+    pub(super) fn last(&self) -> Option<LogId> {
+        let last = self.tail.last().map(|entry| entry.log_id);
+        last.or(self.position.applied)
+    }
+
+    /// The newest membership, committed or not: the one that an election goes by.
+    pub(super) fn membership(&self) -> &Membership {
+        let mut entries = self.tail.iter().rev();
+        let logged = entries.find_map(|entry| match &entry.payload {
+            EntryPayload::Membership(membership) => Some(membership),
+            EntryPayload::Blank | EntryPayload::Normal(_) => None,
+        });
+        logged.unwrap_or_else(|| self.position.membership.membership())
+    }
+}
+
+fn open_state(path: &Path, owner: &[u8]) -> io::Result<(DB, Position)> {
+    let state = database::open(path, &[CF_KV, CF_KV_B, CF_META])?;
+    database::check_owner(&state, &STATE_LAYOUTS, owner)?;
+    let position = read_position(&state)?;
+    Ok((state, position))
+}
+
+/// The newest complete Raft snapshot. Only complete ones are named `<index>-<term>-<node>`.
+fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>> {
+    let entries = match fs::read_dir(dir.join(SNAPSHOT_DIR)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries?,
+    };
+    let mut newest = None;
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        let numbers: Result<Vec<u64>, _> = name.split('-').map(str::parse).collect();
+        if let Ok(&[index, term, node]) = numbers.as_deref() {
+            newest = newest.max(Some((log_id(term, node, index), entry.path())));
+        }
+    }
+    Ok(newest)
+}
+
+/// The entries behind `applied`, if log and state agree. `log` was read from the index of `applied` on.
+fn tail(log: Log, applied: Option<LogId>, installed: Option<LogId>) -> io::Result<Vec<Entry>> {
+    let Log {
+        purged,
+        mut entries,
+    } = log;
+    let index = applied.map_or(0, |id| id.index);
+    if purged > applied {
+        let why = format!("the state ends at entry {index}, and the log begins later");
+        return Err(invalid(why));
+    }
+    if purged == applied {
+        return Ok(entries);
+    }
+    match entries.first() {
+        Some(first) if Some(first.log_id) == applied => Ok(entries.split_off(1)),
+        // The log is purged only after the installation.
+        None if installed == applied => Ok(entries),
+        Some(_) | None => Err(invalid(format!(
+            "the log does not hold entry {index}, which the state has applied"
+        ))),
+    }
+}

@@ -1,0 +1,161 @@
+//! The log of format 0: column family `log` maps `index u64 BE` to `version u8 | crc32c u32 BE over index and body | body`.
+//!
+//! Invariant: a log that has lost a synced write is refused. RocksDB skips damaged parts of its write-ahead log, so what it
+//! recovers is compared with the witness file and with the bookkeeping rows of the last batch.
+
+use std::{fs, io, path::Path};
+
+use prost::Message as _;
+use rocksdb::{DB, Direction, IteratorMode};
+
+use super::database::{self, counter, invalid, meta};
+use crate::{
+    disk::{
+        keys::{CF_META, SET_BACK_FILE, WITNESS_FILE, be_u64},
+        rocks::cf,
+    },
+    types::{
+        Entry, LogId,
+        proto::{EntryProto, entry_of},
+    },
+};
+
+const CF_LOG: &str = "log";
+const RECORD_VERSION: u8 = 1;
+const WITNESS_MAGIC: &[u8] = b"SRDURBL1";
+
+/// The end of a log.
+pub(super) struct Log {
+    /// The last entry that a snapshot has replaced.
+    pub(super) purged: Option<LogId>,
+    /// Contiguous, up to the last entry.
+    pub(super) entries: Vec<Entry>,
+}
+
+/// Reads and checks the log of `owner` in `path`, from index `from` on as far as it is not purged.
+pub(super) fn read(path: &Path, owner: &[u8], from: u64) -> io::Result<Log> {
+    if let Some(why) = read_optional(&path.join(SET_BACK_FILE))? {
+        return Err(invalid(String::from_utf8_lossy(&why)));
+    }
+    let db = database::open(path, &[CF_LOG, CF_META])?;
+    let batches = counter(&db, b"batches")?;
+    check_witness(path, batches)?;
+    database::check_owner(&db, &[1], owner)?;
+    let purged = database::log_id(&db, b"purged")?;
+    let first = purged.map_or(0, |id| id.index.saturating_add(1));
+    check_trailer(&db, batches, first)?;
+    check_truncations(&db)?;
+    let entries = entries(&db, first.max(from))?;
+    Ok(Log { purged, entries })
+}
+
+fn entries(db: &DB, from: u64) -> io::Result<Vec<Entry>> {
+    let start = from.to_be_bytes();
+    let rows = db.iterator_cf(
+        cf(db, CF_LOG)?,
+        IteratorMode::From(&start, Direction::Forward),
+    );
+    let mut entries: Vec<Entry> = Vec::new();
+    for (row, index) in rows.zip(from..=u64::MAX) {
+        let (key, record) = row.map_err(io::Error::other)?;
+        let failed = |why| invalid(format!("log entry {index} {why}"));
+        if be_u64(&key) != Some(index) {
+            return Err(failed("is missing"));
+        }
+        let entry = decode(index, &record).map_err(failed)?;
+        let previous = entries.last().map(|entry| entry.log_id);
+        if previous > Some(entry.log_id) {
+            return Err(failed("is from an older leader than the entry before it"));
+        }
+        entries.push(entry);
+    }
+    Ok(entries)
+}
+
+fn decode(index: u64, record: &[u8]) -> Result<Entry, &'static str> {
+    let Some((&[RECORD_VERSION, crc @ ..], body)) = record.split_first_chunk::<5>() else {
+        return Err("has an unknown record version");
+    };
+    let expected = crc32c::crc32c_append(crc32c::crc32c(&index.to_be_bytes()), body);
+    if u32::from_be_bytes(crc) != expected {
+        return Err("has a wrong checksum");
+    }
+    let proto = EntryProto::decode(body).ok();
+    let entry = proto.and_then(|proto| entry_of(proto).ok());
+    entry
+        .filter(|entry| entry.log_id.index == index)
+        .ok_or("is malformed")
+}
+
+/// The witness, `magic 8 | batches u64 BE | crc32c u32 BE | zero 4`, is never synced: a missing or torn one proves nothing.
+fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
+    let witness = read_optional(&path.join(WITNESS_FILE))?.unwrap_or_default();
+    let synced = witness.split_first_chunk::<16>().and_then(|(head, rest)| {
+        let is_intact = rest.starts_with(&crc32c::crc32c(head).to_be_bytes());
+        be_u64(head.strip_prefix(WITNESS_MAGIC)?).filter(|_| is_intact)
+    });
+    match synced.and_then(|synced| synced.checked_sub(batches)) {
+        None | Some(0) => Ok(()),
+        Some(lost) => Err(invalid(format!("{lost} synced writes of the log are gone"))),
+    }
+}
+
+/// Row `trailer` begins with four `u64 BE`: number of its batch, index behind the last entry, first index, truncations. The earliest
+/// builds wrote none.
+fn check_trailer(db: &DB, batches: u64, first: u64) -> io::Result<()> {
+    let Some([number, next, begins, truncations]) = meta(db, b"trailer", numbers)? else {
+        return Ok(());
+    };
+    if number < batches {
+        return Ok(());
+    }
+    let last = db.iterator_cf(cf(db, CF_LOG)?, IteratorMode::End).next();
+    let last = last.transpose().map_err(io::Error::other)?;
+    let end = last.and_then(|(key, _)| be_u64(&key)?.checked_add(1));
+    for (what, found, written) in [
+        ("number of batches", batches, number),
+        ("next index", end.unwrap_or(0).max(first), next),
+        ("first index", first, begins),
+        (
+            "number of truncations",
+            counter(db, b"truncations")?,
+            truncations,
+        ),
+    ] {
+        if found != written {
+            return Err(invalid(format!(
+                "the log's {what} is {found}, but was {written} after its last write"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Row `truncated`, `from u64 BE | up to u64 BE`, says which truncations have a row `truncation<number u64 BE>`.
+fn check_truncations(db: &DB) -> io::Result<()> {
+    let count = counter(db, b"truncations")?;
+    let range = meta(db, b"truncated", numbers)?;
+    let Some([from, _]) = range.filter(|[_, up_to]| *up_to == count) else {
+        return Ok(());
+    };
+    for number in from.saturating_add(1)..=count {
+        let key = [b"truncation".as_slice(), &number.to_be_bytes()].concat();
+        if meta(db, &key, |_| Some(()))?.is_none() {
+            return Err(invalid(format!("the log's truncation {number} is missing")));
+        }
+    }
+    Ok(())
+}
+
+/// The `N` numbers (`u64 BE`) that `row` begins with.
+fn numbers<const N: usize>(row: &[u8]) -> Option<[u64; N]> {
+    let (chunks, _) = row.as_chunks::<8>();
+    Some(chunks.first_chunk::<N>()?.map(u64::from_be_bytes))
+}
+
+fn read_optional(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some),
+    }
+}

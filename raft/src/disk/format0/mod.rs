@@ -1,0 +1,151 @@
+//! Reads data directories of format 0, whose log is a RocksDB database. Only the offline conversion uses this.
+//!
+//! In: the directories of stopped nodes of one cluster. Out: the opaque rows that the cluster would serve after its next election.
+//!
+//! Invariants
+//! - Nothing in a directory is created, changed or removed.
+//! - The newest log of a quorum holds every committed entry (Ongaro's dissertation §3.6.1), so that log is replayed to its end.
+
+mod database;
+mod directory;
+mod log;
+mod replay;
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use self::{directory::Directory, replay::Replayed};
+use crate::{
+    disk::{identity::Identity, keys::LOG_DIR},
+    types::error::OpenError,
+};
+
+/// Why directories of format 0 cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// No directory was named.
+    #[error("no data directory was given")]
+    NoDirectory,
+    /// The directory has a later format, or is no data directory.
+    #[error("`{}` is not a data directory of format 0", .0.display())]
+    OtherFormat(PathBuf),
+    /// A server holds the directory's lock.
+    #[error("`{}` is in use by a running node; stop it first", .0.display())]
+    Locked(PathBuf),
+    /// Two directories have different cluster ids.
+    #[error("`{}` and `{}` belong to different clusters", .0.display(), .1.display())]
+    DifferentClusters(PathBuf, PathBuf),
+    /// The directory is damaged, holds an unknown record, or the disk failed.
+    #[error("`{}` is damaged or cannot be read", .0.display())]
+    Unreadable(PathBuf, #[source] io::Error),
+}
+
+/// Refuses a data directory of format 0. Changes nothing on disk.
+///
+/// # Errors
+/// `Format0`, whose text names the command that converts it.
+pub fn refuse(dir: &Path) -> Result<(), OpenError> {
+    if is_format0(dir) {
+        return Err(OpenError::Format0 {
+            path: dir.to_owned(),
+        });
+    }
+    Ok(())
+}
+
+/// The format numbers on disk do not tell formats 0 and 1 apart; RocksDB's files in the log directory do.
+fn is_format0(dir: &Path) -> bool {
+    dir.join(LOG_DIR).join("CURRENT").exists()
+}
+
+/// The data of a stopped cluster. Holds the locks of its directories.
+pub struct Cluster {
+    newest: Directory,
+    others: Vec<Directory>,
+    replayed: Replayed,
+}
+
+impl Cluster {
+    /// Opens and checks all `dirs`, and replays the newest log among them in memory. Blocks.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn open(dirs: &[PathBuf]) -> Result<Self, Error> {
+        let (first, rest) = dirs.split_first().ok_or(Error::NoDirectory)?;
+        let (mut newest, mut others) = (Directory::open(first)?, Vec::new());
+        for dir in rest {
+            let mut other = Directory::open(dir)?;
+            if other.identity.cluster_id != newest.identity.cluster_id {
+                return Err(Error::DifferentClusters(newest.path, other.path));
+            }
+            if other.last() > newest.last() {
+                std::mem::swap(&mut newest, &mut other);
+            }
+            others.push(other);
+        }
+        let replayed = replay::replay(&newest)
+            .map_err(|source| Error::Unreadable(newest.path.clone(), source))?;
+        Ok(Self {
+            newest,
+            others,
+            replayed,
+        })
+    }
+
+    /// The directory with the newest log, and its identity.
+    #[must_use]
+    pub fn source(&self) -> (&Path, &Identity) {
+        (&self.newest.path, &self.newest.identity)
+    }
+
+    /// Number of puts ever applied, by which the use of the barrier key is counted.
+    #[must_use]
+    pub fn puts(&self) -> u64 {
+        self.replayed.puts
+    }
+
+    /// Names of all members, voters and learners.
+    #[must_use]
+    pub fn members(&self) -> Vec<String> {
+        let nodes = self.newest.membership().nodes();
+        nodes.map(|(_, info)| info.name.clone()).collect()
+    }
+
+    /// `None` if the directories are those of a quorum. Otherwise acknowledged writes may be missing, and this gives the names of the
+    /// voters whose directories were not opened.
+    #[must_use]
+    pub fn missing_voters(&self) -> Option<Vec<String>> {
+        let all = self.others.iter().chain([&self.newest]);
+        let present: BTreeSet<u64> = all.map(|dir| dir.identity.raft_id).collect();
+        let membership = self.newest.membership();
+        let has_majority =
+            |voters: &BTreeSet<u64>| 2 * voters.intersection(&present).count() > voters.len();
+        let configs = membership.get_joint_config();
+        if !configs.is_empty() && configs.iter().all(has_majority) {
+            return None;
+        }
+        let missing = membership.voter_ids().filter(|id| !present.contains(id));
+        let nodes = missing.filter_map(|id| membership.get_node(&id));
+        Some(nodes.map(|info| info.name.clone()).collect())
+    }
+
+    /// Calls `visit` with key, log index of the last write and value of every row, in key order. Blocks.
+    ///
+    /// # Errors
+    /// Those of `visit`, and a damaged state.
+    pub fn for_each_row(
+        &self,
+        visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.replayed.for_each_row(&self.newest.state, visit)
+    }
+}
+
+impl std::fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "format0::Cluster({})", self.newest.path.display())
+    }
+}

@@ -1,0 +1,239 @@
+//! Applies the end of a log of format 0 to its state, in memory.
+//!
+//! Operations mean the same as in format 1, so today's apply carries them out. Which requests count as repeated is decided here:
+//! format 0 forgot a request by distance in the log, and after a *window* command also by time.
+//!
+//! Memory grows with the entries that the state had not flushed, not with the state.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    io,
+};
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+use prost::Message;
+use rocksdb::{DB, Direction, IteratorMode};
+
+use super::{
+    database::{counter, invalid, meta},
+    directory::Directory,
+};
+use crate::{
+    disk::{
+        keys::{self, CF_META, be_u64},
+        rocks::cf,
+        state::{
+            apply::{Change, Changes, View},
+            read_staging, split_value,
+        },
+    },
+    types::{
+        command::{Applied, Command, Encoded, Outcome},
+        restore::Staging,
+    },
+};
+
+/// Format number of the window command, which has no operations.
+const WINDOW_COMMAND: u32 = 2;
+/// Entries for which a request is remembered before the window command.
+const EARLY_ENTRIES: u64 = 65_536;
+/// Entries and milliseconds for which it is remembered after that command.
+const WINDOW_ENTRIES: u64 = 900_000;
+const WINDOW_MS: u64 = 10 * 60 * 1000;
+
+/// The fields of a command that today's decoder rejects or reads differently.
+#[derive(Clone, PartialEq, Message)]
+struct Header {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(uint64, tag = "3")]
+    proposed_at_ms: u64,
+}
+
+/// When a request was applied: log index, and the cluster's clock if the window command had come.
+#[derive(Clone, Copy)]
+struct Seen(u64, Option<u64>);
+
+impl Seen {
+    fn is_remembered(self, index: u64, clock_ms: u64) -> bool {
+        let distance = index.saturating_sub(self.0);
+        match self.1 {
+            None => distance < EARLY_ENTRIES,
+            Some(at) => distance < WINDOW_ENTRIES && clock_ms.saturating_sub(at) <= WINDOW_MS,
+        }
+    }
+}
+
+/// What the end of the log changes in the state.
+pub(super) struct Replayed {
+    /// The column family that is live at the end.
+    family: &'static str,
+    /// None of the family's stored rows is left.
+    cleared: bool,
+    /// `None`: deleted.
+    rows: BTreeMap<Bytes, Option<(u64, Bytes)>>,
+    pub(super) puts: u64,
+}
+
+/// Applies every entry that the directory's state has not.
+pub(super) fn replay(directory: &Directory) -> io::Result<Replayed> {
+    let (state, mut commands) = (&directory.state, Vec::new());
+    for entry in &directory.tail {
+        if let EntryPayload::Normal(encoded) = &entry.payload {
+            let index = entry.log_id.index;
+            let failed = |why| invalid(format!("log entry {index}: {why}"));
+            commands.push((index, decode(encoded).map_err(failed)?));
+        }
+    }
+    let ids = commands.iter().map(|(_, (_, command))| command.request_id);
+    let mut requests = applied_requests(directory, ids)?;
+    let mut has_window = meta(state, b"window", |_| Some(()))?.is_some();
+    let mut clock_ms = counter(state, b"clock")?;
+    let mut changes = Changes::default();
+    for (index, (header, mut command)) in commands {
+        has_window |= header.format == WINDOW_COMMAND;
+        if has_window {
+            clock_ms = clock_ms.max(header.proposed_at_ms);
+        }
+        let id = std::mem::take(&mut command.request_id);
+        let seen = requests.get(&id).copied().flatten();
+        if seen.is_some_and(|seen| seen.is_remembered(index, clock_ms)) {
+            continue;
+        }
+        let applied = changes.apply(directory, index, command)?;
+        if id != [0; 16] && applied.outcome != Outcome::Superseded {
+            requests.insert(id, Some(Seen(index, has_window.then_some(clock_ms))));
+        }
+    }
+    Ok(Replayed::new(directory, changes))
+}
+
+fn decode(encoded: &Encoded) -> Result<(Header, Command), String> {
+    let header = Header::decode(encoded.0.clone()).map_err(|error| error.to_string())?;
+    if header.format == WINDOW_COMMAND {
+        return Ok((header, Command::default()));
+    }
+    let command = Command::decode(encoded).map_err(|error| error.to_string())?;
+    if command.lost_puts != 0 || !command.answer.is_empty() {
+        return Err("the command has fields that format 0 does not have".to_owned());
+    }
+    Ok((header, command))
+}
+
+/// When the state has last applied each of `ids`. Its rows map `i<index u64 BE>` to `request id 16 [| outcome 5 [| clock u64 BE]]`.
+fn applied_requests(
+    directory: &Directory,
+    ids: impl Iterator<Item = [u8; 16]>,
+) -> io::Result<HashMap<[u8; 16], Option<Seen>>> {
+    let mut requests: HashMap<_, _> = ids.map(|id| (id, None)).collect();
+    let applied = directory.position.applied.map_or(0, |id| id.index);
+    let (state, start) = (&directory.state, keys::request_at(0));
+    let from = IteratorMode::From(&start, Direction::Forward);
+    for row in state.iterator_cf(cf(state, CF_META)?, from) {
+        let (key, value) = row.map_err(io::Error::other)?;
+        let Some(index) = keys::request_index(&key).filter(|index| *index <= applied) else {
+            break;
+        };
+        let (id, clock_ms) = match value.split_first_chunk::<16>() {
+            Some((id, rest)) if matches!(rest.len(), 0 | 5 | 13) => {
+                (id, rest.get(5..).and_then(be_u64))
+            }
+            _ => {
+                return Err(invalid(format!(
+                    "the request of entry {index} is malformed"
+                )));
+            }
+        };
+        if let Some(seen) = requests.get_mut(id) {
+            *seen = Some(Seen(index, clock_ms));
+        }
+    }
+    Ok(requests)
+}
+
+impl View for Directory {
+    fn mod_index(&self, family: &'static str, key: &[u8]) -> io::Result<Option<u64>> {
+        let row = self.state.get_pinned_cf(cf(&self.state, family)?, key);
+        let row = row.map_err(io::Error::other)?;
+        row.map(|row| Ok(split_value(&row)?.0)).transpose()
+    }
+
+    fn restores(&self) -> u64 {
+        self.position.restored.0
+    }
+
+    fn staging(&self) -> io::Result<Option<Staging>> {
+        read_staging(&self.state)
+    }
+
+    /// Never called: [`replay`] removes the request ids.
+    fn remembered(&self, _: &[u8; 16]) -> io::Result<Option<Applied>> {
+        Ok(None)
+    }
+}
+
+impl Replayed {
+    fn new(directory: &Directory, changes: Changes) -> Self {
+        let mut restores = directory.restores();
+        for change in &changes.list {
+            if let Change::Restored { restores: now, .. } = change {
+                restores = *now;
+            }
+        }
+        let puts = directory.position.puts.saturating_add(changes.puts);
+        let puts = puts.max(changes.puts_floor);
+        let (live, mut cleared, mut rows) = (keys::live(restores), false, BTreeMap::new());
+        for change in changes.list {
+            match change {
+                Change::Put {
+                    family,
+                    key,
+                    mod_index,
+                    value,
+                } if family == live => _ = rows.insert(key, Some((mod_index, value))),
+                Change::Delete { family, key } if family == live => _ = rows.insert(key, None),
+                Change::Clear { family } if family == live => {
+                    cleared = true;
+                    rows.clear();
+                }
+                Change::Put { .. }
+                | Change::Delete { .. }
+                | Change::Clear { .. }
+                | Change::Staging(_)
+                | Change::Restored { .. }
+                | Change::Remember { .. } => {}
+            }
+        }
+        Self {
+            family: live,
+            cleared,
+            rows,
+            puts,
+        }
+    }
+
+    /// Visits the rows of `state` with the changes merged in, in key order.
+    pub(super) fn for_each_row(
+        &self,
+        state: &DB,
+        mut visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let written = self.rows.iter();
+        let written = written.filter_map(|(key, row)| Some((key, row.as_ref()?)));
+        let mut written = written.peekable();
+        if !self.cleared {
+            for row in state.iterator_cf(cf(state, self.family)?, IteratorMode::Start) {
+                let (key, stored) = row.map_err(io::Error::other)?;
+                while let Some((key, (index, value))) = written.next_if(|(new, _)| ***new < *key) {
+                    visit(key, *index, value)?;
+                }
+                if !self.rows.contains_key(&*key) {
+                    let (index, value) = split_value(&stored)?;
+                    visit(&key, index, value)?;
+                }
+            }
+        }
+        written.try_for_each(|(key, (index, value))| visit(key, *index, value))
+    }
+}
