@@ -1,6 +1,6 @@
 //! Attributes and tokens of syntax nodes.
 
-use proc_macro2::{TokenStream, TokenTree};
+use proc_macro2::{Delimiter, TokenStream, TokenTree};
 use quote::ToTokens;
 use syn::{Attribute, Meta};
 
@@ -76,10 +76,28 @@ pub(crate) fn tokens(node: &impl ToTokens) -> Vec<String> {
     flat
 }
 
-/// A node as one line of text.
+/// A node as one line of text. The spacing is defined here, so that it does not change with a library's version.
 pub(crate) fn text(node: &impl ToTokens) -> String {
-    let text = node.to_token_stream().to_string();
-    text.split_whitespace().collect::<Vec<_>>().join(" ")
+    let (mut line, mut follows_word) = (String::new(), false);
+    for token in node.to_token_stream() {
+        let is_word = matches!(token, TokenTree::Ident(_) | TokenTree::Literal(_));
+        if (is_word && follows_word) || line.ends_with(',') {
+            line.push(' ');
+        }
+        follows_word = is_word;
+        let TokenTree::Group(group) = token else {
+            line += &token.to_string().replace('\n', "\\n");
+            continue;
+        };
+        let inner = text(&group.stream());
+        line += &match group.delimiter() {
+            Delimiter::Parenthesis => format!("({inner})"),
+            Delimiter::Brace => format!("{{{inner}}}"),
+            Delimiter::Bracket => format!("[{inner}]"),
+            Delimiter::None => inner,
+        };
+    }
+    line.trim_end_matches(',').to_owned()
 }
 
 pub(crate) fn segments(path: &syn::Path) -> Vec<String> {

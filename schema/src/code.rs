@@ -99,8 +99,13 @@ fn is_format_constant(constant: &Definition, value: &str) -> bool {
     let mut name = constant.name.split('_');
     let is_named_so = name.any(|part| scope::CONSTANT_NAMES.contains(&part));
     let mut prefixes = scope::CONSTANT_PREFIXES.iter();
-    let is_found = (is_named_so && !value.contains("env !"))
-        || prefixes.any(|prefix| value.contains(&format!("\"{prefix}")));
+    // One string, perhaps as the argument of a constructor.
+    let string = match value.split('"').collect::<Vec<_>>()[..] {
+        [_, string, "" | ")"] => string,
+        _ => "",
+    };
+    let is_found = (is_named_so && !value.contains("env!"))
+        || prefixes.any(|prefix| string.starts_with(prefix));
     (is_found || scope::is_listed(scope::CONSTANTS, constant))
         && constant.of_trait.is_empty()
         && !scope::is_listed(scope::NOT_CONSTANTS, constant)
@@ -181,7 +186,7 @@ impl Visit<'_> for Found {
     fn visit_attribute(&mut self, _: &syn::Attribute) {}
 
     fn visit_expr_call(&mut self, call: &syn::ExprCall) {
-        if text(&call.func).ends_with("Endpoints :: new")
+        if text(&call.func).ends_with("Endpoints::new")
             && let Some(Expr::Lit(name)) = call.args.first()
             && let syn::Lit::Str(name) = &name.lit
         {

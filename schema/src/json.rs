@@ -100,7 +100,7 @@ fn kept_record<'w>(
     };
     let path = constant("FOLDER").unwrap_or_default();
     // `impl<T: Kept> Storable for T`
-    if path.ends_with(":: FOLDER") && folder.of_trait == "Storable" {
+    if path.ends_with("::FOLDER") && folder.of_trait == "Storable" {
         return Ok(None);
     }
     let record = workspace.resolve(&folder.place.module, owner);

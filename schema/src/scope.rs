@@ -47,15 +47,43 @@ const EXCLUDED: &[&str] = &[
     "node/src/config/",
     "node/src/discovery/",
     "raft/src/process/",
+    // Read-only types for the data of commit effacab. Its fixtures pin them.
+    "api/src/format0/",
+    "node/src/format0/",
+    "raft/src/disk/format0/",
     // Spoken between a server and its own child process.
     "seal/src/hsm/helper/",
 ];
 
 /// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between nodes.
-pub(crate) const JSON: &[&str] = &[];
+pub(crate) const JSON: &[&str] = &["raft Versioned"];
 
 /// Types that derive both, and are neither stored nor sent between nodes.
-pub(crate) const NOT_STORED: &[&str] = &[];
+pub(crate) const NOT_STORED: &[&str] = &[
+    // Requests, responses and values in memory.
+    "api Key",
+    "api Subject",
+    "api/engines/src/identity/standing.rs",
+    "methods Leeways",
+    "methods RoleId",
+    "pki Issuers",
+    "pki Keys",
+    "pki Shown",
+    "pki Tidy",
+    // Formats that a standard or Vault defines.
+    "api/engines/src/transit/backup.rs",
+    "engines Claims",
+    "engines Header",
+    // Messages to the HSM helper process.
+    "seal Sealed",
+    "seal/src/hsm/crypto.rs",
+    "seal/src/hsm/error.rs",
+    "seal/src/hsm/make.rs",
+    "seal/src/hsm/managed/",
+    "seal/src/hsm/mechanism.rs",
+    "seal/src/hsm/mod.rs",
+    "seal/src/hsm/token.rs",
+];
 
 /// More constants that are part of a format.
 pub(crate) const CONSTANTS: &[&str] = &[
@@ -87,16 +115,89 @@ pub(crate) const CONSTANTS: &[&str] = &[
 ];
 
 /// Constants that the rules find, and that are no part of a stored format.
-pub(crate) const NOT_CONSTANTS: &[&str] = &[];
+pub(crate) const NOT_CONSTANTS: &[&str] = &[
+    // Routes.
+    "api FORCE",
+    "api OWN",
+    "api SAVE",
+    "api/console/",
+    "api/src/sys/metrics.rs",
+    // X.509.
+    "api/engines/src/transit/certificates.rs",
+];
 
 /// More functions that decide stored bytes or storage paths.
-pub(crate) const ENCODINGS: &[&str] = &[];
+pub(crate) const ENCODINGS: &[&str] = &[
+    // Storage paths.
+    "api Debt::place",
+    "api Mount::folder",
+    "api Mount::stored_path",
+    "api Namespace::stored",
+    "api accessor_path",
+    "api answer_path",
+    "api bucket",
+    "api due",
+    "api ends_at",
+    "api id",
+    "api owner",
+    "database turn",
+    "engines alias_ids",
+    "engines of_alias",
+    "engines of_name",
+    "engines place",
+    "methods folder",
+    "pki entries",
+    "raft segment_file",
+    // Bytes.
+    "api Answer::to_remember",
+    "api Answer::remembered",
+    "api pass_on",
+    "engines Version::stored",
+    "engines VersionsProto::of",
+    "engines VersionsProto::versions",
+    "node proof",
+    "node sums",
+    "raft Kind::number",
+    "raft Purpose::number",
+    "seal Barrier::encrypt",
+    "seal Barrier::hmac",
+    "seal DataKey::cipher",
+    "seal Keyring::encrypt",
+    "seal NameKey::append",
+    "seal NameKey::siv",
+    "seal Purpose::tag",
+    "seal Suite::from_u8",
+    "seal associated_data",
+    "seal core_key",
+    "seal encode_dek",
+    "seal encode_whole",
+];
 
 /// Functions that the rules find, and that implement no format of Strongroom's own.
-pub(crate) const NOT_ENCODINGS: &[&str] = &[];
+pub(crate) const NOT_ENCODINGS: &[&str] = &[
+    // Formats that a standard, Vault or RocksDB defines.
+    "api/engines/src/identity/oidc/",
+    "api/engines/src/ssh/",
+    "api/engines/src/totp/",
+    "api/engines/src/transit/",
+    "api/methods/src/cert/",
+    "api/methods/src/jose/",
+    "api/methods/src/ldap/",
+    "api/pki/src/acme/jws.rs",
+    "api/pki/src/acme/reach.rs",
+    "api/pki/src/asn1.rs",
+    "api/src/http/certificate.rs",
+    "api/src/http/form.rs",
+    "api/src/sys/shares/",
+    "raft/src/disk/manifest.rs",
+    // Only in memory.
+    "raft/src/disk/state/outcomes/request_index.rs",
+    "seal/src/entropy.rs",
+    "seal/src/inspect.rs",
+];
 
 /// The list that also gets the name in every `Endpoints::new`.
-pub(crate) const MOUNT_TYPES: &str = "mount types";
+pub(crate) const MOUNT_TYPES: &str = "mount types and options";
 
 /// Lists of names that are stored as strings, and the functions and constants whose one-word string literals they are.
 pub(crate) const WORDS: &[(&str, &[&str])] = &[
