@@ -280,3 +280,32 @@ pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use strongroom_kit::{Fields, testing::TestMount};
+
+    use super::*;
+    use crate::TABLE;
+
+    #[tokio::test]
+    async fn records_of_a_newer_version_are_kept_and_stop_no_other_rotation() {
+        let (mount, no_fields) = (TestMount::new(&TABLE), Fields::default());
+        let prepare = async |cx: Cx<'_>| {
+            let newer = || Some(br#"{"since_ms":0,"newer":1}"#.to_vec().into());
+            cx.store.write("rotation/a".to_owned(), newer(), false);
+            cx.store.write("static-role/a".to_owned(), newer(), true);
+            // The role `b` no longer exists, so its turn is only removed.
+            for name in ["a", "b"] {
+                cx.store.write(turn(1, name), Some(nothing()), false);
+            }
+            Ok(())
+        };
+        mount.within(&no_fields, prepare).await.unwrap();
+        let mut expected = mount.data.all();
+        expected.retain(|(path, _)| *path != turn(1, "b"));
+        let work = mount.within(&no_fields, async |cx| TABLE.work(cx).await);
+        assert_eq!(work.await, Ok(()));
+        assert_eq!(mount.data.all(), expected);
+    }
+}
