@@ -21,6 +21,7 @@ pub mod autopilot;
 pub mod core;
 mod dispatch;
 pub mod engines;
+pub mod format0;
 pub mod http;
 mod leases;
 pub mod mounts;
@@ -40,6 +41,7 @@ pub mod storage;
 mod sweep;
 mod sys;
 pub mod token;
+pub mod upgrade;
 
 pub use strongroom_kit::{duration, made::augment_entropy};
 use zeroize::Zeroizing;

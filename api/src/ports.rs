@@ -28,7 +28,10 @@ pub use strongroom_kit::Failure as KmsError;
 use tracing::Level;
 use zeroize::Zeroizing;
 
-use crate::{autopilot::AutopilotConfig, core::Core, request_id::RequestId, storage::StorageError};
+use crate::{
+    autopilot::AutopilotConfig, core::Core, request_id::RequestId, storage::StorageError,
+    upgrade::FeatureLevels,
+};
 
 /// A stored value with the log index of the command that last wrote it.
 ///
@@ -573,6 +576,10 @@ pub enum ClusterError {
     Failed(String),
 }
 
+fn no_feature_levels() -> ClusterError {
+    ClusterError::Refused("this node does not manage feature levels".to_owned())
+}
+
 /// One member in `autopilot/state`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AutopilotServer {
@@ -650,6 +657,8 @@ pub struct InitRequest {
     pub break_glass_shares: Option<u32>,
     pub break_glass_threshold: Option<u32>,
     pub break_glass_pgp_keys: Option<Vec<String>>,
+    /// The feature level that the cluster starts at. Defaults to the highest; a lower one lets nodes of an older version join.
+    pub feature_level: Option<u32>,
 }
 
 /// What `sys/unseal` is asked for.
@@ -953,6 +962,22 @@ pub trait Node: Send + Sync + 'static {
     fn members(&self) -> (Vec<Member>, u64);
     /// How this node is. Cheap, and never asks the HSM.
     fn vitals(&self) -> Vitals;
+    /// The active feature level, and the levels that every member reports now.
+    async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
+        Err(no_feature_levels())
+    }
+    /// Raises the feature level if every member supports `level`, and waits for them to record it. Only the leader can.
+    async fn raise_feature_level(
+        &self,
+        _level: u32,
+        _deadline: Instant,
+    ) -> Result<FeatureLevels, ClusterError> {
+        Err(no_feature_levels())
+    }
+    /// Whether this node is new and the cluster, until a pending promotion, cannot lose a voter.
+    async fn awaits_promotion(&self) -> bool {
+        false
+    }
     /// Has the member of this name answer a request itself.
     async fn ask_member(
         &self,

@@ -17,7 +17,7 @@ use std::{
     ops::ControlFlow,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering},
     },
     time::Instant,
 };
@@ -224,6 +224,7 @@ pub struct Storage {
     caches: Arc<Caches>,
     /// Set on a copy for a request that this node carries out without leading; see [`Storage::guarded`].
     guard: Option<Arc<Guard>>,
+    feature_level: Arc<AtomicU32>,
 }
 
 /// One entry for each key, or what is written over and over would fill them.
@@ -327,7 +328,19 @@ impl Storage {
             wrap,
             caches,
             guard: None,
+            feature_level: Arc::new(AtomicU32::new(strongroom_kit::feature::MIN_LEVEL)),
         }
+    }
+
+    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags has a lower one, which every node can read.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.feature_level.load(Ordering::Relaxed)
+    }
+
+    /// Lets writes use `level`. It never falls: a restore brings a new `Storage`.
+    pub fn raise_feature_level(&self, level: u32) {
+        self.feature_level.fetch_max(level, Ordering::Relaxed);
     }
 
     /// The same storage for one request on a node that need not lead: what it commits is applied only if everything in

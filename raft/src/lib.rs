@@ -32,8 +32,9 @@ mod writes;
 pub use crate::process::simulated;
 pub use crate::{
     disk::{
-        LogContent, LogRow, ReadOnlyStores, StateRow, Stores,
+        LogContent, LogRow, ReadOnlyStores, StateRow, Stores, format0,
         identity::{Identity, IdentityError},
+        level::{FEATURE_LEVELS, record_feature_level},
         rocks::DatabaseSize,
         state::{Checkpoint, CheckpointRow, SnapshotStats, State, set_cache_size},
     },
@@ -44,7 +45,9 @@ pub use crate::{
         reconcile::Pace,
     },
     net::{ALPN, IncomingStream, PeerStream, ReadAhead, role::Role},
-    node::{MemberStatus, Next, Options, Raft, Status, Usage, start::Transport},
+    node::{
+        MemberStatus, Next, Options, Raft, Status, Usage, start::Transport, survey::MemberReport,
+    },
     process::fail::point as fail_point,
     types::{
         PeerInfo,

@@ -5,9 +5,10 @@
 //!
 //! Invariants
 //! - `format` is known; at least one key; versions are unique; exactly one key is active and it carries a canary.
+//! - It carries the cluster's feature level. Above level 1 its `format` is 2, which version 0.1.0 refuses when it joins or restores.
 //! - A key is pinned by its canary, never by its label alone.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::{Deserialize, Serialize};
@@ -15,6 +16,10 @@ use serde::{Deserialize, Serialize};
 use crate::hsm::{Mechanism, OaepHash};
 
 const FORMAT: u32 = 1;
+/// The format that has a `level`.
+const FORMAT_WITH_LEVEL: u32 = 2;
+/// The feature levels whose keys and envelopes this build understands.
+pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=2;
 /// Seals that a cluster can have at once.
 pub const MAX_SEALS: usize = 3;
 /// Bounds of what a peer may send.
@@ -31,9 +36,19 @@ pub enum ConfigError {
     Parse(String),
     /// Written by another version of the software.
     #[error(
-        "the seal configuration has format {found}, this version knows {FORMAT}; run a newer version"
+        "the seal configuration has format {found}, which this version does not know; run a newer version"
     )]
     Format {
+        /// As stored.
+        found: u64,
+    },
+    /// Of a cluster at a feature level that this build does not support.
+    #[error(
+        "the data are at feature level {found}, and this version supports levels {} to {}; run a newer version",
+        FEATURE_LEVELS.start(),
+        FEATURE_LEVELS.end()
+    )]
+    Level {
         /// As stored.
         found: u64,
     },
@@ -345,6 +360,9 @@ pub struct SealConfig {
     rekeys: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     break_glass: Option<Box<BreakGlass>>,
+    /// `None` at level 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    level: Option<u32>,
 }
 
 /// As parsed, before the checks.
@@ -356,18 +374,32 @@ struct Unchecked {
     keys: Vec<SealKey>,
     rekeys: Option<u32>,
     break_glass: Option<Box<BreakGlass>>,
+    level: Option<u32>,
+}
+
+/// Checks that `format` and `level` are supported and belong together.
+fn check_format(format: u64, level: Option<u64>) -> Result<(), ConfigError> {
+    let is_supported = |level| u32::try_from(level).is_ok_and(|it| FEATURE_LEVELS.contains(&it));
+    match (u32::try_from(format), level) {
+        (Ok(FORMAT_WITH_LEVEL..) | Err(_), Some(found @ 2..)) if !is_supported(found) => {
+            Err(ConfigError::Level { found })
+        }
+        (Ok(FORMAT), None) | (Ok(FORMAT_WITH_LEVEL), Some(2..)) => Ok(()),
+        (Ok(FORMAT | FORMAT_WITH_LEVEL), Some(_)) => {
+            Err(ConfigError::Content("its level does not fit its format"))
+        }
+        _ => Err(ConfigError::Format { found: format }),
+    }
 }
 
 impl TryFrom<Unchecked> for SealConfig {
     type Error = ConfigError;
 
     fn try_from(raw: Unchecked) -> Result<Self, ConfigError> {
-        if raw.format != FORMAT {
-            return Err(ConfigError::Format {
-                found: u64::from(raw.format),
-            });
-        }
+        check_format(raw.format.into(), raw.level.map(u64::from))?;
         let config = Self {
+            format: raw.format,
+            level: raw.level,
             rekeys: raw.rekeys,
             break_glass: raw.break_glass,
             ..Self::new(raw.recovery, raw.keys)
@@ -378,7 +410,7 @@ impl TryFrom<Unchecked> for SealConfig {
 }
 
 impl SealConfig {
-    /// A configuration of the current format. It is checked when it is parsed or opened.
+    /// A configuration at feature level 1. It is checked when it is parsed or opened.
     #[must_use]
     pub fn new(recovery: Recovery, keys: Vec<SealKey>) -> Self {
         Self {
@@ -387,6 +419,24 @@ impl SealConfig {
             keys,
             rekeys: None,
             break_glass: None,
+            level: None,
+        }
+    }
+
+    /// The cluster's feature level.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        self.level.unwrap_or(1)
+    }
+
+    /// A copy at another feature level.
+    #[must_use]
+    pub fn at_level(&self, level: u32) -> Self {
+        let level = Some(level).filter(|level| *level != 1);
+        Self {
+            format: level.map_or(FORMAT, |_| FORMAT_WITH_LEVEL),
+            level,
+            ..self.clone()
         }
     }
 
@@ -547,16 +597,14 @@ impl SealConfig {
     /// Parses and checks; see the module's invariants.
     ///
     /// # Errors
-    /// `Format` when a newer version wrote it, else `Parse` or `Content`.
+    /// `Format` or `Level` when a newer version wrote it, else `Parse` or `Content`.
     pub fn from_json(json: &[u8]) -> Result<Self, ConfigError> {
         let value: serde_json::Value =
             serde_json::from_slice(json).map_err(|e| ConfigError::Parse(e.to_string()))?;
         // The format first: a newer one may have other fields.
-        match value.get("format").and_then(serde_json::Value::as_u64) {
-            Some(found) if found == u64::from(FORMAT) => {}
-            Some(found) => return Err(ConfigError::Format { found }),
-            None => return Err(ConfigError::Content("it has no format")),
-        }
+        let number = |name| value.get(name).and_then(serde_json::Value::as_u64);
+        let format = number("format").ok_or(ConfigError::Content("it has no format"))?;
+        check_format(format, number("level"))?;
         serde_json::from_value(value).map_err(|e| ConfigError::Parse(e.to_string()))
     }
 
@@ -571,6 +619,7 @@ impl SealConfig {
 
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let bad = |why| Err(ConfigError::Content(why));
+        check_format(self.format.into(), self.level.map(u64::from))?;
         let Recovery { shares, threshold } = self.recovery;
         let makes_sense = match (shares, threshold) {
             // None have been given out yet.
@@ -724,6 +773,38 @@ mod tests {
             if let Ok(config) = SealConfig::from_json(&json) {
                 proptest::prop_assert!(config.check().is_ok());
             }
+        }
+    }
+
+    #[test]
+    fn the_level_survives_changes_and_level_one_is_format_one() {
+        let raised = sample().at_level(2);
+        let json = String::from_utf8(raised.to_json().unwrap()).unwrap();
+        assert!(json.starts_with(r#"{"format":2,"#) && json.ends_with(r#","level":2}"#));
+        assert_eq!(SealConfig::from_json(json.as_bytes()).unwrap(), raised);
+        assert_eq!(raised.at_level(1).to_json(), sample().to_json());
+        let next = SealKey {
+            version: 2,
+            ..raised.keys[0].clone()
+        };
+        let prepared = raised.shared_as(raised.recovery).preparing(next);
+        for changed in [prepared.given_up(), prepared.taken_over().unwrap()] {
+            assert_eq!(changed.level(), 2);
+        }
+        let higher = FEATURE_LEVELS.end() + 1;
+        assert!(raised.at_level(higher).to_json().is_err());
+        let newer = json.replace("\"level\":2", &format!("\"level\":{higher},\"more\":0"));
+        assert_eq!(
+            SealConfig::from_json(newer.as_bytes()),
+            Err(ConfigError::Level {
+                found: higher.into()
+            })
+        );
+        for (from, to) in [
+            ("\"level\":2", "\"level\":1"),
+            ("\"format\":2", "\"format\":1"),
+        ] {
+            assert!(SealConfig::from_json(json.replace(from, to).as_bytes()).is_err());
         }
     }
 

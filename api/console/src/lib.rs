@@ -98,6 +98,7 @@ pub fn router() -> Router {
             "/ui/cluster/keys",
             get(cluster::keys).post(cluster::change_keys),
         )
+        .route("/ui/cluster/upgrade", get(cluster::upgrade))
         .route("/ui/cluster/snapshots", get(cluster::snapshots))
         .route(
             "/ui/cluster/nodes/{name}",

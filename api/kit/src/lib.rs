@@ -24,6 +24,7 @@ pub mod aside;
 pub mod ber;
 pub mod duration;
 pub mod failure;
+pub mod feature;
 pub mod fields;
 pub mod hcl;
 pub mod lease;
@@ -45,6 +46,7 @@ pub mod tools;
 pub use self::{
     answer::{Alias, Answer, AtTop, Data, Envelope, Grant, Keys, Plain, Raw, Reply, Text},
     failure::Failure,
+    feature::Feature,
     fields::{Any, Ask, Change, Fields, Seconds, Secret},
     lease::{Lease, Lifetime, Renewal, elsewhere},
     request::{Caller, Cx, Identities, Lockout, Mount, Mounts, Operation, Request, Rights},

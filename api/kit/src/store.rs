@@ -64,6 +64,11 @@ pub trait Rows: Send + Sync {
         Ok(None)
     }
 
+    /// The cluster's active [feature level](crate::feature).
+    fn feature_level(&self) -> u32 {
+        crate::feature::MIN_LEVEL
+    }
+
     /// Commits what a request wants written before it ends, and that it is about to make something that it will give out with a lease.
     async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
         let _ = (gathered, lease);
@@ -190,6 +195,12 @@ impl<'a> Transaction<'a> {
     pub async fn announce(&self, lease: &Lease) -> Result<(), Failure> {
         let gathered = std::mem::take(&mut *self.gathered());
         self.rows.commit(gathered, Some(lease)).await
+    }
+
+    /// The cluster's active [feature level](crate::feature): nothing may be written that needs a higher one.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.rows.feature_level()
     }
 
     /// A new password: by the policy of this name, or (`""`) Vault's usual 20 letters, digits and dashes.

@@ -7,7 +7,8 @@ use schemars::JsonSchema;
 use serde_json::Value;
 
 use super::{
-    Answer, Ask, Cx, Failure, Lease, Operation, Reply, Request, Rights, TokenSettings, Transaction,
+    Answer, Ask, Cx, Failure, Feature, Lease, Operation, Reply, Request, Rights, TokenSettings,
+    Transaction,
     fields::{Fields, Sent},
     reference::shape,
 };
@@ -133,6 +134,7 @@ pub struct Endpoint<E = ()> {
     row: Row,
     call: Call<E, Answer>,
     exists: Option<Call<E, bool>>,
+    since: Option<Feature>,
 }
 
 macro_rules! operations {
@@ -160,7 +162,7 @@ macro_rules! operations {
                 ask: shape::<A::Fields>,
                 answer: shape::<R::Body>,
             };
-            Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None }
+            Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None, since: None }
         }
     )*};
 }
@@ -243,6 +245,13 @@ impl<E: Sync + 'static> Endpoint<E> {
     #[must_use]
     pub fn changes_rights(mut self) -> Self {
         self.row.changes_rights = true;
+        self
+    }
+
+    /// Returns 400 until the cluster's feature level allows `feature`.
+    #[must_use]
+    pub fn since(mut self, feature: Feature) -> Self {
+        self.since = Some(feature);
         self
     }
 
@@ -623,6 +632,9 @@ impl<E: Sync + 'static> Endpoints<E> {
         let (endpoint, mut sent) = found?;
         if request.wants_help {
             return Ok(Box::pin(ready(self.help(&endpoint.row, request.path))));
+        }
+        if let Some(feature) = endpoint.since {
+            feature.require(cx.store.feature_level())?;
         }
         for (name, value) in request.fields.iter() {
             let alias = endpoint.row.aliases.iter().find(|(old, _)| old == name);

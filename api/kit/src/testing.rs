@@ -2,6 +2,7 @@
 //!
 //! Part of the library so that every crate with a table can use it. No server does: nothing here is encrypted, or outlives the test.
 
+mod mutations;
 mod stand_in;
 
 use std::{
@@ -16,7 +17,10 @@ use std::{
 use async_trait::async_trait;
 use serde_json::{Map, Value};
 
-pub use self::stand_in::{Asked, Said, StandIn, answer_one};
+pub use self::{
+    mutations::mutations,
+    stand_in::{Asked, Said, StandIn, answer_one},
+};
 use super::{
     Answer, Caller, Cx, Endpoints, Failure, Fields, Gathered, Identities, Lease, Lockout, Mount,
     Mounts, Operation, Renewal, Request, Rights, Rows, Stored, Text, TokenSettings, Transaction,
@@ -264,6 +268,8 @@ struct Shelf {
     /// Number of the last write.
     last: u64,
     values: BTreeMap<String, Entry>,
+    /// `None`: the highest.
+    feature_level: Option<u32>,
 }
 
 struct Entry {
@@ -273,6 +279,11 @@ struct Entry {
 }
 
 impl MemoryRows {
+    /// Sets the cluster's feature level, which is the highest otherwise.
+    pub fn set_feature_level(&self, level: u32) {
+        self.shelf().feature_level = Some(level);
+    }
+
     fn shelf(&self) -> MutexGuard<'_, Shelf> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -323,6 +334,12 @@ impl MemoryRows {
 
 #[async_trait]
 impl Rows for MemoryRows {
+    fn feature_level(&self) -> u32 {
+        self.shelf()
+            .feature_level
+            .unwrap_or(crate::feature::MAX_LEVEL)
+    }
+
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure> {
         let shelf = self.shelf();
         let Some(entry) = shelf.values.get(path) else {

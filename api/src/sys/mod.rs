@@ -4,6 +4,7 @@ mod audits;
 mod capabilities;
 mod catalog;
 mod cluster;
+mod feature_level;
 mod host;
 pub(crate) mod leases;
 mod locked_users;
@@ -67,6 +68,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         of_every_namespace(),
         status::endpoints(),
         cluster::endpoints(),
+        feature_level::endpoints(),
         nodes::endpoints(),
         shares::generate_root::endpoints(),
         shares::rekey::endpoints(),

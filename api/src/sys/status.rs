@@ -440,6 +440,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     let standby_ok = wanted.standbyok.as_deref();
     let standby_ok = standby_ok.is_some_and(|value| request::boolean(value) != Some(false));
     let is_cut_off = status.initialized && !status.sealed && !node.has_leader();
+    let awaits_promotion = !status.sealed && !is_cut_off && node.awaits_promotion().await;
     let code = match (status.initialized, status.sealed) {
         (false, _) => uninitialized,
         (true, _) if status.removed_from_cluster => removed,
@@ -448,6 +449,8 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         (true, false) if node.is_leaving() => sealed,
         // The same: a load balancer would send it requests that it can only hold and then refuse.
         (true, false) if is_cut_off => cut_off,
+        // An orchestrator would stop the next old node, and with it the cluster.
+        (true, false) if awaits_promotion => cut_off,
         (true, false) => match could_not_unseal {
             Some(code) => code,
             None if standby && !standby_ok => standby_code,
@@ -478,6 +481,9 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     }
     if is_cut_off {
         body.insert("ha_connection_healthy".to_owned(), false.into());
+    }
+    if awaits_promotion {
+        body.insert("awaiting_promotion".to_owned(), true.into());
     }
     if let (Some(name), Some(id)) = (status.cluster_name, status.cluster_id) {
         body.insert("cluster_name".to_owned(), name.into());

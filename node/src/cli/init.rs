@@ -50,6 +50,9 @@ pub(crate) struct Init {
         requires = "break_glass_shares"
     )]
     break_glass_pgp_keys: Vec<String>,
+    /// Feature level to start at; a lower one lets nodes of an older version join [default: the highest].
+    #[arg(long, value_name = "NUMBER")]
+    feature_level: Option<u32>,
     /// Print whether the server is initialized.
     ///
     /// The exit code is 0 if it is, 2 if not, 1 for an error.
@@ -102,6 +105,9 @@ impl Run for Init {
                 "break_glass_pgp_keys".to_owned(),
                 owners(&self.break_glass_pgp_keys)?,
             );
+        }
+        if let (Some(level), Some(body)) = (self.feature_level, body.as_object_mut()) {
+            body.insert("feature_level".to_owned(), level.into());
         }
         let answer = api
             .call(Method::PUT, "sys/init", Some(&body))

@@ -11,6 +11,7 @@ mod audit;
 mod auth;
 mod autopilot;
 mod commands;
+mod convert;
 mod data;
 mod dev;
 mod generate_root;
@@ -41,6 +42,7 @@ mod status;
 mod token;
 mod tokens;
 mod unseal;
+mod upgrade;
 mod words;
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{
     Context, Failure,
+    convert::Convert,
     generate_root::GenerateRoot,
     init::Init,
     options::{OnServer, Run, WithFormat},
@@ -15,11 +16,22 @@ use super::{
     replace::Replace,
     secret, serve,
     unseal::Unseal,
+    upgrade::Upgrade,
 };
 
 /// `operator …`.
 #[derive(Subcommand)]
 pub(crate) enum Operator {
+    /// Convert a data directory or a snapshot of format 0.
+    ///
+    /// Format 0 is that of the builds that kept the Raft log in RocksDB. The command runs offline, with the node's configuration and its HSM,
+    /// and only reads the original. A cluster is converted once, from the directories of a majority of its stopped nodes; the result is a
+    /// cluster of one node, which the others join with empty data directories.
+    #[command(after_help = "Examples:
+  $ strongroom operator convert -config=strongroom.hcl -from=data -to=data.new
+  $ strongroom operator convert -config=strongroom.hcl -from=data -from=node-2 -from=node-3 -to=data.new
+  $ strongroom operator convert -config=strongroom.hcl -from=old.snap -to=new.snap")]
+    Convert(Convert),
     /// Make a new root token out of recovery shares.
     ///
     /// One share after the other, when enough of their owners agree. Without SHARE it is asked for and not shown; "-" reads it from standard input.
@@ -91,6 +103,9 @@ pub(crate) enum Operator {
     /// to it, in any order. Without KEY it is asked for and not shown; "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom operator unseal")]
     Unseal(OnServer<WithFormat<Unseal>>),
+    /// Check and finalize a rolling upgrade.
+    #[command(subcommand)]
+    Upgrade(Upgrade),
     /// Check configuration files.
     ///
     /// Reads them as "strongroom server" would, and prints every mistake and every setting that has no effect, each with its place. The exit code is
@@ -104,6 +119,7 @@ pub(crate) enum Operator {
 impl Run for Operator {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
         match self {
+            Self::Convert(command) => command.run(cx),
             Self::GenerateRoot(command) => command.run(cx),
             Self::Init(command) => command.run(cx),
             Self::KeyStatus(command) => command.run(cx),
@@ -118,6 +134,7 @@ impl Run for Operator {
             Self::StepDown(command) => command.run(cx),
             Self::Storage(Storage::Inspect(command)) => command.run(cx),
             Self::Unseal(command) => command.run(cx),
+            Self::Upgrade(command) => command.run(cx),
             Self::ValidateConfig(command) => command.run(cx),
         }
     }

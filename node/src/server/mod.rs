@@ -115,6 +115,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         restorer: Arc::default(),
         unsealing: Unsealing::default(),
         founding: ArcSwapOption::empty(),
+        has_joined: AtomicBool::new(false),
         leaving: AtomicBool::new(false),
         stop: stop.clone(),
         started: Instant::now(),

@@ -23,7 +23,7 @@ use strongroom_seal::{
     config::SealConfig,
     hsm::{Health, Hsm},
 };
-use tokio::sync::{Mutex, Notify, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Notify, RwLock, Semaphore, mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
@@ -33,6 +33,7 @@ use crate::{
         cluster::{candidate::Candidate, gate::JoinGate, staging::Restorer},
         keys::{Keys, attempt::Unsealing, bundle::SealBundle},
         net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
+        unsealed::readiness::Readiness,
     },
 };
 
@@ -113,6 +114,9 @@ pub(crate) struct Running {
     pub(crate) keys_are_old: AtomicBool,
     pub(crate) forwarder: SharedForwarder,
     pub(crate) gate: JoinGate,
+    /// Held for reading while a node is admitted, and for writing while the feature level is raised.
+    pub(crate) admissions: RwLock<()>,
+    pub(crate) readiness: Readiness,
     /// Set while this node's state holds data that its keys open.
     pub(crate) core: ArcSwapOption<Served>,
     /// The data have just been replaced by a restore: there will be another core in a moment.
@@ -222,6 +226,8 @@ pub(crate) struct Shared {
     pub(crate) restorer: Arc<Restorer>,
     /// Names the attempt to make a cluster that this node is at, or has succeeded with.
     pub(crate) founding: ArcSwapOption<String>,
+    /// Whether this process has joined a cluster, as opposed to having started as a member.
+    pub(crate) has_joined: AtomicBool,
     /// Told to stop: still serving, but clients should send nothing new.
     pub(crate) leaving: AtomicBool,
     /// Told to stop, or unable to go on.

@@ -1,7 +1,7 @@
 //! The cluster and node that a data directory belongs to: `node.json`.
 //!
 //! In: a data directory. Out: the cluster id, the Raft id and the node's name, written once when the node is
-//! initialized or admitted, and never changed.
+//! initialized or admitted, and never changed. The file also records the [feature level](super::level).
 //!
 //! Invariants
 //! - One Raft id belongs to one data directory for ever: a wiped directory gets a new id, because the old one stood for
@@ -17,10 +17,15 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{disk::keys, types::error::OpenError};
+use crate::{
+    disk::{keys, level::FEATURE_LEVELS},
+    types::error::OpenError,
+};
 
-/// On-disk version of `node.json`. A node refuses any other number.
+/// On-disk version of `node.json` at feature level 1.
 const VERSION: u32 = 1;
+/// The version that has a `feature_level`. Release 0.1.0 refuses it before it opens anything else.
+const VERSION_WITH_LEVEL: u32 = 2;
 const FILE: &str = "node.json";
 
 /// Who a data directory is.
@@ -56,12 +61,25 @@ pub enum IdentityError {
         source: serde_json::Error,
     },
     /// Written by a newer version.
-    #[error("`{}` has version {version}; this program knows version {VERSION} only", path.display())]
+    #[error("`{}` has version {version}, which this program does not know; run a newer version", path.display())]
     UnknownVersion {
         /// The file.
         path: PathBuf,
         /// The version it has.
         version: u32,
+    },
+    /// Used at a feature level that this build does not support.
+    #[error(
+        "`{}` is at feature level {level}, and this version supports levels {} to {}; run a newer version",
+        path.display(),
+        FEATURE_LEVELS.start(),
+        FEATURE_LEVELS.end()
+    )]
+    UnsupportedLevel {
+        /// The file.
+        path: PathBuf,
+        /// The level in it.
+        level: u32,
     },
     /// The data directory already belongs to another node.
     #[error("`{}` already belongs to node `{name}`; it is never changed", path.display())]
@@ -77,17 +95,83 @@ pub enum IdentityError {
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,
+    feature_level: Option<u32>,
+}
+
+impl Versioned {
+    fn check(self, path: &Path) -> Result<(), IdentityError> {
+        let path = path.to_owned();
+        match (self.version, self.feature_level) {
+            (_, Some(level)) if !FEATURE_LEVELS.contains(&level) => {
+                Err(IdentityError::UnsupportedLevel { path, level })
+            }
+            (VERSION, None) | (VERSION_WITH_LEVEL, Some(_)) => Ok(()),
+            (version, _) => Err(IdentityError::UnknownVersion { path, version }),
+        }
+    }
 }
 
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
-struct OnDisk {
+pub(super) struct OnDisk {
     version: u32,
     /// 32 hexadecimal digits.
     #[serde(with = "cluster_id")]
     cluster_id: [u8; 16],
     raft_id: u64,
     name: String,
+    /// `None` at level 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    feature_level: Option<u32>,
+}
+
+impl OnDisk {
+    pub(super) fn read(dir: &Path) -> Result<Self, IdentityError> {
+        let path = dir.join(FILE);
+        match fs::read(&path) {
+            Ok(bytes) => Self::parse(&path, &bytes),
+            Err(source) => Err(IdentityError::Io { path, source }),
+        }
+    }
+
+    fn parse(path: &Path, bytes: &[u8]) -> Result<Self, IdentityError> {
+        let damaged = |source| IdentityError::Damaged {
+            path: path.to_owned(),
+            source,
+        };
+        let versioned: Versioned = serde_json::from_slice(bytes).map_err(damaged)?;
+        versioned.check(path)?;
+        serde_json::from_slice(bytes).map_err(damaged)
+    }
+
+    pub(super) fn write(&self, dir: &Path) -> Result<(), IdentityError> {
+        let path = dir.join(FILE);
+        let versioned = Versioned {
+            version: self.version,
+            feature_level: self.feature_level,
+        };
+        versioned.check(&path)?;
+        let mut json =
+            serde_json::to_vec_pretty(self).map_err(|source| IdentityError::Damaged {
+                path: path.clone(),
+                source,
+            })?;
+        json.push(b'\n');
+        write_atomically(&path, &json).map_err(|source| IdentityError::Io { path, source })
+    }
+
+    pub(super) fn level(&self) -> u32 {
+        self.feature_level.unwrap_or(1)
+    }
+
+    /// For a level above 1.
+    pub(super) fn at_level(self, level: u32) -> Self {
+        Self {
+            version: VERSION_WITH_LEVEL,
+            feature_level: Some(level),
+            ..self
+        }
+    }
 }
 
 impl Identity {
@@ -120,32 +204,17 @@ impl Identity {
     /// # Errors
     /// `Damaged` or `UnknownVersion` when there is a file that cannot be trusted; `Io` otherwise.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        let path = dir.join(FILE);
-        match fs::read(&path) {
-            Ok(bytes) => Self::parse(&path, &bytes).map(Some),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(IdentityError::Io { path, source }),
+        match OnDisk::read(dir) {
+            Ok(file) => Ok(Some(Self {
+                cluster_id: file.cluster_id,
+                raft_id: file.raft_id,
+                name: file.name,
+            })),
+            Err(IdentityError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
         }
-    }
-
-    fn parse(path: &Path, bytes: &[u8]) -> Result<Self, IdentityError> {
-        let damaged = |source| IdentityError::Damaged {
-            path: path.to_owned(),
-            source,
-        };
-        let Versioned { version } = serde_json::from_slice(bytes).map_err(damaged)?;
-        if version != VERSION {
-            return Err(IdentityError::UnknownVersion {
-                path: path.to_owned(),
-                version,
-            });
-        }
-        let file: OnDisk = serde_json::from_slice(bytes).map_err(damaged)?;
-        Ok(Self {
-            cluster_id: file.cluster_id,
-            raft_id: file.raft_id,
-            name: file.name,
-        })
     }
 
     /// Writes the identity of data directory `dir`, durably. Writing the same identity again is not an error.
@@ -169,14 +238,9 @@ impl Identity {
             cluster_id: self.cluster_id,
             raft_id: self.raft_id,
             name: self.name.clone(),
+            feature_level: None,
         };
-        let mut json =
-            serde_json::to_vec_pretty(&file).map_err(|source| IdentityError::Damaged {
-                path: path.clone(),
-                source,
-            })?;
-        json.push(b'\n');
-        write_atomically(&path, &json).map_err(|source| IdentityError::Io { path, source })
+        file.write(dir)
     }
 }
 
@@ -295,7 +359,7 @@ mod tests {
 
         #[test]
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
-            prop_assert!(Identity::parse(Path::new("x"), &bytes).is_err());
+            prop_assert!(OnDisk::parse(Path::new("x"), &bytes).is_err());
         }
     }
 }

@@ -5,8 +5,10 @@
 //! - The state is never ahead of the durable log, and agrees with it on the entry it stands at; anything else means
 //!   that data was lost or swapped, and is refused with the way to rejoin.
 
+pub mod format0;
 pub(crate) mod identity;
 pub(crate) mod keys;
+pub(crate) mod level;
 pub(crate) mod log;
 mod manifest;
 pub(crate) mod rocks;
@@ -90,6 +92,7 @@ impl Stores {
             let path = path.to_owned();
             move |source| OpenError::Read { path, source }
         };
+        format0::refuse(dir)?;
         let log_dir = dir.join(LOG_DIR);
         std::fs::create_dir_all(&log_dir).map_err(read(&log_dir))?;
         let lock = DirLock::take(dir)?;
@@ -266,6 +269,7 @@ impl Stores {
     /// # Errors
     /// `Locked` while a node runs on them; otherwise as [`Stores::open`].
     pub fn open_read_only(dir: &Path) -> Result<ReadOnlyStores, OpenError> {
+        format0::refuse(dir)?;
         let log_dir = dir.join(LOG_DIR);
         if !log_dir.is_dir() {
             return Err(OpenError::Read {

@@ -28,6 +28,8 @@ use crate::{
 };
 
 const FAMILIES: [&str; 3] = [CF_KV, CF_KV_B, CF_META];
+/// Table files travel in Raft snapshots and must open after a rollback, so a newer RocksDB's default must not apply by itself.
+const TABLE_FORMAT: i32 = 7;
 
 fn options() -> Options {
     let mut options = Options::default();
@@ -89,6 +91,7 @@ pub(crate) fn row() -> &'static ReadOptions {
 fn table(family: &str, blocks: &Cache) -> BlockBasedOptions {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(blocks);
+    table.set_format_version(TABLE_FORMAT);
     // The index of every file is in memory. Keys in one folder begin alike, and so are stored as differences.
     table.set_index_block_restart_interval(16);
     if family == CF_META {

@@ -25,6 +25,9 @@ impl From<Health> for HealthReply {
             sync_us: health.sync_us.unwrap_or(0),
             running_us: health.running_us,
             stopping: health.stopping,
+            min_level: health.min_level,
+            max_level: health.max_level,
+            recorded_level: health.recorded_level,
         }
     }
 }
@@ -36,6 +39,9 @@ impl From<HealthReply> for Health {
             sync_us: Some(reply.sync_us).filter(|time| *time != 0),
             running_us: reply.running_us,
             stopping: reply.stopping,
+            min_level: reply.min_level,
+            max_level: reply.max_level,
+            recorded_level: reply.recorded_level,
         }
     }
 }

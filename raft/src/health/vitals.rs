@@ -8,11 +8,11 @@
 //!   again: two slow nodes do not pass it back and forth.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering},
     time::Duration,
 };
 
-use crate::disk::log::times::micros;
+use crate::disk::{level::FEATURE_LEVELS, log::times::micros};
 
 /// Entries, and their bytes, that may be in the log and not applied before proposals are refused.
 pub(crate) const MAX_BACKLOG: u64 = 200_000;
@@ -96,6 +96,7 @@ pub(crate) struct Vitals {
     /// Age of the sync that runs, microseconds; 0: none does.
     running_us: AtomicU64,
     stopping: AtomicBool,
+    recorded_level: AtomicU32,
 }
 
 impl Vitals {
@@ -133,12 +134,19 @@ impl Vitals {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_recorded_level(&self, level: u32) {
+        self.recorded_level.store(level, Ordering::Relaxed);
+    }
+
     pub(crate) fn health(&self) -> Health {
         Health {
             room: self.room(),
             sync_us: Some(self.sync_us.load(Ordering::Relaxed)).filter(|time| *time != 0),
             running_us: self.running_us.load(Ordering::Relaxed),
             stopping: self.stopping.load(Ordering::Relaxed),
+            min_level: *FEATURE_LEVELS.start(),
+            max_level: *FEATURE_LEVELS.end(),
+            recorded_level: self.recorded_level.load(Ordering::Relaxed),
         }
     }
 }
@@ -153,6 +161,10 @@ pub(crate) struct Health {
     pub(crate) running_us: u64,
     /// It is about to shut down, and must not become the leader.
     pub(crate) stopping: bool,
+    /// The feature levels that it supports, and the one on record in its data directory; 0: not reported.
+    pub(crate) min_level: u32,
+    pub(crate) max_level: u32,
+    pub(crate) recorded_level: u32,
 }
 
 impl Health {

@@ -278,6 +278,13 @@ pub(crate) struct HealthReply {
     pub(crate) running_us: u64,
     #[prost(bool, tag = "4")]
     pub(crate) stopping: bool,
+    /// The feature levels that the node supports, and the one on record in its data directory. Absent means 1.
+    #[prost(uint32, tag = "5")]
+    pub(crate) min_level: u32,
+    #[prost(uint32, tag = "6")]
+    pub(crate) max_level: u32,
+    #[prost(uint32, tag = "7")]
+    pub(crate) recorded_level: u32,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -11,6 +11,7 @@ mod answers;
 mod follow;
 mod restore;
 pub(crate) mod start;
+pub(crate) mod survey;
 
 use std::{
     collections::BTreeMap,

@@ -8,6 +8,7 @@ mod live;
 mod node;
 mod quotas;
 mod snapshots;
+mod upgrade;
 
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
@@ -20,6 +21,7 @@ pub(crate) use self::{
     node::{change as change_node, show as show_node},
     quotas::quotas,
     snapshots::{save, snapshots},
+    upgrade::upgrade,
 };
 use crate::{
     ask::Outcome,
@@ -29,13 +31,14 @@ use crate::{
 
 /// Name and address of each page, and the paths at one of which it takes a right.
 #[rustfmt::skip]
-const PAGES: [(&str, &str, &[&str]); 6] = [
+const PAGES: [(&str, &str, &[&str]); 7] = [
     ("Health",       "/ui/cluster",           &["sys/nodes", "sys/storage/raft/autopilot/state"]),
     ("HSM and keys", "/ui/cluster/keys",      &["sys/sealwrap/rewrap"]),
     ("Snapshots",    "/ui/cluster/snapshots", &["sys/storage/raft/snapshot", "sys/storage/raft/snapshot-auto/config/"]),
     ("Audit",        "/ui/cluster/audit",     &["sys/audit"]),
     ("Leases",       "/ui/cluster/leases",    &["sys/leases/lookup/"]),
     ("Quotas",       "/ui/cluster/quotas",    &["sys/quotas/rate-limit/"]),
+    ("Upgrade",      "/ui/cluster/upgrade",   &[upgrade::PATH]),
 ];
 
 fn pages(user: &User) -> impl Iterator<Item = (&'static str, &'static str)> {

@@ -201,3 +201,22 @@ fn the_table_explains_itself() {
     );
     assert!(document["paths"]["/t/role/"]["get"].is_object());
 }
+
+#[test]
+fn a_gated_endpoint_needs_its_feature_level() {
+    let gated = write("role/{name}", change::<Role>, "Creates a role");
+    let table = Endpoints::new(
+        "test",
+        "A table",
+        [gated.since(Feature::DowngradeProtection)],
+    );
+    let mut mount = TestMount::new(&table);
+    mount.data.set_feature_level(1);
+    let denied = ask(&mut mount, None, Operation::Write, "role/a", "{}");
+    assert_eq!(denied.unwrap_err(), Failure::Denied);
+    let root = Some(Rights::ROOT);
+    let error = ask(&mut mount, root, Operation::Write, "role/a", "{}").unwrap_err();
+    assert!(matches!(&error, Failure::BadRequest(why) if why.contains("needs feature level 2")));
+    mount.data.set_feature_level(2);
+    assert!(ask(&mut mount, root, Operation::Write, "role/a", "{}").is_ok());
+}

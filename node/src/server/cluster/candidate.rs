@@ -70,7 +70,7 @@ impl Candidate {
             .map_err(|error| unavailable(error.to_string()))?
     }
 
-    fn verify(mut file: File) -> Result<Self, SnapshotError> {
+    pub(crate) fn verify(mut file: File) -> Result<Self, SnapshotError> {
         file.rewind().map_err(spool_error)?;
         let names: HashMap<Vec<u8>, &'static str> = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING]
             .into_iter()
@@ -134,6 +134,7 @@ impl Candidate {
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(chain(&error)))?;
+        crate::format0::detect::refuse(&self.file, &self.whole.meta, merged).await?;
         // A backup is needed most when a seal is lost. The leader adds what is missing when it can.
         hsm.wrap_core_by_any(KEYRING, &encrypted)
             .await

@@ -247,6 +247,11 @@ fn grant_proof(secret: &SecretBytes, answer: &str, grant: &JoinGrant) -> [u8; 32
 }
 
 impl Secret {
+    /// The feature level that the joiner has shown it supports, by reading the challenge's seal configuration.
+    pub(crate) fn feature_level(&self) -> u32 {
+        self.config.level()
+    }
+
     /// Puts the proof into `grant`.
     pub(crate) fn prove(&self, answer: &str, grant: &mut JoinGrant) {
         grant.proof = BASE64.encode(grant_proof(&self.secret, answer, grant));

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use strongroom_api::ports::{
     InitError, InitRequest, InitResult, RECOVERY_KEY_LEN, Sharing, SnapshotError, StoredBatch,
 };
+use strongroom_kit::feature::{MAX_LEVEL, MIN_LEVEL};
 use strongroom_raft::{Command, Expect, Identity, Op, Options, Raft, Stores};
 use strongroom_seal::{
     barrier::{Barrier, core_key},
@@ -61,6 +62,7 @@ pub(crate) struct RecoveryShape {
     threshold: u8,
     /// The same of the break-glass key, if there is to be one.
     break_glass: Option<Recovery>,
+    feature_level: u32,
 }
 
 /// Checks what the API could not: the numbers of shares of the recovery key, or, `by_hand`, of the unseal key.
@@ -83,10 +85,17 @@ pub(crate) fn check_request(
     let break_glass = request.break_glass().map_err(InitError::BadRequest)?;
     let break_glass =
         break_glass.map(|Sharing { shares, threshold }| Recovery { shares, threshold });
+    let feature_level = request.feature_level.unwrap_or(MAX_LEVEL);
+    if !(MIN_LEVEL..=MAX_LEVEL).contains(&feature_level) {
+        return Err(InitError::BadRequest(format!(
+            "feature_level must be {MIN_LEVEL} to {MAX_LEVEL}"
+        )));
+    }
     let shape = RecoveryShape {
         shares,
         threshold,
         break_glass,
+        feature_level,
     };
     match (shares, threshold) {
         // Asked for, not forgotten: they can be made later.
@@ -219,7 +228,7 @@ impl HalfInit {
         if !force {
             candidate.check_seal(hsm).await?;
         }
-        staging::commit(&self.raft, id, candidate, keyring).await?;
+        staging::commit(&self.raft, id, candidate, keyring, || Ok(())).await?;
         match self.finished() {
             Ok(Some(bundle)) => Ok(bundle),
             Ok(None) => Err(failed("the seal data is not in the state".to_owned())),
@@ -246,7 +255,8 @@ impl HalfInit {
                 threshold: shape.threshold,
             },
             vec![key],
-        );
+        )
+        .at_level(shape.feature_level);
         hsm.open(&seal_config).await.map_err(hsm_error)?;
         let (seal_config, break_glass_keys) = match shape.break_glass {
             Some(sharing) => add_break_glass(hsm, &seal_config, sharing).await?,

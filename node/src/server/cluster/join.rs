@@ -199,12 +199,10 @@ pub(crate) async fn open_challenge(
         server_id: node_id.clone(),
     };
     let challenge: Challenge = put(&target, "challenge", &request).await?;
-    let seal_config = serde_json::to_vec(&challenge.seal_config)
-        .ok()
-        .and_then(|json| SealConfig::from_json(&json).ok())
-        .ok_or_else(|| {
+    let seal_config =
+        SealConfig::from_json(challenge.seal_config.to_string().as_bytes()).map_err(|error| {
             JoinError::Failed(format!(
-                "{} sent a seal configuration that this version does not understand",
+                "{} sent a seal configuration that this version does not understand: {error}",
                 target.address
             ))
         })?;

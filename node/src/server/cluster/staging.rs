@@ -70,14 +70,16 @@ impl Drop for Turn {
 }
 
 /// Stages the rows and makes them the data. After a failure nothing of it is left, or whoever leads next clears up.
+/// `may_commit` is asked right before the last step.
 pub(crate) async fn commit(
     raft: &Raft,
     id: Id,
     candidate: &Candidate,
     keyring: Vec<u8>,
+    may_commit: impl FnOnce() -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     let before = raft.state().restores();
-    let Err(error) = carry_out(raft, id, candidate, keyring).await else {
+    let Err(error) = carry_out(raft, id, candidate, keyring, may_commit).await else {
         return Ok(());
     };
     let end = raft.end_restore(id, before, Instant::now() + STEP).await;
@@ -93,6 +95,7 @@ async fn carry_out(
     id: Id,
     candidate: &Candidate,
     keyring: Vec<u8>,
+    may_commit: impl FnOnce() -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
     one_step(raft, RestoreStep::Begin { id }, Vec::new()).await?;
     tracing::info!("staging the rows of the snapshot");
@@ -118,6 +121,7 @@ async fn carry_out(
         key: core_key(name).into(),
         value,
     });
+    may_commit()?;
     one_step(raft, step, puts.collect()).await
 }
 

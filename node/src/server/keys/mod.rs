@@ -12,6 +12,7 @@ pub(crate) mod attempt;
 pub(crate) mod bundle;
 pub(crate) mod key_use;
 pub(crate) mod kms;
+pub(crate) mod rows;
 pub(crate) mod seals;
 pub(crate) mod transit;
 pub(crate) mod wire;

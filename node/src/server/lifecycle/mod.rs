@@ -19,7 +19,10 @@ pub(crate) mod joining;
 pub(crate) mod stage;
 pub(crate) mod startup;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use strongroom_api::ports::{InitError, SnapshotError};
 use strongroom_raft::Identity;
@@ -38,7 +41,10 @@ use crate::server::{
     },
     process::{chain, jittered},
     shared::{HAS_CLUSTER, Order, Phase, Shared},
-    unsealed::stop::{SEALED, shut_down},
+    unsealed::{
+        feature_level,
+        stop::{SEALED, shut_down},
+    },
 };
 
 /// First and longest pause between attempts to unseal or to join.
@@ -54,6 +60,12 @@ pub(crate) async fn drive(
 ) -> Result<(), FatalError> {
     let mut stage = on_disk(&shared).await?;
     loop {
+        // Before unsealing, which may take operators days: an older version must not open this directory meanwhile.
+        if let Stage::Sealed(node) = &stage {
+            let dir = shared.config.storage.path.clone();
+            let recorded = feature_level::record(&dir, node.bundle.config.level()).await;
+            recorded.map_err(|why| FatalError::DataDirectory { dir, why })?;
+        }
         stage = match stage {
             Stage::Empty => uninitialized(&shared, &mut orders, &stop).await?,
             Stage::Sealed(node) => match unseal(&shared, &node.bundle, &mut orders, &stop).await {
@@ -205,6 +217,7 @@ async fn uninitialized(
         match outcome {
             Ok((identity, bundle)) => {
                 tracing::info!(raft_id = identity.raft_id, "joined the cluster");
+                shared.has_joined.store(true, Ordering::Relaxed);
                 return Ok(SealedNode {
                     identity,
                     bundle,
@@ -356,6 +369,7 @@ async fn run(
         () = stop.cancelled() => Ok(Stage::Stopped),
         () = refuse(orders) => Ok(Stage::Stopped),
         why = running.raft.fatal() => Err(FatalError::Storage(why)),
+        why = feature_level::follow(&shared.config.storage.path, &running) => Err(FatalError::FeatureLevel(why)),
         name = running.task_died() => Err(FatalError::Task(name)),
         why = running.raft.removed() => {
             shut_down(&running).await;

@@ -13,6 +13,8 @@ pub(crate) enum FatalError {
     DataDirectory { dir: PathBuf, why: String },
     #[error("storage failed: {0}")]
     Storage(String),
+    #[error("this version cannot stay in the cluster: {0}")]
+    FeatureLevel(String),
     #[error("{0} panicked; the node cannot do without it")]
     Task(&'static str),
     #[error("the development server could not be prepared: {0}")]

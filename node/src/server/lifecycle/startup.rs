@@ -2,7 +2,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -12,7 +15,7 @@ use strongroom_raft::{Identity, PeerInfo, Raft, Stores, Transport};
 use strongroom_seal::keyring::Keyring;
 use tokio::{
     net::TcpListener,
-    sync::{Mutex, Notify, Semaphore, mpsc, watch},
+    sync::{Mutex, Notify, RwLock, Semaphore, mpsc, watch},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -31,7 +34,10 @@ use crate::{
         rotation,
         rotation::{cluster_ca, seal_key},
         shared::{Running, Shared},
-        unsealed::{auto, autopilot, restore, save, serving, sweep, unseal_trial},
+        unsealed::{
+            auto, autopilot, feature_level, readiness, readiness::Readiness, restore, save,
+            serving, sweep, unseal_trial,
+        },
     },
 };
 
@@ -102,10 +108,13 @@ pub(crate) async fn start(
             .await
             .map_err(|error| unusable(chain(&error)))?,
     };
+    let recorded = feature_level::record(dir, bundle.config.level()).await;
+    let recorded = recorded.map_err(unusable)?;
     let options = raft_options(config, identity.clone());
     let raft = Raft::start(stores, options, Some(transport))
         .await
         .map_err(|error| unusable(chain(&error)))?;
+    raft.set_recorded_level(recorded);
 
     let cluster = cluster_identity(config, &identity.cluster_id);
     let running = Arc::new(Running {
@@ -121,6 +130,8 @@ pub(crate) async fn start(
         keys_are_old: AtomicBool::new(false),
         forwarder: Arc::new(Forwarder::new(raft.clone())),
         gate: JoinGate::default(),
+        admissions: RwLock::default(),
+        readiness: Readiness::new(shared.has_joined.load(Ordering::Relaxed)),
         core: ArcSwapOption::empty(),
         between: AtomicBool::new(false),
         paused: AtomicBool::new(false),
@@ -164,15 +175,32 @@ pub(crate) async fn start(
     running.spawn_critical("encrypting by new keys", stop, renew);
     let follow = autopilot::follow_leadership(Arc::clone(&running));
     running.spawn_critical("following who leads", stop, follow);
+    let settling = Arc::clone(&running);
+    running.spawn_critical("readiness", stop, async move {
+        settling.readiness.settle(&settling.raft).await;
+    });
     Ok(running)
 }
 
 /// Keeps this node's addresses and version on record: a leader of an older version drops what it does not know.
 pub(crate) async fn announce(raft: Raft, info: PeerInfo) {
+    let (alias, aliases) = watch::channel(None);
+    tokio::join!(
+        announce_as(&raft, &info, aliases),
+        readiness::request_vote(&raft, &alias)
+    );
+}
+
+/// `alias`: an upgrade version that replaces the configured one; see [`readiness::request_vote`].
+async fn announce_as(raft: &Raft, info: &PeerInfo, mut alias: watch::Receiver<Option<String>>) {
     let mut last_why = String::new();
     let mut role = raft.watch();
     loop {
-        let pause = match raft.announce(info.clone()).await {
+        let mut info = info.clone();
+        if let Some(version) = &*alias.borrow_and_update() {
+            info.upgrade_version.clone_from(version);
+        }
+        let pause = match raft.announce(info).await {
             Ok(()) => ANNOUNCE,
             Err(error) => {
                 let why = chain(&error);
@@ -186,6 +214,7 @@ pub(crate) async fn announce(raft: Raft, info: PeerInfo) {
         role.mark_unchanged();
         tokio::select! {
             () = tokio::time::sleep(jittered(pause)) => {}
+            Ok(()) = alias.changed() => {}
             changed = role.changed(), if pause == ANNOUNCE => if changed.is_err() {
                 return;
             },

@@ -125,7 +125,19 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             float(core.storage().barrier().status().encryptions),
             "Values that the active barrier key has encrypted in the whole cluster; at 4294967296 writes are refused",
         );
+        gauges.add(
+            "strongroom.feature_level",
+            &[],
+            f64::from(core.storage().feature_level()),
+            "The cluster's active feature level",
+        );
     }
+    gauges.add(
+        "strongroom.feature_level_supported",
+        &[],
+        f64::from(strongroom_kit::feature::MAX_LEVEL),
+        "The highest feature level that this node supports",
+    );
     if let Some(running) = &running {
         let old = &running.keys_are_old;
         gauges.add(

@@ -25,6 +25,7 @@ use strongroom_api::{
     },
     request_id::RequestId,
     storage::StorageError,
+    upgrade::FeatureLevels,
 };
 use tokio::sync::oneshot;
 use tracing::Level;
@@ -34,9 +35,10 @@ use crate::{
     clock,
     server::{
         cluster::join,
+        keys::rows::Rows,
         process::{BUILD_DATE, VERSION, chain, hostname, options::cluster_uuid},
         rotation,
-        rotation::{cluster_ca, recovery, seal_key},
+        rotation::{cluster_ca, feature_level, recovery, seal_key},
         shared,
         shared::{Order, Phase, REMOVED, Running, Shared},
         unsealed::{autopilot, restore, save::Snapshot, stop, unseal_trial},
@@ -214,6 +216,30 @@ impl Node for NodePort {
         vitals::vitals(&self.0)
     }
 
+    async fn feature_levels(&self) -> Result<FeatureLevels, ClusterError> {
+        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        feature_level::status(&running).await
+    }
+
+    async fn raise_feature_level(
+        &self,
+        level: u32,
+        deadline: Instant,
+    ) -> Result<FeatureLevels, ClusterError> {
+        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        // In a task of its own: a client that disconnects must not end the hold on admissions early.
+        let raise = async move { feature_level::raise(&running, level, deadline).await };
+        let raised = tokio::spawn(raise).await;
+        raised.map_err(|error| ClusterError::Failed(chain(&error)))?
+    }
+
+    async fn awaits_promotion(&self) -> bool {
+        match self.0.running() {
+            Some(running) => !running.readiness.check(&running.raft).await,
+            None => false,
+        }
+    }
+
     async fn ask_member(
         &self,
         name: &str,
@@ -386,8 +412,22 @@ impl Node for NodePort {
         let running = self.leading()?;
         join::check_name(&request.server_id)?;
         let proved = running.gate.verify(running.raft.role().term, &request)?;
+        let _admitting = running.admissions.try_read().map_err(|_| {
+            JoinError::Unavailable("the feature level is being raised; try again".to_owned())
+        })?;
+        // The joiner supports the level of its challenge, and perhaps no higher one.
+        let check_level = || match Rows::read(&running).and_then(|rows| rows.config()) {
+            Ok(config) if config.level() == proved.feature_level() => Ok(()),
+            Ok(_) => Err(JoinError::Unavailable(
+                "the feature level has changed; ask for a new challenge".to_owned(),
+            )),
+            Err(why) => Err(JoinError::Unavailable(why)),
+        };
+        check_level()?;
         let bundle = running.bundle.load_full();
         let mut grant = join::admit(&running.raft, &bundle, &running.cluster_id, &request).await?;
+        // A change of the level that had timed out may have been committed first.
+        check_level()?;
         proved.prove(&request.answer, &mut grant);
         Ok(grant)
     }

@@ -16,21 +16,18 @@
 //! - Old keys stay on record and open old values, and snapshots, for as long as the HSM has them. Keys in the HSM are never deleted.
 
 use std::{
-    collections::HashMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use strongroom_api::{
     ports::{ClusterError, ClusterKeys, SealKeyStatus, StoreError},
     request_id::RequestId,
     storage::{Batch, Guard, Layer, Storage, StorageError},
 };
-use strongroom_raft::{Command, Expect, Op, fail_point};
+use strongroom_raft::fail_point;
 use strongroom_seal::{
-    barrier::core_key,
     config::{KeyOrigin, KeyState, SealConfig, SealKey},
     hsm::HsmError,
     keyring::RootKey,
@@ -41,8 +38,8 @@ use crate::{
     clock,
     server::{
         keys::{
-            bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_CONFIG, SEAL_INTENT, SealBundle},
-            wire,
+            bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_CONFIG, SEAL_INTENT},
+            rows::{Change, Rows, STEP, failed},
         },
         net::cluster_tls,
         process::{chain, jittered},
@@ -56,8 +53,6 @@ use crate::{
 const POLL: Duration = Duration::from_secs(2);
 /// A key that this node's HSM does not have is looked for again so often: some modules show it in a new context only.
 const LOOK_AGAIN: Duration = Duration::from_secs(30);
-/// For one step through the log.
-const STEP: Duration = Duration::from_secs(30);
 /// How long who has asked for a new key waits for it to take over.
 const WAITS: Duration = Duration::from_secs(10);
 /// How long new unseal keys are held back for members to store what they open.
@@ -120,10 +115,6 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         }
         last_why = why;
     }
-}
-
-fn failed(error: impl std::error::Error + 'static) -> String {
-    chain(&error)
 }
 
 /// Tells the leader which keys this node has.
@@ -593,106 +584,4 @@ pub(crate) async fn keys(shared: &Shared, running: &Running) -> Result<ClusterKe
             .map(|why| why.to_string())
             .or_else(|| is_pending.then(|| pending.to_owned())),
     })
-}
-
-/// The core parameters that there are, each with the log index of its write, all of one moment.
-struct Rows {
-    restores: u64,
-    found: HashMap<&'static str, (u64, Bytes)>,
-}
-
-/// What is done to core parameters, if those in `checks` are as they were read.
-struct Change {
-    checks: Vec<&'static str>,
-    puts: Vec<(&'static str, Vec<u8>)>,
-    deletes: Vec<&'static str>,
-}
-
-impl Rows {
-    fn read(running: &Running) -> Result<Self, String> {
-        let state = running.raft.state();
-        let restores = state.restores();
-        let mut found = HashMap::new();
-        for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY, KEYRING] {
-            let stored = state.get_at(restores, &core_key(name)).map_err(failed)?;
-            found.extend(stored.map(|stored| (name, stored)));
-        }
-        Ok(Self { restores, found })
-    }
-
-    fn part(&self, name: &'static str) -> Result<&[u8], String> {
-        let found = self.found.get(name);
-        let (_, value) = found.ok_or_else(|| format!("{name} is not in the state"))?;
-        Ok(value)
-    }
-
-    fn config(&self) -> Result<SealConfig, String> {
-        SealConfig::from_json(self.part(SEAL_CONFIG)?).map_err(failed)
-    }
-
-    fn intent(&self) -> Result<Option<SealKey>, String> {
-        let found = self.found.get(SEAL_INTENT);
-        let intent = found.map(|(_, json)| serde_json::from_slice(json));
-        intent.transpose().map_err(failed)
-    }
-
-    fn bundle(&self) -> Result<SealBundle, String> {
-        let (root_key, keyring) = (self.part(ROOT_KEY)?, self.part(KEYRING)?);
-        Ok(SealBundle::new(
-            (0, self.restores),
-            0,
-            self.config()?,
-            root_key,
-            keyring,
-        ))
-    }
-
-    async fn put_config(&self, running: &Running, config: &SealConfig) -> Result<(), String> {
-        let change = Change {
-            checks: vec![SEAL_CONFIG],
-            puts: vec![(SEAL_CONFIG, config.to_json().map_err(failed)?)],
-            deletes: Vec::new(),
-        };
-        self.commit(running, change, &RequestId::random(), STEP)
-            .await
-    }
-
-    async fn commit(
-        &self,
-        running: &Running,
-        change: Change,
-        id: &RequestId,
-        patience: Duration,
-    ) -> Result<(), String> {
-        let key = |name| Bytes::from(core_key(name));
-        let checks = change.checks.into_iter().map(|name| Op::Check {
-            key: key(name),
-            expect: match self.found.get(name) {
-                Some((index, _)) => Expect::ModIndex(*index),
-                None => Expect::Absent,
-            },
-        });
-        let puts = change.puts.into_iter().map(|(name, value)| Op::Put {
-            key: key(name),
-            value: value.into(),
-        });
-        let deletes = change
-            .deletes
-            .into_iter()
-            .map(|name| Op::Delete { key: key(name) });
-        let command = Command {
-            request_id: id.bytes(),
-            seen_at: id.seen_at(),
-            restores: self.restores,
-            ops: checks.chain(puts).chain(deletes).collect(),
-            ..Command::default()
-        };
-        let applied = running
-            .raft
-            .propose(command, Instant::now() + patience)
-            .await;
-        let applied = applied.map_err(|error| failed(wire::propose_error(error)))?;
-        wire::committed(applied).map_err(failed)?;
-        Ok(())
-    }
 }

@@ -2,7 +2,9 @@
 
 pub(crate) mod auto;
 pub(crate) mod autopilot;
+pub(crate) mod feature_level;
 pub(crate) mod keyring;
+pub(crate) mod readiness;
 pub(crate) mod restore;
 pub(crate) mod save;
 pub(crate) mod serving;

@@ -17,16 +17,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_api::ports::{SnapshotError, Stream};
+use strongroom_api::ports::{ClusterError, SnapshotError, Stream};
 use strongroom_raft::RestoreEnd;
 use tokio::sync::oneshot;
 
 use crate::server::{
     cluster::{
-        candidate::{Candidate, unavailable},
+        candidate::{Candidate, bad, lost, unavailable},
         staging::{PAUSE, STEP, commit},
     },
+    keys::rows::Rows,
     process::{chain, jittered},
+    rotation::feature_level::Agreement,
     shared::{Order, Running, Shared},
     unsealed::serving,
 };
@@ -48,6 +50,7 @@ pub(crate) async fn restore(
     if !force {
         candidate.check_seal(&shared.hsm).await?;
     }
+    let agreement = agree_on_level(running, &candidate).await?;
     let keyring = take_keys(shared, running, &candidate).await?;
     tracing::warn!(
         snapshot = %candidate.whole.meta.id,
@@ -57,7 +60,12 @@ pub(crate) async fn restore(
     );
     let raft = &running.raft;
     let before = raft.state().restores();
-    let carried_out = commit(raft, turn.id, &candidate, keyring).await;
+    let may_commit = || {
+        let checked = agreement.as_ref().map_or(Ok(()), Agreement::check);
+        checked.map_err(|_| lost())
+    };
+    let carried_out = commit(raft, turn.id, &candidate, keyring, may_commit).await;
+    drop(agreement);
     if let Err(error) = &carried_out {
         tracing::error!(%error, "the restore was not carried out");
         return carried_out;
@@ -68,6 +76,26 @@ pub(crate) async fn restore(
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
+}
+
+/// A restore brings the snapshot's feature level. If that is higher, every member must support it, as for finalizing an upgrade.
+async fn agree_on_level<'r>(
+    running: &'r Running,
+    candidate: &Candidate,
+) -> Result<Option<Agreement<'r>>, SnapshotError> {
+    let level = candidate.bundle.config.level();
+    let active = Rows::read(running).and_then(|rows| rows.config());
+    if level <= active.map_err(unavailable)?.level() {
+        return Ok(None);
+    }
+    match Agreement::reach(running, level).await {
+        Ok(agreement) => Ok(Some(agreement)),
+        Err(ClusterError::Refused(why)) => Err(bad(format!(
+            "the snapshot is at feature level {level}, and nothing was changed; {why}"
+        ))),
+        Err(ClusterError::NotLeader) => Err(lost()),
+        Err(ClusterError::Unavailable(why) | ClusterError::Failed(why)) => Err(unavailable(why)),
+    }
 }
 
 /// Has the lifecycle make a new cluster of a snapshot, on a node that is in none.
@@ -114,7 +142,7 @@ async fn take_keys(
         .await
         .map_err(|error| unavailable(chain(&error)))?;
     // The HSM looks at one configuration at a time: requests wait, and the cluster's own is put back in any case.
-    let same = candidate.bundle.config == bundle.config;
+    let same = candidate.bundle.config.at_level(bundle.config.level()) == bundle.config;
     let _paused = (!same).then(|| serving::Pause::of(running));
     let keyring = candidate.wrap_keyring(&shared.hsm, &own).await;
     // Until it is, nothing may be wrapped: it could be by a key that the other nodes do not have.

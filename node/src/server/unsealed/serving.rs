@@ -171,6 +171,8 @@ fn make_core(shared: &Shared, running: &Running, keyring: Keyring, bundle: &Seal
         Arc::new(SealWrapPort::new(Arc::clone(&keys.wrapper))),
         cluster_identity(&shared.config, &running.cluster_id),
     );
+    let level = bundle.config.level().min(running.raft.recorded_level());
+    core.storage().raise_feature_level(level);
     let core = if shared.config.kms_libraries.is_empty() {
         core
     } else {

@@ -1,0 +1,56 @@
+//! The cluster's feature level, and the features that need one above 1.
+//!
+//! A build reads every older format, but writes, sends and accepts only what the active level allows. So nodes of different
+//! versions can share a cluster, and can be rolled back, until an operator raises the level.
+//!
+//! Invariants
+//! - Level 1 is exactly what version 0.1.0 reads and writes.
+//! - A feature's level never changes once it is released.
+
+use crate::Failure;
+
+/// The lowest level that this build can run at.
+pub const MIN_LEVEL: u32 = 1;
+/// The highest level that this build can run at. A new cluster starts there.
+pub const MAX_LEVEL: u32 = 2;
+
+/// A change to what is stored or sent that an older version does not understand.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// The level is recorded in the seal configuration and in every `node.json`, which keeps older versions out.
+    DowngradeProtection,
+}
+
+impl Feature {
+    /// The lowest level at which the feature may be used.
+    #[must_use]
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::DowngradeProtection => 2,
+        }
+    }
+
+    /// What error messages call it.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::DowngradeProtection => "downgrade protection",
+        }
+    }
+
+    /// Rejects a request that needs this feature in a cluster at level `active`.
+    ///
+    /// # Errors
+    /// `BadRequest`, which says how to raise the level.
+    pub fn require(self, active: u32) -> Result<(), Failure> {
+        if active >= self.level() {
+            return Ok(());
+        }
+        Err(Failure::BadRequest(format!(
+            "{} needs feature level {}, and the cluster is at level {active}; upgrade every node, then run \
+             `strongroom operator upgrade finalize`",
+            self.name(),
+            self.level()
+        )))
+    }
+}

@@ -1,0 +1,59 @@
+//! Asks every member, now, whether it is available and which feature levels it supports.
+//!
+//! The membership's record of a node is not used for this: it is stale after a rollback, and an older leader drops the fields that
+//! it does not know.
+
+use std::ops::RangeInclusive;
+
+use futures_util::future::join_all;
+
+use super::{MemberStatus, Raft};
+use crate::health::{health_of, vitals::Health};
+
+/// A member's own response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberReport {
+    /// The feature levels that its build supports.
+    pub levels: RangeInclusive<u32>,
+    /// The feature level on record in its data directory.
+    pub recorded_level: u32,
+    /// Whether a quorum can count on it: it is not shutting down, and has disk space for log entries.
+    pub is_available: bool,
+}
+
+impl From<Health> for MemberReport {
+    fn from(health: Health) -> Self {
+        // Version 0.1.0 sends no levels.
+        Self {
+            levels: health.min_level.max(1)..=health.max_level.max(1),
+            recorded_level: health.recorded_level.max(1),
+            is_available: health.may_campaign(),
+        }
+    }
+}
+
+impl Raft {
+    /// Asks `members` in parallel; works on any node. `None` for a member that does not respond within an election timeout.
+    pub async fn survey(&self, members: &[MemberStatus]) -> Vec<Option<MemberReport>> {
+        let cluster = &self.0.cluster;
+        let ask = async |id: u64| {
+            if id == cluster.raft_id {
+                return Some(self.0.members.vitals.health().into());
+            }
+            let health = health_of(cluster, id, cluster.timing.election_max).await;
+            health.map(MemberReport::from)
+        };
+        join_all(members.iter().map(|member| ask(member.raft_id))).await
+    }
+
+    /// Sets the level that this node reports as recorded; see [`record_feature_level`](crate::record_feature_level).
+    pub fn set_recorded_level(&self, level: u32) {
+        self.0.members.vitals.set_recorded_level(level);
+    }
+
+    /// The level last given to [`Raft::set_recorded_level`]; 1 before that.
+    #[must_use]
+    pub fn recorded_level(&self) -> u32 {
+        self.0.members.vitals.health().recorded_level.max(1)
+    }
+}
