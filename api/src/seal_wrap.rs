@@ -100,7 +100,7 @@ impl Converter {
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
         for mount in table.mounts.values() {
-            if mount.tainted || !mount.may_change_seal_wrap() {
+            if mount.tainted || !mount.may_change_seal_wrap() || mount.table().is_none() {
                 continue;
             }
             let changed = mount.seal_wrap_changed.unwrap_or_default();

@@ -223,7 +223,9 @@ async fn execute(
     } else if needs_rights && matches!(rights, Some(None)) {
         Some(ApiError::not_allowed())
     } else if found.is_none() {
-        Some(sys::no_handler(namespace.local(&api.path)))
+        // Not 404, which clients take for a secret that does not exist.
+        let unsupported = routed.and_then(|(mount, _)| mount.check_supported().err());
+        Some(unsupported.unwrap_or_else(|| sys::no_handler(namespace.local(&api.path))))
     } else if api.operation.has_body() && api.path.ends_with('/') {
         Some(ApiError::bad("cannot write to a path ending in '/'"))
     } else {
@@ -1004,6 +1006,7 @@ impl Core {
         let Some((mount, _)) = found else {
             return Err(ApiError::bad("the auth method that made the token is gone"));
         };
+        mount.check_supported()?;
         let Some(Table::Engine(table)) = mount.table().filter(|_| mount.is_auth()) else {
             return Ok(None);
         };

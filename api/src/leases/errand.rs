@@ -34,6 +34,7 @@ pub(crate) async fn run(
     now_ms: u64,
     deadline: Instant,
 ) -> Result<(Option<Lease>, Batch), Failure> {
+    mount.check_supported()?;
     let Some(Table::Engine(table)) = mount.table() else {
         return Ok((None, Batch::default()));
     };

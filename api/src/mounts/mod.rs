@@ -49,6 +49,8 @@ pub(crate) const AUTH: &str = "auth/";
 const FOLDER: &str = "core/mounts";
 const VERSION: &str = "core/mounts-version";
 const ENTRY_VERSION: u32 = 1;
+/// The version of a [`placeholder`]; never stored.
+const UNREADABLE: u32 = 0;
 /// What clients can say of a mount, bytes of JSON: every node keeps it in memory.
 const MAX_SETTINGS: usize = 16 << 10;
 
@@ -346,8 +348,22 @@ impl Mount {
         })
     }
 
-    /// What answers for it.
+    /// Fails for a mount that only a newer version can serve. Such a mount is never changed, and its leases stay pending.
+    pub(crate) fn check_supported(&self) -> Result<(), Failure> {
+        match self.table() {
+            Some(_) => Ok(()),
+            None => Err(Failure::Unavailable(format!(
+                "the mount of type `{}` was created or changed by a newer version; upgrade this node to use it",
+                self.kind
+            ))),
+        }
+    }
+
+    /// What answers for it; `None` if this version does not know its type or its entry.
     pub(crate) fn table(&self) -> Option<Table> {
+        if self.version != ENTRY_VERSION {
+            return None;
+        }
         let engines = || engines::table(&self.kind, self.options.as_ref());
         Some(match self.kind.as_str() {
             "system" if self.namespace.is_root() => Table::System(&sys::TABLE),
@@ -515,6 +531,10 @@ impl Rows for MountRows<'_> {
         })
     }
 
+    fn feature_level(&self) -> u32 {
+        self.storage.feature_level()
+    }
+
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
         sys::policies::password_policy(self.storage, &self.namespace, name).await
     }
@@ -561,7 +581,7 @@ pub(crate) fn built_in(namespace: &Namespace) -> [Mount; 4] {
     clippy::expect_used,
     reason = "strings, numbers and maps keyed by strings always encode; an empty entry would spoil the table"
 )]
-fn put(batch: &mut Batch, mount: &Mount) {
+pub(crate) fn put(batch: &mut Batch, mount: &Mount) {
     let json = serde_json::to_vec(mount).expect("a mount encodes as JSON");
     batch.put(mount.stored_path(), json, Layer::Barrier);
 }
@@ -580,12 +600,41 @@ pub enum Change {
     Remove,
 }
 
-fn parse(entry: &Entry, limits: LeaseLimits) -> Result<Mount, StorageError> {
-    let mut mount: Mount = strongroom_kit::record::decode(&entry.value)
-        .map_err(|_| StorageError::Malformed("mount"))?;
-    if mount.version != ENTRY_VERSION {
-        return Err(StorageError::Malformed("mount"));
+/// The fields that place a mount in the table, which entries of every version have.
+#[derive(Deserialize)]
+struct Placement {
+    path: String,
+    #[serde(default)]
+    namespace: Namespace,
+    uuid: String,
+    accessor: String,
+    #[serde(rename = "type")]
+    kind: String,
+}
+
+/// Stands in for an entry that this version cannot read, so that its path stays taken and other mounts keep working.
+fn placeholder(entry: &[u8]) -> Option<Mount> {
+    let found: Placement = serde_json::from_slice(entry).ok()?;
+    // These take part in the requests to every other mount.
+    if matches!(found.kind.as_str(), "system" | "token" | "identity") {
+        return None;
     }
+    let blank = Mount::new(&found.path, &found.kind, "");
+    Some(Mount {
+        version: UNREADABLE,
+        namespace: found.namespace,
+        uuid: found.uuid,
+        accessor: found.accessor,
+        ..blank
+    })
+}
+
+fn parse(entry: &Entry, limits: LeaseLimits) -> Result<Mount, StorageError> {
+    let mut mount = strongroom_kit::record::decode::<Mount>(&entry.value)
+        .ok()
+        .filter(|mount| mount.version == ENTRY_VERSION)
+        .or_else(|| placeholder(&entry.value))
+        .ok_or(StorageError::Malformed("mount"))?;
     mount.system = limits;
     mount.written_at = entry.mod_index;
     Ok(mount)

@@ -12,7 +12,7 @@ use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::Kept;
 
-use super::{Change, FOLDER, LeaseLimits, Mount, MountRows, VERSION, parse, put};
+use super::{Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, parse, put};
 use crate::{
     audit,
     http::error::ApiError,
@@ -147,6 +147,9 @@ impl MountTable {
         batch: &mut Batch,
     ) -> Result<(), StorageError> {
         for mount in written {
+            if mount.version != ENTRY_VERSION {
+                return Err(StorageError::Malformed("mount"));
+            }
             put(batch, mount);
         }
         batch.deletes(removed.iter().map(|mount| mount.stored_path()));
@@ -301,6 +304,12 @@ impl Mounts {
         for _ in 0..ATTEMPTS {
             let table = self.current(storage).await?;
             let decided = decide(&table)?;
+            if let Some((mount, _)) = &decided
+                && let Some(stored) = table.with_uuid(&mount.uuid)
+            {
+                let supported = stored.check_supported();
+                supported.map_err(|error| MountError::Refused(error.to_string()))?;
+            }
             if let Some((mount, _)) = decided.as_ref().filter(|(mount, _)| !mount.tainted) {
                 mount.check_size()?;
             }

@@ -12,6 +12,7 @@
 mod audit;
 mod cluster;
 mod deposed;
+mod format0;
 mod generate_root;
 mod here;
 mod leases;
@@ -25,4 +26,6 @@ mod snapshot;
 mod support;
 mod sys;
 mod tokens;
+mod unknown_fields;
+mod unknown_mounts;
 mod vectors;
