@@ -8,11 +8,11 @@ use crate::schema::{Declaration, Gate, Items, Schema, declarations, kind, line};
 pub const HELP: &str = "\
 Nodes of the previous release share the cluster with this build during an upgrade, and must be able to reopen its data after a rollback.
 - Added: write it only while a variant of `enum Feature` (api/kit/src/feature.rs) is active. Copy the lines above into the file of the
-  highest level in schema/, below `feature: VARIANT`. If older nodes are unaffected, put them below `compatible: REASON` instead.
+  highest level in node/schema/, below `feature: VARIANT`. If older nodes are unaffected, put them below `compatible: REASON` instead.
 - Removed or changed: restore it, and add a new field, tag or constant beside it. If only the unreleased level has it, edit that file.
 - A `code` section is a hand-written encoding: declare its new fingerprint, as `compatible:` only if the bytes are the same.
-- Neither stored nor sent between nodes, or a listed function was renamed: edit schema/src/scope.rs.
-See schema/README.md.";
+- Neither stored nor sent between nodes, or a listed function was renamed: edit node/schema/src/scope.rs.
+See node/schema/README.md.";
 
 /// Declares that an item of a `code` section no longer exists.
 const REMOVED: &str = "removed";

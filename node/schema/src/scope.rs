@@ -7,7 +7,7 @@
 use crate::workspace::Definition;
 
 /// Workspace members that are not part of the server.
-pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "schema"];
+pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "node/schema"];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
 pub(crate) const COLLECTIONS: &[&str] = &["engines", "methods"];
 /// Methods of `Endpoints` whose handler gets data that was stored with a token or a lease.

@@ -28,8 +28,8 @@ fn level_files() -> Vec<String> {
 
 #[test]
 fn every_format_change_is_declared() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let workspace = Workspace::parse(&Sources::read(root).unwrap());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let workspace = Workspace::parse(&Sources::read(&root).unwrap());
     let workspace = workspace.unwrap_or_else(|error| panic!("{error}"));
     let schema = extract(&workspace).unwrap_or_else(|error| panic!("{error}"));
     let problems = check(&schema, &level_files(), &feature_levels(&workspace));

@@ -320,7 +320,7 @@ impl<'w> Writer<'w> {
 fn refusal(owner: &Definition, what: &str) -> String {
     format!(
         "{}: the stored type `{}` uses {what}, which the schema or the strict decoder of records does not support. \
-         If the type is neither stored nor sent between nodes, add it to NOT_STORED in schema/src/scope.rs.",
+         If the type is neither stored nor sent between nodes, add it to NOT_STORED in node/schema/src/scope.rs.",
         owner.place.file, owner.name
     )
 }
