@@ -309,14 +309,72 @@ async fn signed(
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
+    use proptest::{collection::vec, prelude::*, sample::Index, test_runner::RngSeed};
+    use strongroom_kit::testing::mutations;
 
     use super::*;
 
+    /// A request for serial numbers 1 and 2, with a nonce.
+    fn valid_request() -> Vec<u8> {
+        let id = |serial: u8| {
+            sequence(|der| {
+                der.next().write_sequence(|der| {
+                    der.next().write_oid(&known(&[1, 3, 14, 3, 2, 26]));
+                    der.next().write_null();
+                });
+                der.next().write_bytes(&[0xaa; 20]);
+                der.next().write_bytes(&[0xbb; 20]);
+                der.next().write_u8(serial);
+            })
+        };
+        let nonce = asn1::extensions(&[asn1::Extension::new(NONCE, false, vec![7; 16])]);
+        sequence(|der| {
+            der.next().write_sequence(|der| {
+                der.next().write_sequence(|der| {
+                    for serial in [1, 2] {
+                        der.next()
+                            .write_sequence(|der| der.next().write_der(&id(serial)));
+                    }
+                });
+                der.next()
+                    .write_tagged(Tag::context(2), |der| der.write_der(&nonce));
+            });
+        })
+    }
+
+    #[test]
+    fn a_mutated_request_is_rejected_or_read_as_another_one() {
+        let summary = |(asked, nonce): Request| {
+            let ids = asked.into_iter().map(|one| (one.serial(), one.whole));
+            (ids.collect::<Vec<_>>(), nonce)
+        };
+        let valid = valid_request();
+        let original = summary(read(&valid).unwrap());
+        assert_eq!([&original.0[0].0, &original.0[1].0], ["01", "02"]);
+        assert_eq!(original.1, Some(vec![7; 16]));
+        let mut accepted = 0;
+        for der in mutations(&valid) {
+            if let Ok(request) = read(&der) {
+                assert_eq!(der.len(), valid.len(), "wrong length: {der:02x?}");
+                assert_ne!(summary(request), original, "{der:02x?}");
+                accepted += 1;
+            }
+        }
+        assert!(accepted > 0, "no mutation got past the syntax checks");
+    }
+
     proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(6960), ..ProptestConfig::default() })]
+
         #[test]
-        fn any_bytes_are_read_or_refused(der in proptest::collection::vec(any::<u8>(), 0..300)) {
-            let _ = read(&der);
+        fn several_mutations_add_no_certificate(changes in vec(any::<(Index, u8)>(), 2..6)) {
+            let mut der = valid_request();
+            for (at, byte) in changes {
+                *at.get_mut(&mut der) = byte;
+            }
+            if let Ok((asked, _)) = read(&der) {
+                prop_assert!(asked.len() <= 2);
+            }
         }
     }
 

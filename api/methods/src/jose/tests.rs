@@ -1,6 +1,7 @@
 //! `vectors.json`: examples of the RFCs, and for algorithms without one tokens that the Python library `jwcrypto` has made.
 
 use serde_json::json;
+use strongroom_kit::testing::mutations;
 
 use super::*;
 
@@ -152,11 +153,63 @@ fn keys_in_pem_are_those_of_the_set() {
     assert_eq!(key_of_pem("x"), None);
 }
 
-proptest::proptest! {
-    #[test]
-    fn anything_can_be_sent(text in ".*", bytes: Vec<u8>) {
-        let _ = Token::parse(&text);
-        let _ = keys_of_set(&bytes);
-        let _ = key_of_pem(&text);
+#[test]
+fn no_mutated_token_is_verified() {
+    let Vector { key, token, .. } = joe();
+    let keys = set(&[&key]);
+    assert!(Token::parse(&token).unwrap().verified_by(&keys).is_some());
+    // Mutations of the text, and of the JSON in the header.
+    let (header, rest) = token.split_once('.').unwrap();
+    let header = BASE64_URL_SAFE_NO_PAD.decode(header).unwrap();
+    let headers =
+        mutations(&header).map(|json| format!("{}.{rest}", BASE64_URL_SAFE_NO_PAD.encode(json)));
+    let texts = mutations(token.as_bytes()).filter_map(|bytes| String::from_utf8(bytes).ok());
+    let mut parsed = 0;
+    for text in texts.chain(headers) {
+        if let Ok(token) = Token::parse(&text) {
+            assert!(!token.is_signed_by(&keys), "{text}");
+            assert!(token.unverified().is_none_or(|claims| claims.is_object()));
+            parsed += 1;
+        }
+    }
+    assert!(parsed > 0, "no mutation got past the syntax checks");
+}
+
+#[test]
+fn a_mutated_key_set_verifies_only_with_the_original_key() {
+    let Vector { key, token, .. } = joe();
+    let token = Token::parse(&token).unwrap();
+    let original = set(&[&key]).remove(0).material;
+    let mut changed = 0;
+    for json in mutations(json!({"keys": [key]}).to_string().as_bytes()) {
+        let mut keys = keys_of_set(&json).unwrap_or_default();
+        keys.retain(|key| key.material != original);
+        assert!(!token.is_signed_by(&keys), "{}", json.escape_ascii());
+        changed += keys.len();
+    }
+    assert!(changed > 0, "no mutation got past the syntax checks");
+}
+
+#[test]
+fn a_mutated_pem_key_is_parsed_or_rejected() {
+    let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+    let certificate = rcgen::CertificateParams::default()
+        .self_signed(&pair)
+        .unwrap();
+    for text in [pair.public_key_pem(), certificate.pem()] {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(text.as_bytes()).unwrap();
+        let encode = |der: &[u8]| {
+            let (label, body) = (&pem.label, base64::prelude::BASE64_STANDARD.encode(der));
+            format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n")
+        };
+        assert!(key_of_pem(&encode(&pem.contents)).is_some());
+        let mut parsed = 0;
+        for der in mutations(&pem.contents) {
+            if key_of_pem(&encode(&der)).is_some() {
+                assert!(der.len() >= pem.contents.len(), "truncated: {der:02x?}");
+                parsed += 1;
+            }
+        }
+        assert!(parsed > 0, "no mutation got past the syntax checks");
     }
 }
