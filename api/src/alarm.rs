@@ -112,10 +112,15 @@ mod tests {
     const SOON: Duration = Duration::from_millis(20);
     const LATE: Duration = Duration::from_secs(3600);
 
-    #[tokio::test]
+    /// The time on the paused clock.
+    fn clock() -> Instant {
+        tokio::time::Instant::now().into_std()
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn work_in_time_is_done_and_other_work_is_not() {
         let alarms = Alarms::default();
-        let now = Instant::now();
+        let now = clock();
         assert_eq!(alarms.within(now, async { 1 }).await, Ok(1));
         assert!(alarms.lock().is_empty(), "nothing was set");
         let waits = tokio::task::yield_now();
@@ -123,22 +128,22 @@ mod tests {
         assert_eq!(alarms.lock().len(), 1);
         let never = std::future::pending::<()>();
         assert_eq!(alarms.within(now + SOON, never).await, Err(Elapsed));
-        assert!(now.elapsed() >= SOON);
+        assert!(clock() >= now + SOON);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_that_is_used_again_goes_off_at_its_new_time() {
         let alarms = Alarms::default();
-        let (now, later, still_later) = (Instant::now(), SOON * 20, SOON * 21);
+        let (now, later, still_later) = (clock(), SOON * 20, SOON * 21);
         // Moved to a later time while it waits, after it went off, and to an earlier one.
         for (first, second) in [(later, still_later), (Duration::ZERO, SOON), (LATE, SOON)] {
             let mut alarm = alarms.at(now + first);
             let waits = futures_util::poll!(&mut alarm).is_pending();
             assert_eq!(waits, !first.is_zero());
             drop(alarm);
-            let (began, again) = (Instant::now(), alarms.at(Instant::now() + second));
+            let (began, again) = (clock(), alarms.at(clock() + second));
             again.await;
-            assert!(began.elapsed() >= second);
+            assert!((second..second + SOON).contains(&(clock() - began)));
             assert_eq!(alarms.lock().len(), 1);
         }
     }

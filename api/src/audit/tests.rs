@@ -65,6 +65,23 @@ async fn write_many(audit: &Audit, count: usize) {
     assert!(all.iter().all(Result::is_ok));
 }
 
+async fn until(holds: impl Fn() -> bool) {
+    let poll = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), poll).await.unwrap();
+}
+
+/// Whether the kernel reports the threads of all devices as sleeping.
+fn devices_are_idle() -> bool {
+    let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
+    threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok())
+        .all(|stat| !stat.contains("(audit) ") || stat.contains("(audit) S"))
+}
+
 fn check(files: &[PathBuf]) -> Report {
     let open = |path: &PathBuf| {
         (
@@ -126,17 +143,10 @@ async fn a_record_is_written_although_its_client_has_gone() {
     let log = folder.path().join("log");
     let audit = audit([file(&log)]);
     write(&audit, "first").await.unwrap();
-    // The device's thread goes to sleep.
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until(devices_are_idle).await;
     // Dropped where it lets others queue theirs.
     futures_util::FutureExt::now_or_never(write(&audit, "gone"));
-    let written = async {
-        while !fs::read_to_string(&log).unwrap().contains("gone") {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    let in_time = tokio::time::timeout(Duration::from_secs(20), written);
-    in_time.await.unwrap();
+    until(|| fs::read_to_string(&log).unwrap().contains("gone")).await;
 }
 
 #[tokio::test]
@@ -299,8 +309,7 @@ async fn a_batch_is_written_although_the_client_that_began_it_has_gone() {
     let log = folder.path().join("log");
     let audit = audit([file(&log)]);
     write(&audit, "first").await.unwrap();
-    // The device's thread goes to sleep.
-    tokio::time::sleep(Duration::from_millis(50)).await;
+    until(devices_are_idle).await;
     let mut gone = Box::pin(write(&audit, "gone"));
     let mut relies = Box::pin(write(&audit, "relies"));
     let _ = futures_util::poll!(&mut gone);
@@ -349,9 +358,9 @@ async fn a_device_that_was_given_up_is_waited_for_again_and_loses_nothing() {
     let queue = async || writer.write(br#"{"path":"a"}"#).await.unwrap();
     // The thread hangs in the first, and the second stays in the queue.
     let first = queue().await;
-    tokio::time::sleep(Duration::from_millis(300)).await;
+    assert!(!first.is_written().await);
     let second = queue().await;
-    assert!(!first.is_written().await && !second.is_written().await);
+    assert!(!second.is_written().await);
     let third = queue().await;
     let reader = std::thread::spawn(|| check(&[pipe]));
     assert!(third.is_written().await);

@@ -2,14 +2,14 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use serde_json::{Value, json};
 use strongroom_api::{HttpSettings, Service, SharesSuffice};
 
-use crate::support::{Answer, Cluster, NOW_MS, TestNode, request, settings};
+use crate::support::{Answer, Cluster, NOW_MS, TestNode, request, settings, wait::past_rate_limit};
 
 const PASSWORD: &str = "abcdefghijklmnopqrstuvwxyz01";
 
@@ -138,6 +138,7 @@ async fn wrong_shares_are_told_apart_at_the_threshold_only() {
     let wrong = caller.give(nonce, 99).await;
     assert_eq!((right.code(), wrong.code()), (200, 200));
     assert_eq!(cluster.key_checks.load(Ordering::SeqCst), 0);
+    let guessed = Instant::now();
     let refused = caller.give(nonce, 2).await;
     assert_eq!(refused.code(), 400);
     assert!(
@@ -149,12 +150,11 @@ async fn wrong_shares_are_told_apart_at_the_threshold_only() {
         0
     );
     // Guessing costs the HSM one call a second.
-    assert_eq!(caller.give(nonce, 1).await.code(), 429);
+    let next = past_rate_limit(async || caller.give(nonce, 1).await).await;
+    assert_eq!(next.code(), 200);
+    assert!(Instant::now() >= guessed + Duration::from_secs(1));
     assert_eq!(cluster.key_checks.load(Ordering::SeqCst), 1);
-    tokio::time::sleep(Duration::from_millis(1100)).await;
-    for share in [1, 2] {
-        assert_eq!(caller.give(nonce, share).await.code(), 200);
-    }
+    assert_eq!(caller.give(nonce, 2).await.code(), 200);
     // While the HSM is away nothing is lost but the last share.
     cluster.hsm_away.store(true, Ordering::SeqCst);
     assert_eq!(caller.give(nonce, 3).await.code(), 503);

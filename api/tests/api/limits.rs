@@ -12,7 +12,9 @@ use bytes::Bytes;
 use http::{Request, Version};
 use strongroom_api::{Connection, HttpSettings, Limits, MetricsAccess, Service, ports::Stream};
 
-use crate::support::{Answer, CLUSTER_ID, Cluster, Fault, here, request, settings};
+use crate::support::{
+    Answer, CLUSTER_ID, Cluster, Fault, here, request, settings, wait::unfinished_put,
+};
 
 const MOUNT: &str = r#"{"type":"kv"}"#;
 
@@ -21,28 +23,13 @@ async fn requests_are_bounded_but_health_always_answers() {
     let (_cluster, nodes, token) = Cluster::start(1).await;
     let settings = HttpSettings {
         limits: Limits::new(2, 1 << 20),
-        max_request_duration: Duration::from_secs(5),
         ..settings()
     };
     let service = Service::for_clients(nodes[0].port(), settings);
     let mut held = Vec::new();
     for _ in 0..2 {
-        let (sender, receiver) = tokio::sync::mpsc::unbounded_channel::<Bytes>();
-        let stream = futures_util::stream::unfold(receiver, |mut receiver| async move {
-            let chunk = receiver.recv().await?;
-            Some((Ok::<_, std::convert::Infallible>(chunk), receiver))
-        });
-        let asked = http::Request::put("/v1/sys/mounts/kv")
-            .header("x-vault-token", &token)
-            .body(Stream::from_stream(stream))
-            .unwrap();
-        let answer = tokio::spawn({
-            let service = service.clone();
-            async move { service.answer(asked, &here()).await }
-        });
-        held.push((sender, answer));
+        held.push(unfinished_put(&service, "/v1/sys/mounts/kv", &token).await);
     }
-    tokio::time::sleep(Duration::from_millis(100)).await;
     let refused = Answer::of(&service, request("GET", "sys/mounts", &token, "")).await;
     assert_eq!(refused.code(), 503, "{refused:?}");
     assert_eq!(refused.header("retry-after"), Some("1"));

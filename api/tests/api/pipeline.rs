@@ -9,13 +9,10 @@ use std::{
 use bytes::Bytes;
 use http::HeaderValue;
 use serde_json::json;
-use strongroom_api::{
-    HttpSettings, Limits, NOT_LEADER, Service,
-    ports::{StoredBatch, Stream},
-};
+use strongroom_api::{HttpSettings, Limits, NOT_LEADER, Service, ports::StoredBatch};
 use tokio::sync::Notify;
 
-use crate::support::{Answer, Cluster, Fault, here, request, settings};
+use crate::support::{Answer, Cluster, Fault, request, settings, wait::unfinished_put};
 
 const MOUNT: &str = r#"{"type":"kv"}"#;
 const WRAPPED: &str = r#"{"type":"kv","seal_wrap":true}"#;
@@ -80,17 +77,21 @@ async fn a_forwarded_request_is_never_sent_on() {
     }
 }
 
+/// Polls `requests`, which must not finish, until the runtime is idle. Needs a paused clock, which advances only then.
+async fn assert_held(requests: impl Future) {
+    let finished = tokio::time::timeout(Duration::from_millis(100), requests).await;
+    assert!(finished.is_err(), "not held");
+}
+
 /// A node that stops forgets its keys before its followers know that it is gone.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_meets_a_sealed_leader_waits_for_the_next_one() {
     let (cluster, nodes, token) = Cluster::start(3).await;
     nodes[0].sealed.store(true, Ordering::SeqCst);
-    let write = nodes[1].send(request("POST", "sys/mounts/kv", &token, MOUNT));
-    let election = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        cluster.set_leader(Some(2));
-    };
-    let (answer, ()) = tokio::join!(write, election);
+    let mut write = Box::pin(nodes[1].send(request("POST", "sys/mounts/kv", &token, MOUNT)));
+    assert_held(&mut write).await;
+    cluster.set_leader(Some(2));
+    let answer = write.await;
     assert_eq!(answer.code(), 204, "{answer:?}");
 }
 
@@ -134,27 +135,22 @@ async fn a_read_that_writes_is_carried_out_by_the_leader() {
     assert_eq!(nodes[1].send(forbidden).await.code(), 307);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn requests_are_held_while_nobody_leads() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     nodes[0]
         .send(request("POST", "sys/mounts/kv", &token, MOUNT))
         .await;
     cluster.set_leader(None);
-    let election = tokio::spawn({
-        let cluster = Arc::clone(&cluster);
-        async move {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-            cluster.set_leader(Some(1));
-        }
-    });
     // One by each way: the node that will lead, and one that will not.
-    let (one, other, read) = tokio::join!(
+    let mut all = Box::pin(futures_util::future::join3(
         nodes[1].send(request("PUT", "kv/a", &token, r#"{"a":1}"#)),
         nodes[0].send(request("PUT", "kv/b", &token, r#"{"a":1}"#)),
         nodes[0].send(request("GET", "sys/mounts", &token, "")),
-    );
-    election.await.unwrap();
+    ));
+    assert_held(&mut all).await;
+    cluster.set_leader(Some(1));
+    let (one, other, read) = all.await;
     assert_eq!((one.code(), other.code(), read.code()), (204, 204, 200));
 }
 
@@ -604,23 +600,8 @@ async fn bodies_are_bounded_together_too() {
     // Sixteen bodies that do not end hold all there is.
     let mut held = Vec::new();
     for _ in 0..16 {
-        let (sender, receiver) = tokio::sync::mpsc::unbounded_channel::<Bytes>();
-        sender.send(Bytes::from_static(b"{")).unwrap();
-        let stream = futures_util::stream::unfold(receiver, |mut receiver| async move {
-            let chunk = receiver.recv().await?;
-            Some((Ok::<_, std::convert::Infallible>(chunk), receiver))
-        });
-        let asked = http::Request::put("/v1/kv/a")
-            .header("x-vault-token", &token)
-            .body(Stream::from_stream(stream))
-            .unwrap();
-        let answer = tokio::spawn({
-            let service = service.clone();
-            async move { service.answer(asked, &here()).await }
-        });
-        held.push((sender, answer));
+        held.push(unfinished_put(&service, "/v1/kv/a", &token).await);
     }
-    tokio::time::sleep(Duration::from_millis(100)).await;
     let put = || request("PUT", "kv/a", &token, r#"{"a":1}"#);
     let refused = Answer::of(&service, put()).await;
     assert_eq!(refused.code(), 503, "{refused:?}");
@@ -628,7 +609,7 @@ async fn bodies_are_bounded_together_too() {
     assert_eq!(read.code(), 404, "a request without a body needs none");
     for (sender, answer) in held {
         drop(sender);
-        assert_eq!(answer.await.unwrap().status(), 400);
+        assert_eq!(answer.await.unwrap(), 400);
     }
     assert_eq!(Answer::of(&service, put()).await.code(), 204);
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, atomic::Ordering};
 use serde_json::{Value, json};
 use strongroom_api::{HttpSettings, Service, SharesSuffice};
 
-use crate::support::{Answer, Cluster, Fault, TestNode, request, settings};
+use crate::support::{Answer, Cluster, Fault, TestNode, request, settings, wait::past_rate_limit};
 
 const PGP_KEY: &str = include_str!("../vectors/pgp/curve25519.txt");
 const OWNER: &str = "9683191fcd8b0fa54503a4cb41e449987b79eb9b";
@@ -58,7 +58,9 @@ impl Caller<'_> {
         let mut last = None;
         for share in shares {
             let body = json!({ "key": share, "nonce": nonce });
-            last = Some(self.ask("PUT", action, body).await);
+            // After wrong shares, none are accepted for a second.
+            let send = async || self.ask("PUT", action, body.clone()).await;
+            last = Some(past_rate_limit(send).await);
         }
         last.unwrap()
     }
@@ -71,10 +73,6 @@ impl Caller<'_> {
         let nonce = self.begin(wanted).await;
         let last = self.give("update", &nonce, shares).await;
         self.ask("DELETE", "init", json!({})).await;
-        if last.code() != 200 {
-            // None are tried for a second.
-            tokio::time::sleep(std::time::Duration::from_millis(1050)).await;
-        }
         last.code() == 200
     }
 }

@@ -183,8 +183,8 @@ mod tests {
         let open = async || Ok(opened.fetch_add(1, Ordering::Relaxed));
         let one = pool.get(|_| true, open()).await.unwrap();
         let two = pool.get(|_| true, open()).await.unwrap();
-        let third = tokio::time::timeout(Duration::from_millis(20), pool.get(|_| true, open()));
-        assert!(third.await.is_err());
+        let third = futures_util::FutureExt::now_or_never(pool.get(|_| true, open()));
+        assert!(third.is_none());
         pool.put_back(one);
         pool.put_back(two);
         assert_eq!(pool.get(|_| true, open()).await.unwrap().link, 0);

@@ -272,18 +272,17 @@ async fn connections_are_as_few_as_was_said() {
         json!({ "db_name": "db", "creation_statements": [CREATE_ROLE, "SELECT pg_sleep(0.1)"] });
     mount.run(Write, "roles/app", role).await.unwrap();
     let all = (0..8).map(|_| mount.run(Read, "creds/app", "{}"));
-    let all = futures_util::future::join_all(all);
-    let most = async {
-        let mut most = 0;
-        for _ in 0..10 {
-            let count =
-                "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'strongroom'";
-            most = most.max(database.sql(count).parse::<u32>().unwrap());
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    let mut all = futures_util::future::join_all(all);
+    let count = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'strongroom'";
+    let mut most = 0;
+    // Counts for as long as requests are in flight, and once afterwards.
+    let made = loop {
+        let polled = tokio::time::timeout(std::time::Duration::from_millis(20), &mut all).await;
+        most = most.max(database.sql(count).parse::<u32>().unwrap());
+        if let Ok(made) = polled {
+            break made;
         }
-        most
     };
-    let (made, most) = tokio::join!(all, most);
     assert!(made.iter().all(Result::is_ok) && most <= 2, "{most}");
     assert_eq!(database.users().len(), 8);
 }

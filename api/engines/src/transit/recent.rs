@@ -64,7 +64,7 @@ impl<K: Send + Sync, V: Send + Sync> Recent<K, V> {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_version_is_found_by_its_very_key_and_not_for_long() {
         static RECENT: Recent<&str, u32> = Recent::new();
         let (key, equal) = (Arc::new("key"), Arc::new("key"));

@@ -3,6 +3,7 @@
 //! The ciphers here hide nothing; they bind a value to its path, which is what the API relies on.
 
 pub(crate) mod lab;
+pub(crate) mod wait;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -651,7 +652,7 @@ impl Barrier for TestBarrier {
     }
 }
 
-struct TestWrap(Arc<Cluster>);
+pub(crate) struct TestWrap(pub(crate) Arc<Cluster>);
 
 impl TestWrap {
     fn hsm(&self) -> Result<(), BarrierError> {

@@ -1,0 +1,48 @@
+//! Waiting for conditions.
+
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use http::StatusCode;
+use strongroom_api::{Service, ports::Stream};
+use tokio::{sync::mpsc, task::JoinHandle};
+
+use super::{Answer, here};
+
+/// Repeats a request until the response is not 429.
+pub(crate) async fn past_rate_limit(send: impl AsyncFn() -> Answer) -> Answer {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        let answer = send().await;
+        if answer.code() != 429 {
+            return answer;
+        }
+        assert!(Instant::now() < deadline, "still rate limited: {answer:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Starts a PUT and returns once the service has read the first byte of its body. The body ends when the sender is dropped.
+pub(crate) async fn unfinished_put(
+    service: &Service,
+    uri: &str,
+    token: &str,
+) -> (mpsc::Sender<Bytes>, JoinHandle<StatusCode>) {
+    let (sender, receiver) = mpsc::channel(1);
+    sender.send(Bytes::from_static(b"{")).await.unwrap();
+    let body = futures_util::stream::unfold(receiver, |mut receiver| async move {
+        let chunk = receiver.recv().await?;
+        Some((Ok::<_, Infallible>(chunk), receiver))
+    });
+    let request = http::Request::put(uri)
+        .header("x-vault-token", token)
+        .body(Stream::from_stream(body))
+        .unwrap();
+    let service = service.clone();
+    let status = tokio::spawn(async move { service.answer(request, &here()).await.status() });
+    drop(sender.reserve().await.expect("the body is read"));
+    (sender, status)
+}
