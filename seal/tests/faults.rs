@@ -11,10 +11,13 @@ mod common;
 use std::{
     fs,
     os::unix::fs::PermissionsExt,
-    time::{Duration, Instant},
+    pin::pin,
+    process::Stdio,
+    task::{Context, Poll, Waker},
+    time::Duration,
 };
 
-use common::{PIN, TOKEN, Token, block_on, establish, isolated, until};
+use common::{PIN, TOKEN, Token, block_on, establish, eventually, isolated, until};
 use strongroom_seal::{
     config::SealConfig,
     hsm::{Health, Hsm, HsmConfig, HsmError, Mechanism, guard},
@@ -32,6 +35,24 @@ fn is_down(health: &Health) -> bool {
 async fn settled(hsm: &Hsm) -> Health {
     until(hsm, "the first attempt", |h| *h != Health::Connecting).await;
     hsm.health()
+}
+
+/// Waits until two more attempts to connect have failed. Each one begins with `C_Initialize`.
+async fn two_more_attempts(hsm: &Hsm, token: &Token) {
+    let third = token.calls("C_Initialize") + 3;
+    until(hsm, "two more attempts", |_| {
+        token.calls("C_Initialize") >= third
+    })
+    .await;
+}
+
+/// The result of a call that must not wait for anything.
+#[track_caller]
+fn at_once<F: Future>(call: F) -> F::Output {
+    match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => panic!("the call waits"),
+    }
 }
 
 fn with_pin(token: &Token, pin: &str) -> HsmConfig {
@@ -53,7 +74,7 @@ fn a_wrong_pin_is_tried_once_across_restarts() {
                 };
                 assert!(why.contains("seal-reset-pin-guard"), "{why}");
                 assert!(!why.contains("00000000"));
-                tokio::time::sleep(Duration::from_millis(700)).await;
+                two_more_attempts(&hsm, &token).await;
                 assert_eq!(token.calls("C_Login"), 1, "in round {round}");
                 let error = hsm.plan_key().await.unwrap_err();
                 assert!(matches!(error, HsmError::PinRefused { .. }), "{error}");
@@ -79,13 +100,10 @@ fn the_guard_can_be_reset_by_an_operator() {
         block_on(async {
             let hsm = Hsm::start(with_pin(&token, "00000000")).unwrap();
             settled(&hsm).await;
-            assert!(guard::reset(&token.guard()).unwrap());
-            let began = Instant::now();
-            while token.calls("C_Login") < 2 {
-                assert!(began.elapsed() < Duration::from_secs(15), "no second try");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            tokio::time::sleep(Duration::from_millis(1500)).await;
+            // The guard is locked during each attempt.
+            assert!(eventually(async || guard::reset(&token.guard())).await);
+            until(&hsm, "the second try", |_| token.calls("C_Login") >= 2).await;
+            two_more_attempts(&hsm, &token).await;
             assert_eq!(token.calls("C_Login"), 2, "one more try, not more");
         });
     });
@@ -97,7 +115,7 @@ async fn start_often(token: &Token, pin: &str) -> String {
     for _ in 0..3 {
         let hsm = Hsm::start(with_pin(token, pin)).unwrap();
         settled(&hsm).await;
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        two_more_attempts(&hsm, token).await;
         said = hsm.health().to_string();
         hsm.shutdown().await;
     }
@@ -133,33 +151,37 @@ fn a_death_during_a_login_allows_one_more() {
     isolated("a_death_during_a_login_allows_one_more", |token| {
         if std::env::var_os(VICTIM).is_some() {
             let _hsm = Hsm::start(token.chaos_config()).unwrap();
-            std::thread::sleep(Duration::from_secs(60));
+            // Until it is killed, or its parent has gone.
+            std::io::read_to_string(std::io::stdin()).unwrap();
             return;
         }
-        let die = |logins: usize| {
+        let die = async |logins: usize| {
             token.order("hang C_Login");
             let mut victim = std::process::Command::new(std::env::current_exe().unwrap())
                 .env(VICTIM, "1")
                 .args(["a_death_during_a_login_allows_one_more", "--exact"])
-                .stdout(std::process::Stdio::null())
+                .stdin(Stdio::piped())
+                .stdout(Stdio::null())
                 .spawn()
                 .unwrap();
-            let began = Instant::now();
-            while token.calls("C_Login") < logins && began.elapsed() < Duration::from_secs(30) {
-                std::thread::sleep(Duration::from_millis(10));
-            }
+            eventually(async || {
+                (token.calls("C_Login") >= logins)
+                    .then_some(())
+                    .ok_or("no login")
+            })
+            .await;
             victim.kill().unwrap();
             victim.wait().unwrap();
             token.order("");
             assert_eq!(token.calls("C_Login"), logins);
         };
         block_on(async {
-            die(1);
+            die(1).await;
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             until(&hsm, "the one more login", is_ok).await;
             hsm.shutdown().await;
-            die(3);
-            die(4);
+            die(3).await;
+            die(4).await;
             let said = start_often(&token, PIN).await;
             assert!(said.contains("seal-reset-pin-guard"), "{said}");
             assert_eq!(token.calls("C_Login"), 4);
@@ -178,7 +200,7 @@ fn a_vendors_code_at_the_login_allows_one_more() {
             let hsm = Hsm::start(token.chaos_config()).unwrap();
             let health = settled(&hsm).await;
             assert!(is_down(&health), "{health}");
-            tokio::time::sleep(Duration::from_millis(700)).await;
+            two_more_attempts(&hsm, &token).await;
             assert_eq!(token.calls("C_Login"), 1, "the next one waits");
             hsm.shutdown().await;
             let said = start_often(&token, PIN).await;
@@ -349,12 +371,7 @@ fn a_directory_moved_away_and_back_recovers() {
                 let error = hsm.unwrap_core("core/x", &blob).await.unwrap_err();
                 assert!(matches!(error, HsmError::Unavailable { .. }), "{error}");
                 until(&hsm, "the outage", is_down).await;
-                let began = Instant::now();
-                assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
-                assert!(
-                    began.elapsed() < Duration::from_millis(700),
-                    "refused at once"
-                );
+                assert!(at_once(hsm.unwrap_core("core/x", &blob)).is_err());
                 assert_eq!(
                     &wrapper.unwrap("a", &wrapped).await.unwrap()[..],
                     b"inner",
@@ -571,7 +588,7 @@ fn a_cut_hsm_comes_back_by_itself() {
             token.order("cut");
             assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
             until(&hsm, "the cut", is_down).await;
-            tokio::time::sleep(Duration::from_millis(600)).await;
+            two_more_attempts(&hsm, &token).await;
             token.order("");
             until(&hsm, "the return", is_ok).await;
             assert_opens(&hsm, &blob).await;
@@ -702,6 +719,7 @@ fn logins_that_are_lost_too_often_wait() {
     isolated("logins_that_are_lost_too_often_wait", |token| {
         block_on(async {
             let (hsm, _, blob) = opened(token.chaos_config()).await;
+            let logins = token.calls("C_Login");
             for round in 0..4 {
                 assert_eq!(hsm.health(), Health::Ok);
                 token.order(&format!("rv 0x101 C_DecryptInit 1 {round}"));
@@ -710,13 +728,13 @@ fn logins_that_are_lost_too_often_wait() {
                     until(&hsm, "the login", is_ok).await;
                 }
             }
-            let logins = token.calls("C_Login");
             until(&hsm, "the wait", |h| {
                 h.to_string().contains("again and again")
             })
             .await;
-            tokio::time::sleep(Duration::from_millis(1500)).await;
-            assert_eq!(token.calls("C_Login"), logins);
+            // A connector that did not wait would log in before it notices the shutdown.
+            hsm.shutdown().await;
+            assert_eq!(token.calls("C_Login"), logins + 3);
         });
     });
 }
@@ -733,11 +751,7 @@ async fn impatient(token: &Token) -> (Hsm, Vec<u8>) {
     hsm.connected().await;
     hsm.open(&config).await.unwrap();
     // The first wrap on a connection tries out how the key encrypts; that is not what is to hang.
-    let began = Instant::now();
-    while let Err(error) = hsm.wrap_core("core/y", b"v").await {
-        assert!(began.elapsed() < Duration::from_secs(15), "{error}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    eventually(async || hsm.wrap_core("core/y", b"v").await).await;
     (hsm, blob)
 }
 
@@ -748,19 +762,13 @@ fn a_hanging_call_hangs_nobody() {
             let (hsm, blob) = impatient(&token).await;
             token.order("hang C_Encrypt");
             for _ in 0..2 {
-                let began = Instant::now();
                 // In between it may count as stuck, until the canary has opened.
                 while hsm.wrap_core("core/y", b"v").await.unwrap_err() != HsmError::Timeout {
                     until(&hsm, "the canary", is_ok).await;
                 }
-                assert!(began.elapsed() < Duration::from_secs(15));
             }
             // Both workers hang; they are replaced, and what does not hang is served.
-            let began = Instant::now();
-            while let Err(error) = hsm.unwrap_core("core/x", &blob).await {
-                assert!(began.elapsed() < Duration::from_secs(15), "{error}");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
+            eventually(async || hsm.unwrap_core("core/x", &blob).await).await;
             token.order("");
             assert_opens(&hsm, &blob).await;
             until(&hsm, "the end of the hang", is_ok).await;
@@ -777,13 +785,8 @@ fn a_stuck_module_is_said_so_and_recovers() {
             // One call that gets no answer is enough.
             assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
             until(&hsm, "the hang to be seen", |h| *h == Health::Stuck).await;
-            let began = Instant::now();
-            let error = hsm.unwrap_core("core/x", &blob).await.unwrap_err();
+            let error = at_once(hsm.unwrap_core("core/x", &blob)).unwrap_err();
             assert!(matches!(error, HsmError::Unavailable { .. }), "{error}");
-            assert!(
-                began.elapsed() < Duration::from_millis(700),
-                "refused at once"
-            );
             token.order("");
             until(&hsm, "the end of the hang", is_ok).await;
             assert_opens(&hsm, &blob).await;
@@ -829,9 +832,10 @@ fn a_hang_does_not_keep_shutdown() {
             let (hsm, blob) = impatient(&token).await;
             token.order("hang C_Decrypt");
             assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
-            let began = Instant::now();
-            hsm.shutdown().await;
-            assert!(began.elapsed() < Duration::from_secs(3));
+            // The hang never ends, so a shutdown that waits for it does not return.
+            tokio::time::timeout(Duration::from_secs(60), hsm.shutdown())
+                .await
+                .unwrap();
             // The call stays hung: released now, it would enter SoftHSM while the exit tears that down.
         });
     });

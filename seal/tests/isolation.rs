@@ -163,9 +163,10 @@ fn a_login_that_hangs_is_waited_for() {
                 *health == Health::Stuck && token.calls("C_Login") == 1
             })
             .await;
-            tokio::time::sleep(Duration::from_secs(1)).await;
             token.order("");
             until(&hsm, "the login", |health| *health == Health::Ok).await;
+            // A helper that wants to be replaced says so when it reports the hang, which is before it answers this call.
+            hsm.plan_key().await.unwrap();
             assert_eq!(token.calls("C_Login"), 1);
             hsm.shutdown().await;
         });
@@ -190,7 +191,6 @@ fn entropy_comes_before_the_first_call_and_again() {
             hsm.connected().await;
             assert!(entropy::mix(&mut []));
             let before = token.calls("C_GenerateRandom");
-            tokio::time::sleep(Duration::from_secs(9)).await;
             until(&hsm, "another seed", |_| {
                 token.calls("C_GenerateRandom") > before
             })

@@ -664,13 +664,19 @@ mod tests {
         let [one, other] = ["one", "other"].map(|name| PinGuard::new(dir.path().join(name)));
         let first = one.turn(Duration::ZERO).unwrap();
         assert!(!first.has_waited);
-        let began = Instant::now();
         assert!(other.turn(Duration::from_millis(30)).is_err());
-        assert!(began.elapsed() >= Duration::from_millis(30));
-        let waits = std::thread::spawn(move || other.turn(Duration::from_secs(20)).is_ok());
-        std::thread::sleep(Duration::from_millis(50));
         drop(first);
-        assert!(waits.join().unwrap());
+        // Repeated if the thread starts too late to find the turn taken.
+        let has_waited = (0..100).any(|_| {
+            let first = one.turn(Duration::from_secs(60)).unwrap();
+            std::thread::scope(|scope| {
+                let waits = scope.spawn(|| other.turn(Duration::from_secs(60)).unwrap().has_waited);
+                assert!(one.turn(Duration::from_millis(30)).is_err());
+                drop(first);
+                waits.join().unwrap()
+            })
+        });
+        assert!(has_waited);
     }
 
     fn refusal(guard: &mut PinGuard, pin: &str, flags: Flags) -> String {

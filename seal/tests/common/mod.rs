@@ -11,6 +11,7 @@
 )]
 
 use std::{
+    fmt::Display,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -255,17 +256,25 @@ pub async fn establish(hsm: &Hsm) -> Result<SealConfig, HsmError> {
     Ok(config)
 }
 
-/// Waits until health is as wanted.
-pub async fn until(hsm: &Hsm, what: &str, wanted: impl Fn(&Health) -> bool) {
-    let began = Instant::now();
-    while !wanted(&hsm.health()) {
-        assert!(
-            began.elapsed() < Duration::from_secs(15),
-            "waiting for {what}: {}",
-            hsm.health()
-        );
+/// Polls until `probe` succeeds; fails with its last error if it never does.
+pub async fn eventually<T, E: Display>(mut probe: impl AsyncFnMut() -> Result<T, E>) -> T {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    loop {
+        match probe().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "{error}"),
+        }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Waits until health is as wanted.
+pub async fn until(hsm: &Hsm, what: &str, wanted: impl Fn(&Health) -> bool) {
+    eventually(async || match hsm.health() {
+        health if wanted(&health) => Ok(()),
+        health => Err(format!("waiting for {what}: {health}")),
+    })
+    .await;
 }
 
 pub fn copy_dir(from: &Path, to: &Path) {
