@@ -409,14 +409,14 @@ mod tests {
         assert!(after.await.unwrap().is_ok());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_answer_that_is_there_wins_over_the_silence_before_it() {
         let mut wire = Wire::new();
         let asked = wire.ask(Call::Standing(true));
         let seq = wire.take().await;
         wire.answer(seq).await;
         // As a long write does: the answer and the end of the silence are found together.
-        std::thread::sleep(SILENCE * 2);
+        tokio::time::advance(SILENCE * 2).await;
         assert!(asked.await.unwrap().is_ok());
     }
 

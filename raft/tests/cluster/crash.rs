@@ -186,16 +186,17 @@ async fn first_life(mut cluster: Cluster, dir: &Path, acknowledged: &mut Acknowl
                 .all(|node| node.raft.snapshot_stats().purged > 135)
         })
         .await;
-    // For the purge to be synced.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The purge is synced with the next write.
+    acknowledged.write(&cluster, "purged").await;
     let back = cluster.restart(stopped).await;
     let last = format!("key{}", WRITES - 1);
     assert!(read(&cluster.nodes[back], &last).await.is_some());
     for number in 0..WRITES {
         acknowledged.write(&cluster, &format!("more{number}")).await;
     }
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    println!("no fail-point was passed");
+    if std::env::var_os(FAIL_POINT).is_some() {
+        cluster.until("the process to die", |_| false).await;
+    }
     cluster.shutdown().await;
 }
 

@@ -61,10 +61,13 @@ async fn a_leader_that_was_frozen_never_answers_with_the_past() {
     assert_eq!(read(&cluster.nodes[3], "k").await.as_deref(), Some("old"));
 
     let victim = cluster.nodes.pop().unwrap();
+    let (has_frozen, is_frozen) = tokio::sync::oneshot::channel();
+    let (wake, asleep) = std::sync::mpsc::channel();
     let woken = {
         let raft = victim.raft.clone();
         frozen.spawn(async move {
-            std::thread::sleep(Duration::from_secs(4));
+            has_frozen.send(()).unwrap();
+            asleep.recv().unwrap();
             // The first thing after waking, before any message is read: it still thinks that it leads.
             assert!(raft.status().is_ready_leader);
             let index = raft.read_index(soon()).await.unwrap();
@@ -73,13 +76,9 @@ async fn a_leader_that_was_frozen_never_answers_with_the_past() {
             value
         })
     };
-    let frozen_at = Instant::now();
+    is_frozen.await.unwrap();
     cluster.write(put("k", "new")).await;
-    let failover = frozen_at.elapsed();
-    assert!(
-        failover < Duration::from_secs(4),
-        "written too late to prove anything: {failover:?}"
-    );
+    wake.send(()).unwrap();
     assert_eq!(woken.await.unwrap(), "new");
     let raft = victim.raft.clone();
     frozen
@@ -155,28 +154,21 @@ async fn a_follower_behind_a_dead_network_catches_up_when_it_is_back() {
             members.len() == 3 && members.iter().all(|member| member.voter)
         })
         .await;
-    let mut slow = 0;
     for round in 0..3 {
         relay.set_dead(true);
+        // It stays dead until all are acknowledged.
         for write in 0..20 {
-            let started = Instant::now();
             cluster.write(put(&format!("{round}/{write}"), "v")).await;
-            slow += usize::from(started.elapsed() > Duration::from_secs(1));
         }
         // Long enough for connections to be given up, and for the follower to want an election.
-        tokio::time::sleep(Duration::from_millis(2500)).await;
+        cluster
+            .until_silent(raft_id, Duration::from_millis(2500))
+            .await;
         let last = format!("{round}/19");
         assert_eq!(local(&cluster.nodes[2], &last), None);
         relay.set_dead(false);
-        let healed = Instant::now();
         assert_eq!(read(&cluster.nodes[2], &last).await.as_deref(), Some("v"));
-        eprintln!(
-            "round {round}: caught up {:?} after the network was back",
-            healed.elapsed()
-        );
     }
-    // The disk may have hung once.
-    assert!(slow <= 1, "one dead follower stalls nobody: {slow} of 60");
     let term = cluster.nodes[2].raft.status().term;
     assert!(
         term <= 2,
@@ -233,6 +225,15 @@ async fn write_through_everything(
     done
 }
 
+async fn until_more_writes(cluster: &Cluster) {
+    let applied = |c: &Cluster| {
+        let counts = c.nodes.iter().map(|node| node.raft.state().put_count());
+        counts.max().unwrap()
+    };
+    let wanted = applied(cluster) + 40;
+    cluster.until("more writes", |c| applied(c) >= wanted).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_write_is_applied_once_through_restarts_and_hand_overs() {
     let mut cluster = Cluster::of_three().await;
@@ -254,7 +255,7 @@ async fn every_write_is_applied_once_through_restarts_and_hand_overs() {
             0 => {
                 let stopped = cluster.stop(leader).await;
                 *nodes.lock().unwrap() = rafts(&cluster);
-                tokio::time::sleep(Duration::from_millis(300)).await;
+                until_more_writes(&cluster).await;
                 cluster.restart(stopped).await;
             }
             1 => {
@@ -268,12 +269,12 @@ async fn every_write_is_applied_once_through_restarts_and_hand_overs() {
             _ => {
                 let stopped = cluster.stop((leader + 1) % 3).await;
                 *nodes.lock().unwrap() = rafts(&cluster);
-                tokio::time::sleep(Duration::from_millis(300)).await;
+                until_more_writes(&cluster).await;
                 cluster.restart(stopped).await;
             }
         }
         *nodes.lock().unwrap() = rafts(&cluster);
-        tokio::time::sleep(Duration::from_millis(300)).await;
+        until_more_writes(&cluster).await;
     }
     stop.store(true, Ordering::SeqCst);
     let mut acknowledged = Vec::new();

@@ -18,7 +18,7 @@ use rustls::{
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use strongroom_raft::{
     Applied, Command, Expect, Identity, IncomingStream, Op, Options, Pace, PeerInfo, ProposeError,
-    Raft, SnapshotOptions, Stores, Transport,
+    Raft, ServerHealth, SnapshotOptions, Stores, Transport,
 };
 use tempfile::TempDir;
 use tokio::{net::TcpListener, sync::mpsc};
@@ -31,15 +31,8 @@ pub(crate) fn soon() -> Instant {
     Instant::now() + Duration::from_secs(10)
 }
 
-/// Whether a restart that began at `began`, and had its node running at `running`, was quick now that the node serves.
-///
-/// A busy machine makes any one slow, so tests try again; what waits for an election time-out is never quick.
-pub(crate) fn was_quick(began: Instant, running: Instant) -> bool {
-    const SHORTEST_ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
-    let (took, waited) = (began.elapsed(), running.elapsed());
-    eprintln!("a restart took {took:?}, of which the node was running for {waited:?}");
-    took < Duration::from_secs(2) && waited < SHORTEST_ELECTION_TIMEOUT
-}
+/// The timeout multiplier of [`Cluster::of_three_with_slow_timers`].
+const SLOW: u32 = 10;
 
 /// One node and where it lives; it can be stopped and started again.
 pub(crate) struct Node {
@@ -124,6 +117,7 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     /// For nodes that are started from now on.
     pub(crate) snapshots: SnapshotOptions,
+    multiplier: u32,
     root: PathBuf,
     /// Removes `root`, if it is the test's own.
     _temporary: Option<TempDir>,
@@ -166,20 +160,42 @@ impl Cluster {
 
     /// A cluster of one that takes snapshots like this.
     pub(crate) async fn with_snapshots(snapshots: SnapshotOptions) -> Self {
-        let temporary = tempfile::tempdir().unwrap();
-        let mut cluster = Self::on_disk(temporary.path(), snapshots);
-        cluster._temporary = Some(temporary);
+        let mut cluster = Self::temporary(snapshots);
         cluster.begin().await;
         cluster
     }
 
     /// A cluster of three voters, each reached through a relay of its own, in the order of `nodes`.
     pub(crate) async fn of_three_behind_relays() -> (Self, Vec<Relay>) {
+        Self::behind_relays(1).await
+    }
+
+    /// As [`Cluster::of_three_behind_relays`], with timers so slow that nothing which waits for a lease or for a silent
+    /// connection to time out can finish by [`soon`].
+    pub(crate) async fn behind_relays_with_slow_timers() -> (Self, Vec<Relay>) {
+        Self::behind_relays(SLOW).await
+    }
+
+    /// The same without relays.
+    pub(crate) async fn of_three_with_slow_timers() -> Self {
+        let mut cluster = Self::temporary(SnapshotOptions::default());
+        cluster.multiplier = SLOW;
+        cluster.begin().await;
+        cluster.grown().await
+    }
+
+    fn temporary(snapshots: SnapshotOptions) -> Self {
+        let temporary = tempfile::tempdir().unwrap();
+        let mut cluster = Self::on_disk(temporary.path(), snapshots);
+        cluster._temporary = Some(temporary);
+        cluster
+    }
+
+    async fn behind_relays(multiplier: u32) -> (Self, Vec<Relay>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let relay = Relay::to(listener.local_addr().unwrap().to_string()).await;
-        let temporary = tempfile::tempdir().unwrap();
-        let mut cluster = Self::on_disk(temporary.path(), SnapshotOptions::default());
-        cluster._temporary = Some(temporary);
+        let mut cluster = Self::temporary(SnapshotOptions::default());
+        cluster.multiplier = multiplier;
         cluster.begin_at(listener, relay.addr.clone()).await;
         let mut relays = vec![relay];
         for name in ["b", "c"] {
@@ -215,6 +231,7 @@ impl Cluster {
             nodes: Vec::new(),
             cuts: Cuts::default(),
             snapshots,
+            multiplier: 1,
             root: root.to_owned(),
             _temporary: None,
         }
@@ -298,6 +315,12 @@ impl Cluster {
         };
         let options = Options {
             snapshots: self.snapshots,
+            multiplier: self.multiplier,
+            // The default at multiplier 1.
+            pace: Pace {
+                update: Some(Duration::from_millis(200)),
+                ..Pace::default()
+            },
             ..options(&identity, &addr)
         };
         let raft = Raft::start(stores, options, Some(transport)).await.unwrap();
@@ -359,6 +382,28 @@ impl Cluster {
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// Waits until the leader reports that a member has not answered for `silence`.
+    pub(crate) async fn until_silent(&self, raft_id: u64, silence: Duration) {
+        self.until("a member to be silent", |c| {
+            let reports = c.nodes.iter().filter_map(|node| node.raft.autopilot());
+            let mut servers = reports.flat_map(|report| report.servers);
+            servers.any(|server| server.raft_id == raft_id && server.last_contact >= silence)
+        })
+        .await;
+    }
+
+    /// Waits until autopilot reports every member as healthy for long enough to have acted on it: longer than an election
+    /// timeout and a stabilization time of one second together.
+    pub(crate) async fn until_stable(&self) {
+        let is_stable =
+            |server: &ServerHealth| server.healthy && server.stable_for >= Duration::from_secs(3);
+        self.until("stable members", |c| {
+            let mut reports = c.nodes.iter().filter_map(|node| node.raft.autopilot());
+            reports.any(|report| report.servers.iter().all(is_stable))
+        })
+        .await;
     }
 
     /// Proposes to whoever leads, as a forwarding node would; the same request id makes it safe to repeat.

@@ -100,13 +100,7 @@ async fn a_successor_that_dies_on_the_way_stops_nobody() {
         ),
         "{named:?}"
     );
-    let started = Instant::now();
     cluster.write(put("k", "w")).await;
-    let took = started.elapsed();
-    assert!(
-        took < Duration::from_secs(5),
-        "writes went on only after {took:?}"
-    );
     cluster.shutdown().await;
 }
 
@@ -151,14 +145,7 @@ async fn who_is_ineligible_leads_only_if_nobody_else_can() {
     // Two that are not eligible are left: the cluster has a leader all the same, after a while.
     let started = Instant::now();
     cluster.stop(back).await;
-    while !cluster
-        .nodes
-        .iter()
-        .any(|node| node.raft.status().is_ready_leader)
-    {
-        assert!(started.elapsed() < Duration::from_secs(30), "nobody leads");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    cluster.leader().await;
     assert!(
         started.elapsed() > Duration::from_secs(5),
         "somebody was in a hurry"
@@ -190,11 +177,8 @@ async fn leadership_follows_the_newer_version_unless_an_operator_says_otherwise(
         assert!(matches!(error, TransferError::Silent(_)), "{error}");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let started = Instant::now();
-    while started.elapsed() < Duration::from_secs(4) {
-        assert_eq!(leads(&cluster).await, "a");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+    cluster.until_stable().await;
+    assert_eq!(leads(&cluster).await, "a");
     cluster.shutdown().await;
 }
 
@@ -206,7 +190,7 @@ async fn nodes_of_a_new_version_take_over() {
         cluster.join_as(newer(name)).await;
     }
     set_everywhere(&cluster, &hasty());
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    cluster.until_stable().await;
     let leader = cluster.leader().await;
     let raft = cluster.nodes[leader].raft.clone();
     assert_eq!(voters(&raft), ["a", "b", "c"]);
@@ -237,9 +221,9 @@ async fn nodes_of_a_new_version_take_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_vote_is_taken_and_given_back() {
-    let cluster = Cluster::of_three().await;
+    let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader().await;
-    let raft = &cluster.nodes[leader].raft;
+    let raft = &cluster.nodes[leader].raft.clone();
     let follower = cluster.nodes[(leader + 1) % 3].identity.name.clone();
     let own = cluster.nodes[leader].identity.name.clone();
     patiently(|| raft.set_non_voter(&follower, true))
@@ -265,12 +249,13 @@ async fn a_vote_is_taken_and_given_back() {
         .announce(info(&follower, &node.addr))
         .await
         .unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(voters(raft).len(), 2);
+    // Autopilot promotes a later node, and passes over this one.
+    cluster.join("d").await;
+    let is_voter = |name: &str| voters(raft).iter().any(|voter| voter == name);
+    cluster.until("d to vote", |_| is_voter("d")).await;
+    assert!(!is_voter(&follower));
     raft.set_non_voter(&follower, false).await.unwrap();
-    cluster
-        .until("three voters", |c| voters(&c.nodes[leader].raft).len() == 3)
-        .await;
+    cluster.until("its vote", |_| is_voter(&follower)).await;
     cluster.shutdown().await;
 }
 
@@ -387,13 +372,8 @@ async fn leadership_does_not_return_to_a_node_that_is_stopping() {
         .transfer_leader(Next::Anybody, soon())
         .await
         .unwrap();
-    let mut role = stopping.watch();
-    let returned = role.wait_for(|role| role.is_ready_leader);
-    assert!(
-        tokio::time::timeout(Duration::from_secs(3), returned)
-            .await
-            .is_err()
-    );
+    cluster.until_stable().await;
+    assert_ne!(leads(&cluster).await, "a");
     cluster.write(put("k", "v")).await;
     cluster.shutdown().await;
 }

@@ -50,12 +50,19 @@ async fn a_non_voter_stays_one() {
     cluster.join_as(reader).await;
     cluster.write(put("k", "v")).await;
     assert_eq!(read(&cluster.nodes[1], "k").await.as_deref(), Some("v"));
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    let status = cluster.nodes[0].raft.status();
-    assert_eq!(
-        status.members.iter().filter(|member| member.voter).count(),
-        1
-    );
+    // Autopilot promotes a later node, and passes over this one.
+    let later = cluster.join("b").await;
+    let voters = |c: &Cluster| -> Vec<u64> {
+        let members = c.nodes[0].raft.status().members.into_iter();
+        members
+            .filter(|member| member.voter)
+            .map(|member| member.raft_id)
+            .collect()
+    };
+    cluster
+        .until("b to vote", |c| voters(c).contains(&later))
+        .await;
+    assert_eq!(voters(&cluster), [1, later]);
     cluster.shutdown().await;
 }
 

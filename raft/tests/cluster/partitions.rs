@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -29,8 +29,9 @@ async fn a_leader_whose_follower_restarts_never_answers_with_the_past() {
 
         // Asks A again and again: when a question began, and whether the answer was the past.
         let stop = Arc::new(AtomicBool::new(false));
+        let asked = Arc::new(AtomicUsize::new(0));
         let asking = tokio::spawn({
-            let (old, stop) = (old.clone(), Arc::clone(&stop));
+            let (old, stop, asked) = (old.clone(), Arc::clone(&stop), Arc::clone(&asked));
             async move {
                 let mut answers = Vec::new();
                 while !stop.load(Ordering::SeqCst) {
@@ -51,6 +52,7 @@ async fn a_leader_whose_follower_restarts_never_answers_with_the_past() {
                     {
                         answers.push((began, value == "old"));
                     }
+                    asked.fetch_add(1, Ordering::SeqCst);
                 }
                 answers
             }
@@ -60,7 +62,9 @@ async fn a_leader_whose_follower_restarts_never_answers_with_the_past() {
             relays[position].break_connections();
         }
         // B's own lease runs out, C's does not: C hears A.
-        tokio::time::sleep(Duration::from_millis(1500 + 400 * round)).await;
+        cluster
+            .until_silent(b, Duration::from_millis(1500 + 400 * round))
+            .await;
         let stopped = cluster.stop(restarted).await;
         // A's next heartbeat would remind C of the lease: B comes first.
         cluster.cuts.cut(a, c);
@@ -86,7 +90,12 @@ async fn a_leader_whose_follower_restarts_never_answers_with_the_past() {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         };
-        tokio::time::sleep(Duration::from_millis(1500)).await;
+        let enough = asked.load(Ordering::SeqCst) + 5;
+        cluster
+            .until("A to be asked again, and to give up leading", |_| {
+                asked.load(Ordering::SeqCst) >= enough && !old.role().is_ready_leader
+            })
+            .await;
         stop.store(true, Ordering::SeqCst);
         let answers = asking.await.unwrap();
         let before = answers.iter().filter(|(began, _)| *began < written).count();
@@ -126,49 +135,39 @@ async fn a_leader_whose_follower_restarts_never_answers_with_the_past() {
 /// Reads need one voter besides the leader, whichever it is.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_go_on_everywhere_when_one_voter_hangs() {
-    let (cluster, relays) = Cluster::of_three_behind_relays().await;
+    // A read that waited for the hung voter to time out would miss its deadline.
+    let (cluster, relays) = Cluster::behind_relays_with_slow_timers().await;
     let leader = cluster.leader().await;
-    let mut took = Vec::new();
     for (round, hung) in [(leader + 1) % 3, (leader + 2) % 3].into_iter().enumerate() {
         let value = format!("v{round}");
         relays[hung].set_dead(true);
         cluster.write(put("k", &value)).await;
         for _ in 0..3 {
             for node in (0..3).filter(|node| *node != hung) {
-                let began = Instant::now();
                 let found = read(&cluster.nodes[node], "k").await;
                 assert_eq!(found.as_ref(), Some(&value));
-                took.push(began.elapsed());
             }
         }
         relays[hung].set_dead(false);
         let hung = &cluster.nodes[hung];
         assert_eq!(read(hung, "k").await.as_ref(), Some(&value));
     }
-    // The heartbeat's time that is given to who is asked first; a slow machine may be slower once.
-    took.sort_unstable();
-    assert!(
-        took.iter().rev().nth(1) < Some(&Duration::from_millis(900)),
-        "{took:?}"
-    );
     cluster.shutdown().await;
 }
 
 /// A process that dies leaves a port that refuses: nobody waits for its lease.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_process_is_gone_is_followed_at_once() {
-    let mut cluster = Cluster::of_three().await;
-    let mut took = Vec::new();
-    for round in 0..5 {
+    let mut cluster = Cluster::of_three_with_slow_timers().await;
+    // A split vote falls back on the timers, so not every round has to succeed. By the lease alone none would.
+    let mut early = 0;
+    for round in 0..8 {
         let leader = cluster.leader().await;
-        let began = Instant::now();
         let stopped = cluster.stop(leader).await;
-        let closed = began.elapsed();
+        let elected = tokio::time::timeout_at(soon().into(), cluster.leader()).await;
+        early += usize::from(elected.is_ok());
+        cluster.leader().await;
         cluster.write(put("k", &format!("{round}"))).await;
-        let written = began.elapsed();
-        // How long its files take to close is no matter of the others.
-        took.push(written.saturating_sub(closed));
-        eprintln!("round {round}: stopped in {closed:?}, written after {written:?}");
         cluster.restart(stopped).await;
         cluster
             .until("the restarted node to have caught up", |c| {
@@ -176,10 +175,11 @@ async fn a_leader_whose_process_is_gone_is_followed_at_once() {
                 nodes.all(|node| local(node, "k").as_deref() == Some(&*format!("{round}")))
             })
             .await;
+        if early == 3 {
+            break;
+        }
     }
-    took.sort_unstable();
-    // By the lease alone it takes 1.5 s at least.
-    assert!(took[2] < Duration::from_millis(1200), "{took:?}");
+    assert_eq!(early, 3, "elections before the end of the lease");
     cluster.shutdown().await;
 }
 
@@ -193,8 +193,12 @@ async fn broken_connections_elect_nobody() {
         for relay in &relays {
             relay.break_connections();
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        cluster.write(put("k", &format!("{round}"))).await;
+        let value = round.to_string();
+        cluster.write(put("k", &value)).await;
+        // Every node has noticed the break and is connected again.
+        for node in &cluster.nodes {
+            assert_eq!(read(node, "k").await.as_ref(), Some(&value));
+        }
     }
     assert_eq!(cluster.leader().await, leader);
     assert_eq!(cluster.nodes[leader].raft.status().term, term);

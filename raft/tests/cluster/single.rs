@@ -1,6 +1,6 @@
 //! One node: outcomes, request ids, restarts.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use strongroom_raft::{
@@ -8,7 +8,7 @@ use strongroom_raft::{
     StateError, Stores,
 };
 
-use crate::harness::{CLUSTER, Cluster, check, put, solo, soon, until_ready, was_quick};
+use crate::harness::{CLUSTER, Cluster, check, put, solo, soon, until_ready};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_keeps_what_it_acknowledged() {
@@ -32,24 +32,55 @@ async fn a_single_node_keeps_what_it_acknowledged() {
     raft.shutdown().await;
     assert!(matches!(state.get(b"k"), Err(StateError::Closed)));
 
-    let mut slow = 0;
-    let raft = loop {
-        let began = Instant::now();
-        let raft = solo(dir.path()).await;
-        let running = Instant::now();
-        until_ready(&raft).await;
-        if was_quick(began, running) {
-            break raft;
-        }
-        slow += 1;
-        assert!(slow < 5, "every restart was slow");
-        raft.shutdown().await;
-    };
+    let raft = solo(dir.path()).await;
+    until_ready(&raft).await;
     assert_eq!(raft.state().get(b"k").unwrap(), expected);
     assert_eq!(raft.state().put_count(), 2);
     assert!(!raft.is_pristine());
     let index = raft.read_index(soon()).await.unwrap();
     assert!(index >= second.index);
+    raft.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_restarted_single_node_leads_without_an_election_timeout() {
+    let dir = tempfile::tempdir().unwrap();
+    let raft = solo(dir.path()).await;
+    raft.initialize().await.unwrap();
+    until_ready(&raft).await;
+    raft.shutdown().await;
+
+    // A paused clock does not advance by itself while a blocking task runs. This one lets it run 40 times slower than real
+    // time, and stops it before the shortest election timeout, 500 ms.
+    tokio::time::pause();
+    let (tick, mut ticks) = tokio::sync::mpsc::channel(1);
+    tokio::task::spawn_blocking(move || {
+        while tick.blocking_send(()).is_ok() {
+            std::thread::sleep(Duration::from_millis(40));
+        }
+    });
+    let clock = async {
+        for _ in 0..490 {
+            ticks.recv().await.unwrap();
+            tokio::time::advance(Duration::from_millis(1)).await;
+        }
+    };
+    let restart = async {
+        let raft = solo(dir.path()).await;
+        drop(
+            raft.watch()
+                .wait_for(|role| role.is_ready_leader)
+                .await
+                .unwrap(),
+        );
+        raft
+    };
+    let raft = tokio::select! {
+        () = clock => panic!("the node waits for an election timeout"),
+        raft = restart => raft,
+    };
+    tokio::time::resume();
+    drop(ticks);
     raft.shutdown().await;
 }
 

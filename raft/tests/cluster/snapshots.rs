@@ -286,7 +286,9 @@ async fn how_fast_writes_are_while_snapshots_are_built_sent_and_installed() {
     let stopped = cluster.stop(away).await;
     write_many(&cluster, "meanwhile", 300, "1").await;
     until_purged(&cluster, 2100).await;
-    tokio::time::sleep(Duration::from_secs(7)).await;
+    cluster
+        .until_silent(stopped.identity.raft_id, Duration::from_secs(7))
+        .await;
     let back = cluster.restart(stopped).await;
     let sent = writes_per_second(&cluster, "sent", time).await;
     until_received(&cluster, back).await;

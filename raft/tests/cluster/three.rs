@@ -8,7 +8,7 @@ use strongroom_raft::{
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::harness::{Cluster, ECHO, check, local, put, read, soon, was_quick};
+use crate::harness::{Cluster, ECHO, check, local, put, read, soon};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_is_read_on_every_node() {
@@ -84,10 +84,13 @@ async fn a_follower_has_the_leader_propose() {
         read(&cluster.nodes[other], "m199").await.as_deref(),
         Some("v")
     );
-    // Without its leader the outcome is either nothing written or not known, and it comes in time.
+    // Without its leader the outcome is either nothing written or not known, and it comes without waiting for the deadline.
     drop(cluster.stop(leader).await);
-    let asked = Instant::now();
-    let lost = raft.propose_anywhere(put("late", "v"), soon()).await;
+    let never = Instant::now() + Duration::from_secs(3600);
+    let lost = raft.propose_anywhere(put("late", "v"), never);
+    let lost = tokio::time::timeout(Duration::from_secs(60), lost)
+        .await
+        .unwrap();
     assert!(
         matches!(
             lost,
@@ -95,7 +98,6 @@ async fn a_follower_has_the_leader_propose() {
         ),
         "{lost:?}"
     );
-    assert!(asked.elapsed() < Duration::from_secs(4));
     cluster.shutdown().await;
 }
 
@@ -105,13 +107,7 @@ async fn losing_the_leader_loses_nothing_and_it_catches_up_again() {
     cluster.write(put("before", "1")).await;
     let leader = cluster.leader().await;
     let stopped = cluster.stop(leader).await;
-    let lost = Instant::now();
     cluster.write(put("while", "2")).await;
-    assert!(
-        lost.elapsed() < Duration::from_secs(5),
-        "{:?}",
-        lost.elapsed()
-    );
     let back = cluster.restart(stopped).await;
     assert_eq!(
         read(&cluster.nodes[back], "while").await.as_deref(),
@@ -147,28 +143,23 @@ async fn a_repetition_gets_the_first_answer_from_a_new_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restarted_follower_serves_reads_quickly() {
-    let mut cluster = Cluster::of_three().await;
-    let mut slow = 0;
-    loop {
-        let follower = (cluster.leader().await + 1) % 3;
-        let stopped = cluster.stop(follower).await;
-        let value = format!("v{slow}");
-        for round in 0..50 {
-            cluster.write(put(&format!("k{round}"), &value)).await;
-        }
-        // Long enough for the leader's back-off to have grown; and each time to another moment of its pause, which lasts half a second.
-        tokio::time::sleep(Duration::from_millis(1500 + 200 * slow)).await;
-        let began = Instant::now();
-        let back = cluster.restart(stopped).await;
-        let running = Instant::now();
-        assert_eq!(read(&cluster.nodes[back], "k49").await, Some(value));
-        if was_quick(began, running) {
-            break;
-        }
-        slow += 1;
-        assert!(slow < 5, "every restart was slow");
+async fn a_restarted_follower_serves_reads_without_waiting_for_a_lease() {
+    let mut cluster = Cluster::of_three_with_slow_timers().await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let stopped = cluster.stop(follower).await;
+    for round in 0..50 {
+        cluster.write(put(&format!("k{round}"), "v")).await;
     }
+    // The leader's back-off has grown to its limit by then.
+    let silence = Duration::from_millis(1500);
+    cluster
+        .until_silent(stopped.identity.raft_id, silence)
+        .await;
+    let back = cluster.restart(stopped).await;
+    assert_eq!(
+        read(&cluster.nodes[back], "k49").await.as_deref(),
+        Some("v")
+    );
     cluster.shutdown().await;
 }
 
@@ -230,7 +221,8 @@ async fn without_a_quorum_nothing_is_acknowledged_or_read() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_over() {
-    let cluster = Cluster::of_three().await;
+    // An election in place of a transfer would miss the deadline.
+    let cluster = Cluster::of_three_with_slow_timers().await;
     cluster.write(put("k", "v")).await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
@@ -251,25 +243,11 @@ async fn leadership_is_handed_over() {
         "{nobody:?}"
     );
 
-    // A busy machine makes any one transfer slow; an election makes all of them so.
-    let mut slow = Vec::new();
-    let leader = loop {
-        let leader = cluster.leader().await;
-        let next = (leader + 1) % 3;
-        let to = Next::Named(cluster.nodes[next].identity.name.clone());
-        let started = Instant::now();
-        let raft = &cluster.nodes[leader].raft;
-        raft.transfer_leader(to, soon()).await.unwrap();
-        let took = started.elapsed();
-        assert_eq!(cluster.leader().await, next);
-        if took < Duration::from_millis(1400) {
-            break next;
-        }
-        slow.push(took);
-        assert!(slow.len() < 3, "elections and no transfer: {slow:?}");
-        // A new leader has not heard from everybody yet.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-    };
+    let to = Next::Named(cluster.nodes[follower].identity.name.clone());
+    let raft = &cluster.nodes[leader].raft;
+    raft.transfer_leader(to, soon()).await.unwrap();
+    let leader = cluster.leader().await;
+    assert_eq!(leader, follower);
     cluster.write(put("k", "w")).await;
     cluster.nodes[leader]
         .raft

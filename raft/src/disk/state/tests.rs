@@ -613,16 +613,12 @@ async fn nothing_is_applied_before_it_is_durable_here() {
         .unwrap();
     // Committed by others, as far as openraft is concerned; not on this disk yet.
     let mut machine = Machine::new(stores.state(), stores.log.clone());
-    let applying = tokio::spawn(async move {
-        machine
-            .apply(futures_util::stream::iter([Ok((put(0, "a"), None))]))
-            .await
-    });
-    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-    assert!(!applying.is_finished());
+    let entries = futures_util::stream::iter([Ok((put(0, "a"), None))]);
+    let mut applying = Box::pin(async move { machine.apply(entries).await });
+    assert!(futures_util::FutureExt::now_or_never(&mut applying).is_none());
     assert!(stores.state().get(b"a").unwrap().is_none());
     syncs.send(Ok(())).unwrap();
-    applying.await.unwrap().unwrap();
+    applying.await.unwrap();
     assert!(stores.state().get(b"a").unwrap().is_some());
     drop(syncs);
     stores.close().await;
