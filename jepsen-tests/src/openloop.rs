@@ -7,7 +7,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -15,7 +15,10 @@ use std::{
 
 use serde_json::json;
 
-use crate::client::{Client, Session};
+use crate::{
+    client::{Client, Session},
+    machine::wait_for,
+};
 
 /// One request.
 #[derive(Clone, Debug)]
@@ -37,6 +40,8 @@ pub struct Request {
 /// Clients at work.
 pub struct OpenLoop {
     stop: Arc<AtomicBool>,
+    /// Requests that each client has finished.
+    finished: Vec<Arc<AtomicU64>>,
     threads: Vec<JoinHandle<Vec<Request>>>,
 }
 
@@ -47,17 +52,37 @@ impl OpenLoop {
         let stop = Arc::new(AtomicBool::new(false));
         let count = u32::try_from(clients.len()).unwrap_or(u32::MAX);
         let begin = Instant::now();
+        let finished: Vec<Arc<AtomicU64>> = clients.iter().map(|_| Arc::default()).collect();
         let threads = clients
             .into_iter()
+            .zip(finished.iter().cloned())
             .zip(0..)
-            .map(|(client, number)| {
+            .map(|((client, finished), number)| {
                 let (stop, mount) = (Arc::clone(&stop), mount.to_owned());
                 // Spread evenly over the interval.
                 let first = begin + interval * number / count;
-                thread::spawn(move || work(&stop, client, &mount, number, first, interval))
+                thread::spawn(move || {
+                    work(&stop, &finished, client, &mount, number, first, interval)
+                })
             })
             .collect();
-        Self { stop, threads }
+        Self {
+            stop,
+            finished,
+            threads,
+        }
+    }
+
+    /// Waits until every client has finished `count` more requests, with whatever outcome.
+    pub fn wait_requests(&self, count: u64) {
+        let finished = || self.finished.iter().map(|one| one.load(Ordering::Relaxed));
+        let wanted: Vec<u64> = finished().map(|now| now + count).collect();
+        wait_for("requests of every client", Duration::from_secs(120), || {
+            finished()
+                .zip(&wanted)
+                .all(|(now, wanted)| now >= *wanted)
+                .then_some(())
+        });
     }
 
     /// Ends the clients: every request, in the order in which they were due.
@@ -79,6 +104,7 @@ impl OpenLoop {
 
 fn work(
     stop: &AtomicBool,
+    finished: &AtomicU64,
     client: Client,
     mount: &str,
     number: u32,
@@ -118,6 +144,7 @@ fn work(
             ended: Instant::now(),
             failed,
         });
+        finished.fetch_add(1, Ordering::Relaxed);
         due += interval;
     }
     requests

@@ -18,6 +18,7 @@ use serde_json::json;
 use crate::{
     client::{Client, RequestError, Response, Session},
     history::{ABSENT, Action, Op},
+    machine::wait_for,
 };
 
 /// Complaints kept of each client.
@@ -75,6 +76,8 @@ struct Shared {
     stop: AtomicBool,
     next_value: AtomicU64,
     next_process: AtomicU64,
+    /// Writes that were acknowledged so far.
+    writes: AtomicU64,
     places: Vec<String>,
     /// Operations at each place so far.
     used: Vec<AtomicU64>,
@@ -132,6 +135,7 @@ impl Load {
             stop: AtomicBool::new(false),
             next_value: AtomicU64::new(ABSENT + 1),
             next_process: AtomicU64::new(0),
+            writes: AtomicU64::new(0),
             used: places.iter().map(|_| AtomicU64::new(0)).collect(),
             places,
         });
@@ -149,6 +153,15 @@ impl Load {
     #[must_use]
     pub fn now(&self) -> u64 {
         self.shared.now()
+    }
+
+    /// Waits until `count` more writes have been acknowledged.
+    pub fn wait_writes(&self, count: u64) {
+        let writes = || self.shared.writes.load(Ordering::Relaxed);
+        let wanted = writes() + count;
+        wait_for("acknowledged writes", Duration::from_secs(120), || {
+            (writes() >= wanted).then_some(())
+        });
     }
 
     /// Ends the clients.
@@ -303,6 +316,7 @@ impl<'a> Worker<'a> {
         match (end, action) {
             (Some(end), Action::Write(_)) => {
                 self.history.counts.writes += 1;
+                self.shared.writes.fetch_add(1, Ordering::Relaxed);
                 self.history.acknowledged.push(end);
             }
             (Some(_), Action::Delete | Action::Read(_)) => self.history.counts.deletes += 1,

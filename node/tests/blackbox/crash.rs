@@ -48,10 +48,10 @@ fn kill_9_of_each_node_and_of_all_under_load() {
         Fault::KillLeader,
         Fault::KillAll,
     ] {
-        nemesis.rest(500..1000);
+        load.wait_writes(60);
         nemesis.inflict(&mut cluster, fault);
     }
-    nemesis.rest(500..1000);
+    load.wait_writes(60);
     let mut finished = load.stop();
     finished.look_at_everything(&clients);
     let history = finished.history;

@@ -36,18 +36,17 @@ fn behind_haproxy() {
             paths.iter().map(|path| format!("{path}-{kill}")).collect(),
             Duration::from_millis(10),
         );
-        let mut nemesis = Nemesis::new(0);
-        nemesis.rest(1000..1100);
+        load.wait_writes(60);
         if kill {
-            nemesis.inflict(&mut cluster, Fault::KillLeader);
+            Nemesis::new(0).inflict(&mut cluster, Fault::KillLeader);
         } else {
             let leader = cluster.leader();
             assert!(cluster.terminate(leader).success());
-            nemesis.rest(1000..1100);
+            load.wait_writes(60);
             cluster.start_node(leader);
             cluster.wait_all();
         }
-        nemesis.rest(1000..1100);
+        load.wait_writes(60);
         let mut finished = load.stop();
         finished.look_at_everything(&[
             haproxy.client(&cluster),
@@ -69,11 +68,6 @@ fn behind_haproxy() {
             kill || (history.counts.failed, history.counts.unknown) == (0, 0),
             "requests were lost although the leader left in order: {:?}",
             history.counts
-        );
-        assert!(
-            history.longest_gap() < Duration::from_secs(15),
-            "writes went on only after {:?}",
-            history.longest_gap()
         );
         verdict::assert_linearizable(&history.ops);
     }

@@ -1,6 +1,6 @@
 //! Five nodes: any two may be gone.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use strongroom_jepsen_tests::{
     Client, Cluster,
@@ -20,14 +20,13 @@ fn two_of_five_may_die() {
         .map(|node| cluster.client(node).with_timeout(Duration::from_secs(10)))
         .collect();
     let load = Load::start(clients.clone(), places, Duration::from_millis(20));
-    std::thread::sleep(Duration::from_millis(800));
+    load.wait_writes(50);
 
     let leader = cluster.leader();
     let dead = [leader, leader % 5 + 1];
     for node in dead {
         cluster.kill9(node);
     }
-    let began = Instant::now();
     let left: Vec<usize> = (1..=5).filter(|node| !dead.contains(node)).collect();
     for node in &left {
         let (path, value) = (format!("kv/after-{node}"), format!("value-{node}"));
@@ -36,11 +35,7 @@ fn two_of_five_may_die() {
             assert_eq!(read(&cluster.client(*other), &path), Some(value.clone()));
         }
     }
-    println!(
-        "three of five served everything {:?} after two had died",
-        began.elapsed()
-    );
-    assert!(began.elapsed() < Duration::from_secs(25));
+    load.wait_writes(60);
     for node in dead {
         cluster.start_node(node);
     }

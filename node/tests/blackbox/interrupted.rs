@@ -169,7 +169,6 @@ impl Site {
 
     fn until(&mut self, what: &str, is_reached: impl Fn(&Self) -> bool) {
         wait_for(what, PATIENCE, || {
-            std::thread::sleep(Duration::from_millis(200));
             let serving = (1..=self.cluster.len())
                 .filter(|node| self.tend(*node))
                 .count();

@@ -131,7 +131,7 @@ fn a_node_with_another_key_is_refused_and_changes_nothing() {
     cluster.start_node(intruder);
     let warning = cluster.wait_warning(intruder, "is not this cluster's key");
     println!("{warning}");
-    thread::sleep(Duration::from_secs(3));
+    // The warning is the outcome of a finished attempt.
     assert_eq!(cluster.health(intruder), 501);
     assert_eq!(
         configuration(&cluster),
@@ -200,15 +200,11 @@ fn strangers_who_ask_for_challenges_keep_nobody_out() {
         .collect();
     let joiner = cluster.add_node();
     cluster.start_node(joiner);
-    let joined = (0..60).any(|_| {
-        thread::sleep(Duration::from_millis(500));
-        cluster.health(joiner) == 200
-    });
+    cluster.wait_unsealed(joiner);
     stop.store(true, Ordering::Relaxed);
     for stranger in strangers {
         stranger.join().unwrap();
     }
-    assert!(joined, "{}", cluster.seal_status(joiner));
     cluster.assert_no_panics();
 }
 

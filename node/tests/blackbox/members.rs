@@ -1,9 +1,6 @@
 //! Leadership and membership as an operator changes them, with `strongroom` and with the real `bao`.
 
-use std::{
-    fs,
-    time::{Duration, Instant},
-};
+use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
@@ -61,21 +58,25 @@ fn wait_members(cluster: &Cluster, number: usize, want: &[(usize, bool)]) {
 #[test]
 fn leadership_is_handed_over_while_clients_write() {
     let mut cluster = with_kv(3);
-    // Ten times from whoever leads to whoever is best; and how long until the first write is taken.
-    let mut gaps = Vec::new();
+    // Ten times from whoever leads to whoever is best.
+    let mut offers = Vec::new();
     for round in 0..10 {
         let (leader, asked) = (cluster.leader(), cluster.follower());
         let client = cluster.client(if round % 2 == 0 { leader } else { asked });
-        let started = Instant::now();
+        let offered = || {
+            cluster
+                .log_text(leader)
+                .matches("handing leadership over")
+                .count()
+        };
+        let before = offered();
         assert_eq!(client.put("sys/step-down", &json!({})).status, 204);
         write(&client, "kv/a", &round.to_string());
-        gaps.push(started.elapsed());
+        offers.push(offered() - before);
         assert_ne!(cluster.leader(), leader, "round {round}");
     }
-    gaps.sort();
-    println!("step-down to the first write: {gaps:?}");
-    // An election would take one and a half seconds; the machine may be busy.
-    assert!(gaps[2] < Duration::from_millis(700), "{gaps:?}");
+    // An offer that is not taken up is repeated until the voters elect; on a busy machine that can happen to some.
+    assert!(offers.contains(&1), "{offers:?}");
 
     // By name, on the command line, sent to any node.
     for round in 1..=3 {

@@ -32,13 +32,13 @@ fn are_valid(cluster: &Cluster, node: usize, shares: &[String]) -> bool {
     let mut last = 0;
     for share in &shares[..2] {
         let body = json!({ "key": share, "nonce": begun["nonce"] });
-        last = client.put("sys/generate-root/update", &body).status;
+        // After wrong shares, none are accepted for a second.
+        last = machine::wait_for("a share to be accepted", Duration::from_secs(60), || {
+            Some(client.put("sys/generate-root/update", &body).status)
+                .filter(|status| *status != 429)
+        });
     }
     let _ = client.delete("sys/generate-root/attempt").expect(204);
-    if last != 200 {
-        // None are tried for a second.
-        thread::sleep(Duration::from_millis(1050));
-    }
     last == 200
 }
 

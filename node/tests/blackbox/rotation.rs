@@ -75,7 +75,7 @@ fn the_barrier_key_is_replaced_under_load_and_old_ones_are_forgotten() {
     for node in 1..=3 {
         assert_eq!(term(&cluster.client(node)), 2);
     }
-    std::thread::sleep(Duration::from_secs(1));
+    running.wait_writes(30);
     let history = running.stop().history;
     assert!(history.counts.writes > 20, "{:?}", history.counts);
     assert_eq!(

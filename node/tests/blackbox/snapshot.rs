@@ -288,6 +288,11 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
     cluster::write(&cluster.client(1), "kv/marker", "after");
     let leader = cluster.leader();
     let follower = cluster.follower();
+    let applied = |node| {
+        let status = cluster.anonymous(node).get("sys/leader").expect(200).json();
+        status["raft_applied_index"].as_u64().unwrap()
+    };
+    let before = applied(leader);
     let restoring = restore_beside(&cluster, follower, &file);
     wait_for("the restore to begin", PATIENCE, || {
         cluster
@@ -295,7 +300,9 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
             .contains("staging the rows of the snapshot")
             .then_some(())
     });
-    std::thread::sleep(Duration::from_millis(50));
+    wait_for("the first chunks to be staged", PATIENCE, || {
+        (applied(follower) >= before + 3).then_some(())
+    });
     cluster.kill9(leader);
     let outcome = restoring.join().unwrap();
     let next = cluster.leader();
@@ -535,8 +542,19 @@ fn snapshots_are_taken_on_a_schedule_and_old_ones_go() {
     );
     assert_eq!(client.delete(path).status, 204);
     assert_eq!(client.get(path).status, 404);
-    std::thread::sleep(Duration::from_secs(3));
-    let left = files();
+    // Schedules run one after the other: the snapshots of another one show that this one has had its turns.
+    let other_path = "sys/storage/raft/snapshot-auto/config/other";
+    let other_dir = cluster.dir().join("other");
+    fs::create_dir(&other_dir).unwrap();
+    let other = json!({"storage_type": "local", "interval": "1s", "retain": 100, "path_prefix": text(&other_dir)});
+    assert_eq!(client.put(other_path, &other).status, 204);
+    let [left, later] = [1, 3].map(|count| {
+        wait_for("snapshots of the other schedule", PATIENCE, || {
+            (fs::read_dir(&other_dir).unwrap().count() >= count).then(files)
+        })
+    });
+    assert_eq!(client.delete(other_path).status, 204);
+    assert_eq!(left, later, "the deleted schedule still runs");
     assert!((1..=2).contains(&left.len()), "{left:?}");
     let newest = left.last().unwrap();
     cluster::write(&cluster.client(1), "kv/a", "after");

@@ -1,12 +1,13 @@
 //! A node that was away while the log was purged, and one whose disk is empty, catch up by snapshot and serve reads; a
 //! node starts again on a purged log.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::json;
 use strongroom_jepsen_tests::{
     Cluster,
     cluster::{read, write},
+    machine::wait_for,
 };
 
 use crate::{
@@ -41,15 +42,15 @@ fn write_all(cluster: &Cluster, node: usize, prefix: &str) {
 /// Waits until these nodes have purged their logs up to `index`; the leader keeps for some seconds what a member that was
 /// there just now still needs.
 fn wait_purged(cluster: &Cluster, nodes: &[usize], index: f64) {
-    let deadline = Instant::now() + Duration::from_secs(30);
     let purged = |node: &usize| {
         let page = prometheus(&cluster.client(*node));
         figure(&page, "strongroom_log_purged_index")
     };
-    while nodes.iter().any(|node| purged(node) < index) {
-        assert!(Instant::now() < deadline, "not purged up to {index}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_for(
+        &format!("a purge up to {index}"),
+        Duration::from_secs(30),
+        || nodes.iter().all(|node| purged(node) >= index).then_some(()),
+    );
 }
 
 #[test]

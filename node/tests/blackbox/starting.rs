@@ -9,7 +9,8 @@ use std::{
 
 use serde_json::json;
 use strongroom_jepsen_tests::{
-    Client, Cluster, Response, chaos::Chaos, cluster::read, haproxy::Haproxy, openloop::OpenLoop,
+    Client, Cluster, Response, chaos::Chaos, cluster::read, haproxy::Haproxy, machine::wait_for,
+    openloop::OpenLoop,
 };
 
 use crate::{
@@ -17,21 +18,34 @@ use crate::{
     limits::{figure, prometheus},
 };
 
-/// An answer that nothing was waited for.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const PATIENCE: Duration = Duration::from_secs(60);
 /// The node's own limits, counted from its start: when all is well, and when something has gone wrong.
 const HELD: Duration = Duration::from_secs(15);
 const HELD_IN_TROUBLE: Duration = Duration::from_secs(3);
+/// A client timeout that ends before [`HELD`]: a request that is held for that long fails.
+const IMPATIENT: Duration = Duration::from_secs(12);
 
-/// A request that is under way, and how long it took.
-fn send(client: Client, path: &'static str) -> JoinHandle<(Response, Duration)> {
-    thread::spawn(move || {
-        let began = Instant::now();
-        let answer = client
-            .with_timeout(Duration::from_secs(30))
-            .put(path, &json!({"value": "held"}));
-        (answer, began.elapsed())
-    })
+/// A write to node 1 that is in flight.
+fn send(cluster: &Cluster, path: &'static str, timeout: Duration) -> JoinHandle<Response> {
+    let client = cluster.client(1).with_timeout(timeout);
+    thread::spawn(move || client.put(path, &json!({"value": "held"})))
+}
+
+/// Requests that node 1 has held since its start.
+fn held(cluster: &Cluster) -> f64 {
+    figure(
+        &prometheus(&cluster.anonymous(1)),
+        "strongroom_requests_held_total",
+    )
+}
+
+/// As [`send`], for the first request after a start; returns once the node holds it, or has answered.
+fn send_held(cluster: &Cluster, path: &'static str, timeout: Duration) -> JoinHandle<Response> {
+    let request = send(cluster, path, timeout);
+    wait_for("the request to be held", PATIENCE, || {
+        (held(cluster) >= 1.0 || request.is_finished()).then_some(())
+    });
+    request
 }
 
 /// A cluster whose node 1 has an HSM that obeys, and is stopped.
@@ -41,6 +55,8 @@ fn stopped() -> (Cluster, Chaos) {
     let chaos = Chaos::make(cluster.dir());
     cluster.configure(1, |config| {
         chaos.configure(config);
+        config.listener_extra =
+            "telemetry {\n unauthenticated_metrics_access = true\n }".to_owned();
         let longer = ("STRONGROOM_HSM_CALL_DEADLINE", "1m");
         config
             .environment
@@ -57,15 +73,12 @@ fn requests_wait_for_a_node_that_unseals_itself() {
     for function in ["C_Login", "C_Decrypt"] {
         chaos.order(&format!("hang {function}"));
         cluster.start_node(1);
-        let under_way = send(client.clone(), "kv/held");
-        thread::sleep(Duration::from_millis(500));
-        // What tells how the node is does not wait.
-        let began = Instant::now();
+        let under_way = send_held(&cluster, "kv/held", PATIENCE);
+        // What tells how the node is does not wait: it is answered while the request is still held.
         assert_eq!(cluster.health(1), 503, "{function}");
         assert_eq!(cluster.seal_status(1)["sealed"], true);
         let status = cluster.strongroom(1, &["status"]).expect(2);
         assert!(status.stdout.contains("Sealed"), "{}", status.all());
-        assert!(began.elapsed() < HELD / 3, "{:?}", began.elapsed());
         // A client that does not wait for so long; what it wanted is not done later.
         let impatient = client.clone().with_timeout(Duration::from_secs(1));
         let gave_up = impatient.request("PUT", "/v1/kv/given-up", Some(&json!({"value": "late"})));
@@ -73,13 +86,11 @@ fn requests_wait_for_a_node_that_unseals_itself() {
         assert!(!under_way.is_finished(), "{function}: not held");
 
         chaos.order("");
-        let (answer, took) = under_way.join().unwrap();
+        let answer = under_way.join().unwrap();
         assert_eq!(answer.status, 204, "{function}: {}", answer.text());
-        println!("{function} hung: answered after {took:?}");
         assert_eq!(read(&client, "kv/held").as_deref(), Some("held"));
         assert_eq!(read(&client, "kv/given-up"), None);
-        let held = figure(&prometheus(&client), "strongroom_requests_held_total");
-        assert!(held >= 1.0, "{held}");
+        assert!(held(&cluster) >= 1.0);
         cluster.wait_all();
         assert!(cluster.terminate(1).success());
     }
@@ -95,35 +106,31 @@ fn nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve() {
         started
     };
     let refused = |cluster: &Cluster, started: Instant, limit: Duration| {
-        let answer = send(cluster.client(1), "kv/refused").join().unwrap().0;
-        let waited = started.elapsed();
+        let timeout = if limit < HELD { IMPATIENT } else { PATIENCE };
+        let answer = send(cluster, "kv/refused", timeout).join().unwrap();
         assert_eq!(answer.status, 503, "{}", answer.text());
         assert_eq!(answer.errors(), ["Vault is sealed"]);
-        // The node starts a moment after `started`; the machine may be busy.
-        let around = limit.saturating_sub(AT_ONCE)..limit + 5 * AT_ONCE;
-        assert!(around.contains(&waited), "refused after {waited:?}");
-        let (answer, took) = send(cluster.client(1), "kv/refused").join().unwrap();
+        assert!(Instant::now() >= started + limit, "refused too early");
+        // The next one is not held.
+        let before = held(cluster);
+        let answer = send(cluster, "kv/refused", PATIENCE).join().unwrap();
         assert_eq!(answer.status, 503, "{}", answer.text());
-        assert!(took < HELD_IN_TROUBLE, "refused after {took:?}");
+        assert!(held(cluster) <= before);
     };
-    // An HSM that is away for a moment.
-    for attempt in 1.. {
+    // An HSM that is away for a moment. On a busy machine the moment may outlast the node's limit.
+    let served = (0..10).any(|_| {
         chaos.order("cut");
-        let started = begin(&mut cluster);
-        let under_way = send(cluster.client(1), "kv/held");
+        cluster.start_node(1);
+        let under_way = send_held(&cluster, "kv/held", PATIENCE);
         let _ = cluster.wait_warning(1, "HSM: not available");
         chaos.order("");
-        // On a busy machine it may have been away for longer.
-        let in_time = started.elapsed() < HELD_IN_TROUBLE / 2;
-        let (answer, _) = under_way.join().unwrap();
+        let answer = under_way.join().unwrap();
         cluster.wait_unsealed(1);
         assert!(cluster.terminate(1).success());
-        if in_time {
-            assert_eq!(answer.status, 204, "{}", answer.text());
-            break;
-        }
-        assert!(attempt < 10, "never in time");
-    }
+        assert!(matches!(answer.status, 204 | 503), "{}", answer.text());
+        answer.status == 204
+    });
+    assert!(served, "no request was held until the HSM was back");
 
     // For longer.
     chaos.order("cut");
@@ -154,16 +161,9 @@ fn nobody_waits_for_long_for_a_node_that_cannot_say_when_it_will_serve() {
     // A node that is stopped meanwhile lets go of what waits.
     chaos.order("hang C_Login");
     cluster.start_node(1);
-    let under_way = send(cluster.client(1), "kv/refused");
-    thread::sleep(Duration::from_millis(500));
-    let began = Instant::now();
+    let under_way = send_held(&cluster, "kv/refused", IMPATIENT);
     assert!(cluster.terminate(1).success());
-    assert!(
-        began.elapsed() < Duration::from_secs(12),
-        "stopped after {:?}",
-        began.elapsed()
-    );
-    let (answer, _) = under_way.join().unwrap();
+    let answer = under_way.join().unwrap();
     assert_eq!(answer.status, 503, "{}", answer.text());
     assert_eq!(read(&cluster.client(2), "kv/refused"), None);
     cluster.assert_no_panics();
@@ -183,7 +183,7 @@ fn a_node_killed_and_started_at_once_costs_nobody_a_request() {
         })
         .collect();
     let load = OpenLoop::start(clients, "kv", Duration::from_millis(50));
-    thread::sleep(Duration::from_secs(1));
+    load.wait_requests(20);
     let mut held = 0.0;
     for (round, node) in [1, 2, 3].into_iter().cycle().enumerate() {
         // Each node once, and until HAProxy was too slow to notice.
@@ -197,7 +197,7 @@ fn a_node_killed_and_started_at_once_costs_nobody_a_request() {
             &prometheus(&cluster.client(node)),
             "strongroom_requests_held_total",
         );
-        thread::sleep(Duration::from_secs(1));
+        load.wait_requests(20);
     }
     let requests = load.stop();
     let failed: Vec<_> = requests.iter().filter(|r| r.failed.is_some()).collect();

@@ -18,10 +18,11 @@ use strongroom_jepsen_tests::{
     cluster::{read, write},
     haproxy::Haproxy,
     logs::{HSM_AWAY, NODES_AWAY, STARTING},
+    machine::wait_for,
     stranger::Knock,
 };
 
-use crate::BINARY;
+use crate::{BINARY, limits::prometheus};
 
 #[test]
 fn only_nodes_come_in_at_the_cluster_port() {
@@ -201,11 +202,21 @@ fn endless_bodies_keep_nobody_out() {
             hold_bodies(cluster.api_socket(1), Arc::clone(&tls), 256, &uri).await;
         }
     });
+    wait_for(
+        "unauthenticated requests to be rejected",
+        Duration::from_secs(60),
+        || {
+            let page = prometheus(&cluster.client(1));
+            let mut rejected = page
+                .lines()
+                .filter(|line| line.starts_with("strongroom_refused_total{why=\"strangers"));
+            rejected.any(|line| !line.ends_with(" 0")).then_some(())
+        },
+    );
     for number in 0..20 {
         write(&cluster.client(1), "kv/a", &number.to_string());
         assert_eq!(read(&cluster.client(1), "kv/a"), Some(number.to_string()));
         assert_eq!(cluster.health(1), 200);
-        std::thread::sleep(Duration::from_millis(50));
     }
     runtime.shutdown_background();
     cluster.assert_no_panics();

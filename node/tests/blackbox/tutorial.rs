@@ -101,8 +101,11 @@ fn recovery_shares_replace_a_lost_root_token() {
         "{}",
         refused.all()
     );
-    std::thread::sleep(Duration::from_millis(1100));
-    assert_eq!(cell(&root(&[&nonce, &shares[0]]).ok(), "Progress"), "1/2");
+    // After wrong shares, none are accepted for a second.
+    let given = machine::wait_for("a share to be accepted", Duration::from_secs(60), || {
+        Some(root(&[&nonce, &shares[0]])).filter(|given| !given.stderr.contains("a moment ago"))
+    });
+    assert_eq!(cell(&given.ok(), "Progress"), "1/2");
     let client = cluster.anonymous(open).with_token(&made[0]);
     let _ = client.put("sys/step-down", &json!({})).expect(204);
     let lost = root(&[&nonce, &shares[1]]).expect(1);
