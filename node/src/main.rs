@@ -15,6 +15,7 @@ mod clock;
 mod config;
 mod discovery;
 mod errors;
+mod format0;
 mod inspect;
 mod server;
 mod snapshot;

@@ -22,14 +22,14 @@ use crate::{
 
 /// Which configuration to read.
 #[derive(Args)]
-struct Files {
+pub(super) struct Files {
     /// A configuration file, or a directory of which all .hcl and .json files are read; can be given several times.
     #[arg(long, value_name = "PATH")]
     config: Vec<PathBuf>,
 }
 
 impl Files {
-    fn paths(&self) -> Result<&[PathBuf], Failure> {
+    pub(super) fn paths(&self) -> Result<&[PathBuf], Failure> {
         if self.config.is_empty() {
             return Err(Failure::Local(
                 "Must specify at least one config path using -config".to_owned(),
@@ -39,7 +39,7 @@ impl Files {
     }
 }
 
-fn refused(error: &ConfigError) -> Failure {
+pub(super) fn refused(error: &ConfigError) -> Failure {
     let count = error.problems.len();
     let noun = if count == 1 { "mistake" } else { "mistakes" };
     Failure::Local(format!("{error}\n{count} {noun} in the configuration"))
@@ -117,6 +117,8 @@ impl Run for Server {
         for warning in &warnings {
             tracing::warn!("{warning}");
         }
+        strongroom_raft::format0::refuse(&config.storage.path)
+            .map_err(|error| Failure::Local(error.to_string()))?;
         config.storage.keep_node_id().map_err(|error| {
             let path = config.storage.path.display();
             Failure::Local(format!("keeping the node's name in {path} failed: {error}"))

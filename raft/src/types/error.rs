@@ -47,6 +47,16 @@ pub enum OpenError {
         /// The layout number found.
         format: u32,
     },
+    /// Written by a build that kept its log in RocksDB; see [`crate::format0`].
+    #[error(
+        "the data directory `{0}` has format 0, which this version must convert first; nothing was changed. Stop all nodes of the \
+         cluster and run `strongroom operator convert -config=CONFIG -from={0} -to=NEW-DIRECTORY`; see docs/upgrades.md",
+        path.display()
+    )]
+    Format0 {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// Written by a version that keeps more kinds of rows.
     #[error(
         "`{}` was last used by a newer version of strongroom ({why}): start that version again, or one that is newer \

@@ -9,7 +9,7 @@
 //! - A restore replaces the whole key space at once: two families of keys, a count of restores that says which one is
 //!   live. A read that a restore has overtaken is done again, so that it sees the old data or the new, never a mix.
 
-mod apply;
+pub(super) mod apply;
 mod checkpoint;
 mod commit;
 mod generation;
@@ -45,13 +45,13 @@ use self::{
     generation::{Generation, generations, set_current},
     helpers::Helpers,
     rows::Look,
-    stored::{claim, damaged, flush, index_of, read_position},
+    stored::{claim, damaged, flush, index_of},
 };
 pub(crate) use self::{
     generation::{current_generation, generation_dir},
     machine::{Core, Machine},
     snapshot::{SnapshotDir, Snapshots},
-    stored::{Position, live_family, split_value},
+    stored::{Position, live_family, read_position, read_staging, split_value},
 };
 use crate::{
     disk::{

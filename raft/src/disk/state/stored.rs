@@ -73,7 +73,7 @@ pub(crate) fn live_family(db: &DB) -> io::Result<&'static str> {
     Ok(keys::live(read_restored(db)?.0))
 }
 
-pub(super) fn read_staging(db: &DB) -> io::Result<Option<Staging>> {
+pub(crate) fn read_staging(db: &DB) -> io::Result<Option<Staging>> {
     let stored = db
         .get_pinned_cf(cf(db, CF_META)?, META_STAGING)
         .map_err(io::Error::other)?;
@@ -82,7 +82,7 @@ pub(super) fn read_staging(db: &DB) -> io::Result<Option<Staging>> {
         .transpose()
 }
 
-pub(super) fn read_position(db: &DB) -> io::Result<Position> {
+pub(crate) fn read_position(db: &DB) -> io::Result<Position> {
     let meta = cf(db, CF_META)?;
     let read = |key: &[u8]| db.get_cf(meta, key).map_err(io::Error::other);
     let mut position = Position::default();
