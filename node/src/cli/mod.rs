@@ -61,8 +61,8 @@ use self::{
 };
 use crate::{config::Environment, server::process::hsm_helper};
 
-/// Name and version, as `strongroom version` prints it.
-pub(crate) const VERSION_LINE: &str = concat!("Strongroom v", env!("CARGO_PKG_VERSION"));
+/// Name, version and commit, as `strongroom version` prints it.
+pub(crate) const VERSION_LINE: &str = env!("STRONGROOM_VERSION_LINE");
 
 /// Longest token, password or share taken from standard input, bytes.
 const MAX_SECRET: u64 = 64 << 10;
