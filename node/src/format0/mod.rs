@@ -8,7 +8,6 @@
 //! - The target appears whole, by one rename, or not at all.
 //! - A converted directory keeps the cluster id and gets a new CA, so nodes with the old data cannot connect to it.
 
-pub(crate) mod detect;
 mod records;
 mod source;
 mod workspace;

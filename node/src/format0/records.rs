@@ -19,10 +19,11 @@ use strongroom_seal::{
 };
 use tokio::runtime::Runtime;
 
-use super::{Error, detect::is_format0, source::Source};
+use super::{Error, source::Source};
 use crate::{
     errors::chain,
     server::{
+        cluster::format0::is_format0,
         keys::{
             bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_CONFIG, SealBundle},
             wire::{BarrierPort, SealWrapPort},

@@ -134,7 +134,7 @@ impl Candidate {
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(chain(&error)))?;
-        crate::format0::detect::refuse(&self.file, &self.whole.meta, merged).await?;
+        super::format0::refuse(&self.file, &self.whole.meta, merged).await?;
         // A backup is needed most when a seal is lost. The leader adds what is missing when it can.
         hsm.wrap_core_by_any(KEYRING, &encrypted)
             .await

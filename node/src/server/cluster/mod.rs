@@ -1,6 +1,7 @@
 //! Into a cluster and out of it: created anew or from a snapshot, joined, left.
 
 pub(crate) mod candidate;
+pub(crate) mod format0;
 pub(crate) mod gate;
 pub(crate) mod init;
 pub(crate) mod join;

@@ -21,7 +21,7 @@ use crate::{
 const SOFTWARE: &str = "0.1.0";
 
 /// Whether the snapshot in `file` has format 0. `barrier` has its keys. Blocks.
-pub(super) fn is_format0(
+pub(crate) fn is_format0(
     mut file: &File,
     meta: &Meta,
     barrier: &BarrierPort,
