@@ -1,26 +1,52 @@
 //! Data directories of earlier versions, kept so that every later version can be shown to open them.
 //!
 //! An archive (`.tar.gz`) holds the data directory of a single node as `kill -9` left it, the token of its HSM, and
-//! `fixture.json`: the root token, the recovery keys, and every value that was acknowledged. Nothing in it protects
-//! anything.
+//! `fixture.json`: the root token, the recovery keys, and every value that was acknowledged. That of a release also holds
+//! every kind of record (see `node/tests/estate`) and a snapshot of the same data. Nothing in it protects anything.
 
-use std::{collections::BTreeMap, fs, path::Path, process::Command};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use serde_json::{Value, json};
 
 use crate::{
+    cli,
     cluster::{Cluster, Options, write},
-    machine::program,
+    hsm::{PIN, TOKEN_LABEL},
+    machine::{in_repository, program, softhsm_module, wait_for},
 };
+
+/// In an archive: what the clients of the estate hold.
+const ESTATE: &str = "estate.json";
+/// In an archive: the snapshot.
+const SNAPSHOT: &str = "cluster.snap";
 
 /// Makes `archive` with the server `binary`.
 ///
 /// # Panics
-/// If anything goes wrong.
+/// If `archive` exists, or anything goes wrong.
 pub fn make(binary: &Path, archive: &Path) {
-    let mut cluster = Cluster::prepare(&options(binary));
+    assert!(
+        !archive.exists(),
+        "{} exists, and a fixture is never replaced",
+        archive.display()
+    );
+    let mut cluster = prepare(binary);
+    let dir = unpacked(&cluster);
+    // The first part of the log ends up behind a Raft snapshot.
+    let eager = "trailing_logs = 1\n  snapshot_threshold = 16\n  snapshot_interval = \"100ms\"";
+    cluster.configure(1, |config| eager.clone_into(&mut config.storage_extra));
     cluster.start_node(1);
-    let init = cluster.init();
+    let shares = json!({
+        "recovery_shares": 3, "recovery_threshold": 2, "break_glass_shares": 2, "break_glass_threshold": 2,
+    });
+    let initialized = cluster.anonymous(1).put("sys/init", &shares);
+    let init = cluster.keep_init(&initialized.expect(200).json());
     cluster.wait_all();
     cluster.mount_kv("plain", false);
     cluster.mount_kv("wrapped", true);
@@ -43,23 +69,41 @@ pub fn make(binary: &Path, archive: &Path) {
             }
         };
     put(&cluster, &mut values, 0..40);
+    wait_for("a Raft snapshot", Duration::from_secs(60), || {
+        let mut snapshots = fs::read_dir(cluster.data_dir(1).join("snapshots")).ok()?;
+        snapshots.next()?.ok()
+    });
     // In table files from here on.
     assert!(cluster.terminate(1).success());
+    cluster.configure(1, |config| config.storage_extra.clear());
     cluster.start_node(1);
     cluster.wait_all();
+    estate(&cluster, "fill");
     put(&cluster, &mut values, 40..50);
     let gone = "plain/folder/1";
     let _ = cluster.client(1).delete(gone).expect(204);
     values.remove(gone);
+    cluster.adopt_token_of(1);
     cluster.kill9(1);
 
-    let dir = cluster.dir().join("fixture");
-    fs::create_dir_all(&dir).expect("directory of the fixture");
-    fs::rename(cluster.data_dir(1), dir.join("data")).expect("data directory");
+    let mut copy = Command::new(program("cp", "coreutils"));
+    let copy = copy.arg("-R").arg(cluster.data_dir(1)).arg(&dir);
+    assert!(copy.status().expect("cp").success());
     let _ = cluster.golden().copy_to(&dir.join("hsm"));
+    // Only now, because saving a snapshot moves everything from the log into table files.
+    cluster.start_node(1);
+    cluster.wait_all();
+    let snapshot = cluster.client(1).get("sys/storage/raft/snapshot");
+    fs::write(dir.join(SNAPSHOT), snapshot.expect(200).body).expect(SNAPSHOT);
+
+    let level = cluster.client(1).get("sys/storage/raft/feature-level");
     let about = json!({
+        "version": cluster.seal_status(1)["version"],
+        // Null from a build that has no feature levels.
+        "feature_level": level.json()["data"]["active"],
         "root_token": init.root_token,
-        "recovery_keys": init.recovery_keys,
+        // The estate has replaced those of the initialization.
+        "recovery_keys": read_json(&dir.join(ESTATE))["recovery_keys"],
         "values": values,
         "deleted": [gone],
     });
@@ -79,11 +123,13 @@ pub fn make(binary: &Path, archive: &Path) {
         "--mtime=@0",
         "-czf",
     ]);
-    let pack = pack
-        .arg(archive)
-        .arg("-C")
-        .arg(&dir)
-        .args(["data", "hsm", "fixture.json"]);
+    let pack = pack.arg(archive).arg("-C").arg(&dir).args([
+        "data",
+        "hsm",
+        "fixture.json",
+        ESTATE,
+        SNAPSHOT,
+    ]);
     assert!(pack.status().expect("tar").success());
 }
 
@@ -94,15 +140,7 @@ pub fn make(binary: &Path, archive: &Path) {
 /// If it does not come up.
 #[must_use]
 pub fn start(binary: &Path, archive: &Path) -> (Cluster, Value) {
-    let mut cluster = Cluster::prepare(&options(binary));
-    let dir = cluster.dir().join("fixture");
-    fs::create_dir_all(&dir).expect("directory of the fixture");
-    let mut unpack = Command::new(program("tar", "tar"));
-    let unpack = unpack.arg("-xzf").arg(archive).arg("-C").arg(&dir);
-    assert!(unpack.status().expect("tar").success());
-    cluster.take_over(1, &dir.join("data"), &dir.join("hsm"));
-    let about = fs::read(dir.join("fixture.json")).expect("fixture.json");
-    let about: Value = serde_json::from_slice(&about).expect("fixture.json");
+    let (mut cluster, about) = unpack(binary, archive);
     let _ = cluster.keep_init(&about);
     cluster.start_node(1);
     cluster.wait_unsealed(1);
@@ -110,10 +148,101 @@ pub fn start(binary: &Path, archive: &Path) -> (Cluster, Value) {
     (cluster, about)
 }
 
-fn options(binary: &Path) -> Options {
-    Options {
+/// A newly initialized cluster of one node that has the token of `archive` and none of its data. With what the archive says
+/// about itself; [`restore`] brings in its snapshot.
+///
+/// # Panics
+/// If it does not come up.
+#[must_use]
+pub fn start_empty(binary: &Path, archive: &Path) -> (Cluster, Value) {
+    let (mut cluster, about) = unpack(binary, archive);
+    cluster.wipe(1);
+    cluster.bring_up();
+    (cluster, about)
+}
+
+/// Restores the archive's snapshot into a cluster of [`start_empty`], whose root token is the archive's afterwards.
+///
+/// # Panics
+/// If the snapshot is refused.
+pub fn restore(cluster: &mut Cluster, about: &Value) {
+    let file = unpacked(cluster).join(SNAPSHOT).display().to_string();
+    let words = ["operator", "raft", "snapshot", "restore", "-force", &file];
+    let _ = cluster.strongroom(1, &words).ok();
+    let _ = cluster.keep_init(about);
+    cluster.wait_all();
+}
+
+/// Checks every kind of record in a cluster that has the data of a release's archive.
+///
+/// # Panics
+/// If a check fails.
+pub fn check_estate(cluster: &Cluster) {
+    estate(cluster, "check");
+}
+
+fn estate(cluster: &Cluster, action: &str) {
+    let mut command = cli::clean(&program("python3", "python3"));
+    command
+        .arg("-B")
+        .arg(in_repository("node/tests/estate"))
+        .arg(action)
+        .arg(unpacked(cluster).join(ESTATE))
+        .env("VAULT_ADDR", cluster.url(1))
+        .env("VAULT_CACERT", &cluster.tls().ca_file)
+        .env("VAULT_TOKEN", cluster.root_token().expect("a root token"))
+        .env("ESTATE_RECOVERY_KEYS", cluster.recovery_keys().join(","))
+        .env("ESTATE_HSM_TOKEN", TOKEN_LABEL)
+        .env("ESTATE_HSM_PIN", PIN);
+    let status = command.status().expect("python3");
+    assert!(status.success(), "estate {action} has failed");
+}
+
+/// One node that may generate seal keys and use managed keys.
+fn prepare(binary: &Path) -> Cluster {
+    let mut cluster = Cluster::prepare(&Options {
         binary: binary.to_owned(),
         nodes: 1,
         key_made_before: true,
+    });
+    let module = softhsm_module().display().to_string();
+    cluster.configure(1, |config| {
+        config.generate_key = true;
+        config.extra =
+            format!("kms_library \"pkcs11\" {{\n  name = \"hsm\"\n  library = \"{module}\"\n}}");
+    });
+    fs::create_dir_all(unpacked(&cluster)).expect("directory of the fixture");
+    cluster
+}
+
+fn unpack(binary: &Path, archive: &Path) -> (Cluster, Value) {
+    let mut cluster = prepare(binary);
+    let dir = unpacked(&cluster);
+    let mut unpack = Command::new(program("tar", "tar"));
+    let unpack = unpack.arg("-xzf").arg(archive).arg("-C").arg(&dir);
+    assert!(unpack.status().expect("tar").success());
+    cluster.take_over(1, &dir.join("data"), &dir.join("hsm"));
+    (cluster, read_json(&dir.join("fixture.json")))
+}
+
+/// Where the archive's files are.
+fn unpacked(cluster: &Cluster) -> PathBuf {
+    cluster.dir().join("fixture")
+}
+
+fn read_json(path: &Path) -> Value {
+    let text = fs::read(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    serde_json::from_slice(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "a fixture is never replaced")]
+    fn an_existing_fixture_is_refused() {
+        let archive = tempfile::NamedTempFile::new().unwrap();
+        make(Path::new("strongroom"), archive.path());
     }
 }

@@ -1,20 +1,20 @@
-//! Keeps a data directory of this version for later ones to open: `make_fixture [ARCHIVE.tar.gz]`. Without a name it is that of the
-//! builds before the first release. The server is `strongroom` beside this program, or `$STRONGROOM_TEST_BIN`. See
-//! `node/tests/fixtures/README.md`.
-#![allow(
-    clippy::expect_used,
-    reason = "a fixture that cannot be made must fail loudly"
-)]
+//! Keeps the data of a release for later ones to open: `make_fixture [ARCHIVE.tar.gz]`. The default is this version's name in
+//! `node/tests/fixtures`, whose README says more. An archive that exists is refused. The server is `strongroom` beside this
+//! program, or `$STRONGROOM_TEST_BIN`.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, process::ExitCode};
 
 use strongroom_jepsen_tests::{fixture, machine, run};
 
-fn main() {
+fn main() -> ExitCode {
+    let name = concat!(env!("CARGO_PKG_VERSION"), ".tar.gz");
     let archive = std::env::args_os().nth(1).map_or_else(
-        || machine::in_repository("node/tests/fixtures").join("unreleased.tar.gz"),
+        || machine::in_repository("node/tests/fixtures").join(name),
         PathBuf::from,
     );
-    fixture::make(&run::server(), &archive);
-    println!("made {}", archive.display());
+    run::guarded(|| {
+        fixture::make(&run::server(), &archive);
+        println!("made {}", archive.display());
+        ExitCode::SUCCESS
+    })
 }
