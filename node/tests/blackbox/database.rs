@@ -8,9 +8,9 @@ use strongroom_jepsen_tests::{Client, Cluster, machine::wait_for};
 
 use crate::BINARY;
 
-/// The user is there, and its maker waits: that is when the leader dies.
-const CREATE: &str =
-    r#"CREATE ROLE "{{name}}" LOGIN PASSWORD '{{password}}'; COMMIT; SELECT pg_sleep(3)"#;
+/// The first user is committed, and then its request hangs: that is when the leader dies.
+const CREATE: &str = r#"CREATE ROLE "{{name}}" LOGIN PASSWORD '{{password}}'; COMMIT;
+    SELECT pg_sleep(3600) WHERE (SELECT count(*) FROM pg_roles WHERE rolcanlogin AND rolname <> 'postgres') = 1"#;
 /// Longer than it is believed that what was announced will be given out.
 const FORGOTTEN: Duration = Duration::from_secs(100);
 

@@ -5,7 +5,7 @@ from urllib.parse import quote
 
 import pytest
 from jwcrypto import jwk, jwt
-from servers import free_port, slapd, stand_in
+from servers import free_port, slapd, stand_in, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -66,7 +66,13 @@ def test_a_program_that_wants_a_recent_login(browser, provider):
     client = provider.read("identity/oidc/client/console")
     token = provider.ask("POST", "auth/colleagues/login/ada", {"password": "lovelace"})["auth"]["client_token"]
     browser.log_in(token)
-    time.sleep(2)
+
+    def age():
+        data = provider.ask("POST", "auth/token/lookup", {"token": token})["data"]
+        return data["creation_ttl"] - data["ttl"]
+
+    # Both this age and the provider's are rounded to seconds.
+    wait_for(lambda: age() >= 3)
     asked = f"client_id={client['client_id']}&redirect_uri={client['redirect_uris'][0]}&scope=openid&response_type=code&state=s&max_age=1"
     assert "wants a recent login" in browser.go(f"/ui/vault/identity/oidc/provider/people/authorize?{asked}").text
 
