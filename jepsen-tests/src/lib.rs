@@ -38,6 +38,7 @@ pub mod run;
 pub mod stranger;
 pub mod suite;
 pub mod tls;
+pub mod upgrade;
 pub mod verdict;
 pub mod wgl;
 pub mod workload;

@@ -103,7 +103,7 @@ pub fn conclude(
     verdict
 }
 
-fn keep(name: &str, ops: &[history::Op]) -> PathBuf {
+pub(crate) fn keep(name: &str, ops: &[history::Op]) -> PathBuf {
     let dir = match std::env::var_os("STRONGROOM_TEST_HISTORIES") {
         Some(dir) if !dir.is_empty() => PathBuf::from(dir),
         _ => std::env::temp_dir().join("strongroom-histories"),

@@ -1,0 +1,227 @@
+//! The nodes of an upgrade behind HAProxy, and what an operator or an orchestrator does to them.
+
+use std::{
+    collections::BTreeMap,
+    fmt, fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use serde_json::json;
+
+use super::caller::{Caller, Tally};
+use crate::{
+    client::Client,
+    cluster::{Cluster, Options},
+    haproxy::Haproxy,
+    machine::wait_for,
+};
+
+/// For anything that the cluster does by itself. The longest is the removal of a dead server, after a minute.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
+/// Machines that HAProxy knows. The first three form the cluster; the others replace them under new names.
+pub(super) const MACHINES: usize = 6;
+/// The log is cut so short that a node with an empty disk can catch up only by a Raft snapshot.
+const STORAGE: &str = "trailing_logs = 1\n  snapshot_threshold = 64\n  snapshot_interval = \"1s\"";
+
+/// One of the two binaries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Build {
+    Old,
+    New,
+}
+
+impl Build {
+    pub(super) fn other(self) -> Self {
+        match self {
+            Self::Old => Self::New,
+            Self::New => Self::Old,
+        }
+    }
+}
+
+impl fmt::Display for Build {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Old => "old",
+            Self::New => "new",
+        })
+    }
+}
+
+/// A cluster of two builds.
+#[derive(Debug)]
+pub(super) struct Fleet {
+    haproxy: Haproxy,
+    pub(super) cluster: Cluster,
+    pub(super) tally: Arc<Tally>,
+    old: PathBuf,
+    new: PathBuf,
+    /// The running members of the cluster.
+    members: BTreeMap<usize, Build>,
+}
+
+impl Fleet {
+    /// Three nodes of the old build, initialized by it.
+    pub(super) fn start(old: &Path, new: &Path) -> Self {
+        let mut cluster = Cluster::prepare(&Options {
+            binary: new.to_owned(),
+            nodes: MACHINES,
+            key_made_before: true,
+        });
+        for node in 1..=MACHINES {
+            cluster.configure(node, |config| STORAGE.clone_into(&mut config.storage_extra));
+            cluster.set_binary(node, Some(old));
+        }
+        (1..=3).for_each(|node| cluster.spawn(node));
+        (1..=3).for_each(|node| cluster.wait_listening(node));
+        cluster.init();
+        cluster.wait_all();
+        let fleet = Self {
+            haproxy: Haproxy::start(&cluster),
+            cluster,
+            tally: Arc::default(),
+            old: old.to_owned(),
+            new: new.to_owned(),
+            members: (1..=3).map(|node| (node, Build::Old)).collect(),
+        };
+        // Until its first check, HAProxy takes every server for healthy.
+        (4..=MACHINES).for_each(|node| fleet.wait_balanced(node, false));
+        fleet
+    }
+
+    pub(super) fn binary(&self, build: Build) -> &Path {
+        match build {
+            Build::Old => &self.old,
+            Build::New => &self.new,
+        }
+    }
+
+    pub(super) fn members(&self) -> Vec<usize> {
+        self.members.keys().copied().collect()
+    }
+
+    pub(super) fn build_of(&self, node: usize) -> Build {
+        self.members[&node]
+    }
+
+    pub(super) fn members_of(&self, build: Build) -> Vec<usize> {
+        let members = self.members().into_iter();
+        members.filter(|node| self.members[node] == build).collect()
+    }
+
+    /// A client of HAProxy with the root token, for the operator's requests. They are not part of the load.
+    pub(super) fn operator(&self) -> Client {
+        self.haproxy.client(&self.cluster)
+    }
+
+    pub(super) fn balanced_caller(&self) -> Caller {
+        let client = Client::new(self.haproxy.addr(), self.cluster.tls().client.clone());
+        self.caller("HAProxy", client)
+    }
+
+    /// A caller for each member.
+    pub(super) fn direct_callers(&self) -> Vec<Caller> {
+        let caller = |(node, build): (&usize, &Build)| {
+            let name = format!("node {node} ({build})");
+            self.caller(&name, self.cluster.anonymous(*node))
+        };
+        self.members.iter().map(caller).collect()
+    }
+
+    fn caller(&self, name: &str, client: Client) -> Caller {
+        let root_token = self.cluster.root_token().expect("an initialized cluster");
+        Caller::new(name, client, root_token, &self.tally)
+    }
+
+    /// SIGTERM.
+    pub(super) fn stop(&mut self, node: usize) {
+        self.members.remove(&node);
+        let status = self.cluster.terminate(node);
+        assert!(status.success(), "node {node} stopped with {status}");
+        self.wait_balanced(node, false);
+    }
+
+    /// SIGKILL.
+    pub(super) fn kill(&mut self, node: usize) {
+        self.members.remove(&node);
+        self.tally.during_kill(|| self.cluster.kill9(node));
+    }
+
+    /// Starts the process of a node that is not expected to become a member.
+    pub(super) fn spawn(&mut self, node: usize, build: Build) {
+        let binary = self.binary(build).to_owned();
+        self.cluster.set_binary(node, Some(&binary));
+        self.cluster.spawn(node);
+    }
+
+    /// Starts a node, and waits for nothing but status 200 of `sys/health`, as an orchestrator and its load balancer do.
+    pub(super) fn start_node(&mut self, node: usize, build: Build) {
+        self.spawn(node, build);
+        self.cluster.wait_listening(node);
+        let client = self.cluster.anonymous(node);
+        wait_for(&format!("node {node} to be healthy"), TIMEOUT, || {
+            assert!(self.cluster.runs(node), "node {node} has exited");
+            let health = client.request("GET", "/v1/sys/health?standbyok=true", None);
+            health.ok().filter(|response| response.status == 200)
+        });
+        self.wait_balanced(node, true);
+        self.members.insert(node, build);
+    }
+
+    /// Waits until HAProxy sends requests to `node`, or until it no longer does.
+    fn wait_balanced(&self, node: usize, is_up: bool) {
+        let what = format!("HAProxy to see node {node} go up or down");
+        wait_for(&what, TIMEOUT, || {
+            let log = fs::read_to_string(self.cluster.dir().join("haproxy.log")).ok()?;
+            let last = |state: &str| log.rfind(&format!("nodes/node-{node} is {state}"));
+            ((last("UP") >= last("DOWN")) == is_up).then_some(())
+        });
+    }
+
+    /// Waits until the running members are the only members, and all vote.
+    pub(super) fn wait_settled(&self) {
+        let members = self.members();
+        let expected = members.iter().map(|node| self.cluster.name(*node));
+        let expected: Vec<_> = expected.map(|name| (name, true)).collect();
+        wait_for(&format!("the voters to be {members:?}"), TIMEOUT, || {
+            let servers = self.cluster.servers(members[0]);
+            let mut found: Vec<_> = servers
+                .iter()
+                .map(|server| {
+                    (
+                        server["node_id"].as_str().unwrap_or(""),
+                        server["voter"] == true,
+                    )
+                })
+                .collect();
+            found.sort_unstable();
+            (found == expected).then_some(())
+        });
+    }
+
+    /// Makes `node` the leader. Autopilot would soon replace an old leader by a new one, unless a new one has handed
+    /// leadership to it; so that is the route taken.
+    pub(super) fn make_leader(&self, node: usize) {
+        let is_old = self.build_of(node) == Build::Old;
+        let via = self.members_of(Build::New).pop().filter(|_| is_old);
+        wait_for(&format!("node {node} to lead"), TIMEOUT, || {
+            let mut route = via.into_iter().chain([node]);
+            route.try_for_each(|next| self.hand_over(next))
+        });
+    }
+
+    fn hand_over(&self, node: usize) -> Option<()> {
+        if self.cluster.find_leader()? == node {
+            return Some(());
+        }
+        let body = json!({"to": self.cluster.name(node)});
+        (self.operator().put("sys/step-down", &body).status == 204).then_some(())
+    }
+
+    /// How often `node` has logged `text`.
+    pub(super) fn logged(&self, node: usize, text: &str) -> usize {
+        self.cluster.log_text(node).matches(text).count()
+    }
+}
