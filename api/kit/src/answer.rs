@@ -84,7 +84,10 @@ impl Answer {
     /// With the names of fields that were passed over. As in Vault an empty answer stays empty: programs look for its status.
     #[must_use]
     pub fn warn_of(mut self, unknown: &[String]) -> Self {
-        let is_empty = self.data.is_none() && self.grant.is_none() && self.warnings.is_empty();
+        let is_empty = self.data.is_none()
+            && self.grant.is_none()
+            && self.auth.is_none()
+            && self.warnings.is_empty();
         if !unknown.is_empty() && !is_empty {
             let names = unknown.join(" ");
             self.warnings.push(format!(

@@ -34,13 +34,21 @@ pub(super) fn fields(text: &str) -> Result<Map<String, Value>, ApiError> {
                 "the request body is neither a JSON object nor a form: field {position} {cause}"
             ))
         };
+        // The line break at the end of a file.
+        let name = value.map_or(name.trim_ascii_end(), |_| name);
+        if name.is_empty() && value.is_none() {
+            continue;
+        }
         let (Some(decoded), Some(text)) = (decode(name), decode(value.unwrap_or_default())) else {
             return Err(invalid("is not valid UTF-8"));
         };
-        if value.is_none() && !is_identifier(name) {
+        // Text of another kind shows at its beginning.
+        let is_first = position == 1;
+        if is_first && value.is_none() && !is_flag(name) {
             return Err(invalid("has no \"=\""));
         }
-        if !is_field_name(name) || decoded.trim_start().starts_with(['{', '[']) {
+        if !is_field_name(name) || (is_first && name.contains(['{', '}'])) || is_json_text(&decoded)
+        {
             return Err(invalid(
                 "has braces, quotes, control characters or surrounding white space in its name",
             ));
@@ -75,17 +83,28 @@ fn decode(text: &str) -> Option<String> {
         .map(Cow::into_owned)
 }
 
-/// What may stand without a value, as in `curl -d force`.
-fn is_identifier(name: &str) -> bool {
-    name.bytes()
-        .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'))
+/// What may stand without a value, as in `curl -d force`; not what a script prints for a variable that it failed to set.
+fn is_flag(name: &str) -> bool {
+    let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
+    let unset = ["null", "nil", "none", "undefined", "nan"];
+    name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.bytes().all(is_name)
+        && !unset.iter().any(|word| name.eq_ignore_ascii_case(word))
 }
 
 /// A form encoder escapes all of these characters, so only other kinds of text have them.
 fn is_field_name(encoded: &str) -> bool {
-    let is_foreign = |c: char| c.is_control() || matches!(c, '{' | '}' | '"' | '“' | '”');
+    let is_foreign = |c: char| c.is_control() || matches!(c, '"' | '“' | '”');
     encoded.trim() == encoded
         && !encoded.starts_with('\'')
         && !encoded.contains(is_foreign)
         && !encoded.contains(": ")
+}
+
+/// JSON that a client has encoded as the name of a field.
+fn is_json_text(decoded: &str) -> bool {
+    let is_prefix = |c: char| c.is_whitespace() || matches!(c, '\'' | '"' | '\u{feff}');
+    decoded
+        .trim_start_matches(is_prefix)
+        .starts_with(['{', '['])
 }

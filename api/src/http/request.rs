@@ -755,6 +755,12 @@ mod tests {
             "@hunter2.json",
             "hunter2.json",
             "true",
+            "123",
+            "undefined",
+            "None\n",
+            "-",
+            "%27%7B%22a%22%3A%22hunter2%22%7D%27=",
+            "a=b&{c:hunter2}",
             "a=hunter2%E9&b=1",
         ];
         for body in texts.map(Bytes::from).into_iter().chain([utf16.collect()]) {
@@ -776,6 +782,9 @@ mod tests {
             ("a=b&c=d&c=e", r#"{"a":"b","c":"d,e"}"#),
             ("pass+word=p%40ss%3D", r#"{"pass word":"p@ss="}"#),
             (r#"{"a":1}"#, r#"{"a":1}"#),
+            ("a=b&\n", r#"{"a":"b"}"#),
+            ("force\n", r#"{"force":""}"#),
+            ("a=b&c.d&m{a}=2", r#"{"a":"b","c.d":"","m{a}":"2"}"#),
             ("\n a=b", r#"{"a":"b"}"#),
             (r#"a={"b":1}&force"#, r#"{"a":"{\"b\":1}","force":""}"#),
             ("a%22=1&b[0]=2&c:d=3", r#"{"a\"":"1","b[0]":"2","c:d":"3"}"#),

@@ -442,3 +442,12 @@ async fn a_token_that_is_bound_to_addresses_works_from_no_other() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_misspelled_parameter_gets_a_warning() {
+    let lab = Lab::new(1).await;
+    let request = json!({ "polices": ["kv"] });
+    let response = lab.set("auth/token/create", request).await;
+    let warning = "Endpoint ignored these unrecognized parameters: [polices]";
+    assert_eq!(response["warnings"], json!([warning]));
+}
