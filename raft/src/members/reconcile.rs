@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -267,6 +268,7 @@ pub(crate) async fn set_non_voter(
     name: &str,
     non_voter: bool,
 ) -> Result<(), MembershipError> {
+    let proposed = &AtomicBool::new(false);
     settled(members, |view, seen| {
         // The newest of its name is meant.
         let id = chosen(&view, |_, info| info.name == name).pop();
@@ -274,6 +276,10 @@ pub(crate) async fn set_non_voter(
             let id = id.ok_or_else(|| MembershipError::Unknown(name.to_owned()))?;
             let info = view.info(id).cloned().unwrap_or_default();
             if info.non_voter == non_voter {
+                // Autopilot has finished the joint configuration of this call's own change.
+                if proposed.load(Ordering::Relaxed) {
+                    return Ok(());
+                }
                 let why = if non_voter {
                     "is a non-voter already"
                 } else {
@@ -293,6 +299,7 @@ pub(crate) async fn set_non_voter(
                 batch.push(ChangeMembers::RemoveVoters(BTreeSet::from([id])));
             }
             tracing::info!(id, name, non_voter, "changing who may vote");
+            proposed.store(true, Ordering::Relaxed);
             change(members, ChangeMembers::Batch(batch), true, seen).await
         }
     })
