@@ -76,14 +76,11 @@ pub(crate) async fn transfer(
 
 /// An operator wants a node of an older version to lead: it must not give leadership back at once.
 async fn say_that_it_is_chosen(members: &Members, view: &View, target: u64) {
-    let (Some(own), Some(other), Some(links)) = (
-        view.info(view.leader),
-        view.info(target),
-        members.cluster.links.as_ref(),
-    ) else {
+    let (Some(chosen), Some(links)) = (view.info(target), members.cluster.links.as_ref()) else {
         return;
     };
-    if !newer(own, other) {
+    let mut nodes = view.membership.nodes();
+    if !nodes.any(|(_, other)| newer(other, chosen)) {
         return;
     }
     let call = Call::Chosen(true);
