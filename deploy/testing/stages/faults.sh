@@ -67,6 +67,7 @@ upgrade() {
   old=$(deploy/baseline)
   STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} STRONGROOM_TEST_HISTORIES=$STAGE_FILES \
     summarized "$CARGO_TARGET_DIR/debug/upgrade" --old "$old" --new "$STRONGROOM_BIN" "$@"
+  grep -q 'finalized from level' "$WORK/output" || record skipped 'finalizing: both builds report the same feature level'
 }
 
 prepare_upgrade() { ensure_packages "${RUN_PACKAGES[@]}"; }

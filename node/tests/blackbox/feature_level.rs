@@ -208,7 +208,17 @@ fn a_new_cluster_is_at_the_highest_level_and_a_higher_one_is_refused() {
 }
 
 #[test]
-fn nodes_that_are_replaced_as_soon_as_their_successor_is_healthy_keep_quorum() {
+fn replacing_nodes_by_a_newer_version_keeps_quorum() {
+    replace_by_health_check("autopilot_upgrade_version = \"9.0.0\"");
+}
+
+#[test]
+fn replacing_nodes_by_the_same_version_keeps_quorum() {
+    replace_by_health_check("");
+}
+
+/// Kills each old node as soon as a new one, with `storage_extra` in its configuration, is healthy.
+fn replace_by_health_check(storage_extra: &str) {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);
     let settings = json!({ "last_contact_threshold": "3s", "server_stabilization_time": "2s" });
@@ -217,13 +227,19 @@ fn nodes_that_are_replaced_as_soon_as_their_successor_is_healthy_keep_quorum() {
     for old in 1..=3 {
         let new = cluster.add_node();
         cluster.configure(new, |config| {
-            config.storage_extra = "autopilot_upgrade_version = \"9.0.0\"".to_owned();
+            config.storage_extra = storage_extra.to_owned();
         });
         cluster.start_node(new);
         wait_for("the new node's health check", TIMEOUT, || {
             let health = cluster.anonymous(new).get("sys/health?standbyok=true");
             (health.status == 200).then_some(())
         });
+        if storage_extra.is_empty() && old != 2 {
+            // A slow orchestrator: the new node has become a fourth voter.
+            wait_for("the new node's vote", TIMEOUT, || {
+                members(&cluster, new).contains(&(new, true)).then_some(())
+            });
+        }
         cluster.kill9(old);
         wait_for("a write", TIMEOUT, || {
             let response = cluster
@@ -235,6 +251,10 @@ fn nodes_that_are_replaced_as_soon_as_their_successor_is_healthy_keep_quorum() {
     let replaced: Vec<_> = (1..=6).map(|node| (node, node > 3)).collect();
     wait_for("the new nodes to have all votes", TIMEOUT, || {
         (members(&cluster, 6) == replaced).then_some(())
+    });
+    cluster.kill9(6);
+    wait_for("two of the new nodes to serve", TIMEOUT, || {
+        (cluster.client(4).get("kv/1").status == 200).then_some(())
     });
     assert_eq!(cluster.client(4).list("kv/"), ["1", "2", "3"]);
     cluster.assert_no_panics();

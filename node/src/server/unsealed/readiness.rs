@@ -1,7 +1,7 @@
 //! Decides when a node that has just joined reports itself healthy.
 //!
 //! An orchestrator that replaces machines stops the next old node as soon as the new one passes its health check. So the check fails
-//! while losing a voter would cost the quorum and a pending promotion is about to change that. The node serves requests meanwhile.
+//! while losing a voter would cost the quorum and a pending promotion or demotion is about to change that. The node serves requests meanwhile.
 //!
 //! Invariants
 //! - Once ready, a node stays ready.
@@ -111,8 +111,8 @@ impl Members {
         available > self.voters().count() / 2 + 1
     }
 
-    /// Whether a voter may be stopped, or waiting would not make that any safer.
-    fn is_settled(&self) -> bool {
+    /// The learners that autopilot is expected to promote, by Raft id.
+    fn awaiting_vote(&self) -> impl Iterator<Item = u64> {
         let stands_by = |learner: &MemberStatus| {
             let zone = &learner.info.redundancy_zone;
             let mut voters = self.voters();
@@ -120,10 +120,18 @@ impl Members {
                 && self.voters().count() >= REDUNDANT
                 && voters.any(|(it, available)| *available && it.info.redundancy_zone == *zone)
         };
-        let awaits_vote = |(member, available): &(MemberStatus, bool)| {
+        let learners = self.0.iter().filter(move |(member, available)| {
             *available && !member.voter && !member.info.non_voter && !stands_by(member)
-        };
-        self.tolerates_a_failure() || !self.0.iter().any(awaits_vote)
+        });
+        learners.map(|(member, _)| member.raft_id)
+    }
+
+    /// Whether a voter may be stopped, or waiting would not make that any safer.
+    fn is_settled(&self) -> bool {
+        // Autopilot demotes a silent one of an even number of voters.
+        let voters = self.voters().count();
+        let awaits_demotion = voters > REDUNDANT && voters.is_multiple_of(2);
+        self.tolerates_a_failure() || !(awaits_demotion || self.awaiting_vote().next().is_some())
     }
 }
 
@@ -141,7 +149,9 @@ pub(crate) async fn request_vote(raft: &Raft, alias: &watch::Sender<Option<Strin
             let Some(members) = Members::ask(raft).await else {
                 continue;
             };
-            needed = Some(version).filter(|_| !members.is_settled());
+            // Only one: that leader adds voters without demoting the silent one.
+            let is_first = members.awaiting_vote().min() == Some(raft.status().raft_id);
+            needed = Some(version).filter(|_| is_first && !members.is_settled());
         }
         at_risk_since = needed.as_ref().and(at_risk_since.or(Some(Instant::now())));
         let is_due = at_risk_since.is_some_and(|since| since.elapsed() >= VOTER_TIMEOUT);
@@ -209,7 +219,9 @@ mod tests {
             ("V V L", false),
             ("V V V L", true),
             ("V V v L", false),
+            ("V V v V", false),
             ("V V v V L", false),
+            ("V V v v V", true),
             ("V V v V V", true),
             ("V V l V L", true),
             ("V V v", true),

@@ -9,8 +9,8 @@
 //! 4. Nodes of a new version take over from those of an old one when there are enough of them ([`upgrade`]).
 //! 5. A learner that may vote, has caught up and is stable, is promoted; a voter of its name leaves in the same change.
 //!    A learner that may not vote takes its name's place likewise. Of a redundancy zone one votes ([`zones`]).
-//!    If the cluster would otherwise not survive another failure, a learner takes over the vote of a silent voter.
-//! 6. Nodes that have been silent for long are removed, if the operator wants that.
+//!    While a voter is silent, a learner takes over its vote instead of adding one.
+//! 6. Nodes that have been silent for long are removed, if the operator wants that. Of an even number of voters a silent one is demoted.
 //! 7. Leadership goes to a node that should rather have it ([`lead`]).
 //!
 //! Invariants (property-tested)
@@ -142,6 +142,7 @@ pub(crate) fn plan(view: &View) -> Option<Action> {
         .or_else(|| view.promotion())
         .or_else(|| zones::surplus(view))
         .or_else(|| view.dead())
+        .or_else(|| view.silent_extra_voter())
         .or_else(|| lead::better_leader(view).map(Action::Transfer))
 }
 
@@ -286,23 +287,32 @@ impl View {
         if matches!(promotion, Action::Reshape { .. }) {
             return Some(promotion);
         }
-        if upgrade::holds_back(self, id) || self.is_too_few_with(id) {
-            return self.replace_silent_voter(id);
+        // A fourth voter beside a dead one would raise the quorum from two to three, and the next node to be replaced would take the
+        // cluster down.
+        let voters = self.voters();
+        let one_is_down = voters.len() >= ENOUGH && !voters.iter().all(|id| self.answers(*id));
+        if one_is_down || upgrade::holds_back(self, id) {
+            return self.demote_silent_voter(vec![id]);
         }
         Some(promotion)
     }
 
-    /// Whether unresponsive voters would leave no failure tolerance even with `id` as one more voter. A fourth voter beside a dead
-    /// one raises the quorum from two to three, so that the next node to be replaced takes the cluster down.
-    fn is_too_few_with(&self, id: u64) -> bool {
-        let mut after = self.voters();
-        after.insert(id);
-        let responsive = after.iter().filter(|id| self.answers(**id)).count();
-        after.len() > ENOUGH && responsive <= majority(after.len())
+    /// An even number of voters tolerates no more failures than one voter less, and a silent one uses up that tolerance. It is what
+    /// remains when a new node was promoted before the old one stopped. An odd number is the operator's choice, and never shrinks.
+    fn silent_extra_voter(&self) -> Option<Action> {
+        let count = self.voters().len();
+        let has_extra = count.is_multiple_of(2) && count > self.fewest_voters();
+        has_extra.then(|| self.demote_silent_voter(Vec::new()))?
     }
 
-    /// Gives learner `id` the vote of the voter that has been silent longest. That one stays a member, as a learner.
-    fn replace_silent_voter(&self, id: u64) -> Option<Action> {
+    /// The number of voters that autopilot keeps.
+    fn fewest_voters(&self) -> usize {
+        let min_quorum = usize::try_from(self.settings().min_quorum).unwrap_or(usize::MAX);
+        min_quorum.max(ENOUGH)
+    }
+
+    /// Demotes the voter that has been silent longest, and promotes `promote` in the same change. It stays a member, as a learner.
+    fn demote_silent_voter(&self, promote: Vec<u64>) -> Option<Action> {
         let threshold = self.autopilot.as_ref()?.last_contact_threshold;
         let voters = self.voters();
         let silent = voters
@@ -311,9 +321,10 @@ impl View {
             .filter(|voter| !self.answers(*voter) && self.silence(*voter) > threshold)
             .max_by_key(|voter| self.silence(*voter))?;
         let mut after = without(&voters, &[silent]);
-        after.insert(id);
-        self.is_quorate(&after).then(|| Action::Reshape {
-            promote: vec![id],
+        after.extend(&promote);
+        // The change is committed by the voters before it, too.
+        (self.is_quorate(&voters) && self.is_quorate(&after)).then(|| Action::Reshape {
+            promote,
             demote: vec![silent],
         })
     }

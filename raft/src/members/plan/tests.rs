@@ -347,6 +347,9 @@ fn silent_nodes_are_removed_if_the_operator_wants_that() {
             None,
         ),
     ];
+    // A silent fourth voter is demoted in any case, and stays a member.
+    let plan =
+        |view: &View| plan(view).filter(|action| Some(action) != reshape(&[], &[4]).as_ref());
     for (what, voters, nodes, min_quorum, want) in cases {
         let mut view = view(&[voters], &nodes);
         assert_eq!(plan(&view), None, "{what}: it is off by default");
@@ -431,6 +434,25 @@ fn a_learner_takes_over_the_vote_of_a_silent_or_removed_voter() {
 }
 
 #[test]
+fn only_an_even_number_of_voters_shrinks() {
+    let nodes = |count: u64, silent: u64| -> Vec<Node> {
+        let all = (1..=count).map(|id| node(id, &id.to_string()));
+        let dead = |node: Node| match node.id > count - silent {
+            true => node.silent_for(LONG),
+            false => node,
+        };
+        all.map(dead).collect()
+    };
+    assert_eq!(planned(&[&[1, 2, 3, 4]], &nodes(4, 1)), reshape(&[], &[4]));
+    assert_eq!(planned(&[&[1, 2, 3, 4]], &nodes(4, 2)), None, "no quorum");
+    assert_eq!(planned(&[&[1, 2, 3, 4, 5]], &nodes(5, 2)), None);
+    assert_eq!(planned(&[&[1, 2, 3]], &nodes(3, 1)), None);
+    let mut four = view(&[&[1, 2, 3, 4]], &nodes(4, 1));
+    four.autopilot.as_mut().unwrap().min_quorum = 4;
+    assert_eq!(plan(&four), None);
+}
+
+#[test]
 fn replacing_voters_one_at_a_time_keeps_quorum() {
     for (count, version) in [3, 4, 5]
         .into_iter()
@@ -460,6 +482,14 @@ fn replacing_voters_one_at_a_time_keeps_quorum() {
             }
             assert!(now.is_quorate(&now.voters()), "{count} of {version}: {old}");
         }
+        for _ in 0..20 {
+            let Some(action) = plan(&now) else { break };
+            now = carried_out(&now, &action);
+        }
+        let voters = now.voters();
+        let responsive = voters.iter().filter(|id| now.answers(**id)).count();
+        let tolerance = responsive - majority(voters.len());
+        assert_eq!(tolerance as u64, (count - 1) / 2, "{count} of {version}");
     }
 }
 

@@ -103,8 +103,7 @@ pub(super) fn holds_back(view: &View, id: u64) -> bool {
     };
     let is_newer = of_voters().any(|version| version < own);
     let is_older = of_voters().any(|version| version > own);
-    let min_quorum = usize::try_from(view.settings().min_quorum).unwrap_or(usize::MAX);
-    let are_enough = voters.len() >= min_quorum.max(ENOUGH);
+    let are_enough = voters.len() >= view.fewest_voters();
     // A single voter is replaced by `migrate`: with two, neither could be stopped.
     (is_newer && (are_enough || voters.len() == 1)) || (is_older && are_enough)
 }
