@@ -28,7 +28,7 @@ const ACCESS: [&str; 5] = [
     "sys/namespaces/",
     "sys/capabilities/explain",
 ];
-const CLUSTER: [&str; 8] = [
+const CLUSTER: [&str; 9] = [
     "sys/nodes",
     "sys/storage/raft/autopilot/state",
     "sys/sealwrap/rewrap",
@@ -37,6 +37,7 @@ const CLUSTER: [&str; 8] = [
     "sys/audit",
     "sys/leases/lookup/",
     "sys/quotas/rate-limit/",
+    "sys/storage/raft/feature-level",
 ];
 /// What decides about single buttons.
 const BUTTONS: [&str; 4] = [

@@ -68,9 +68,11 @@ def test_an_operator_sees_what_the_policy_allows(browser, server):
     assert browser.finds("/ui/cluster", "All 3 nodes serve.").texts(".tabs a") == ["Health", "Everything else"]
 
 
+@pytest.mark.scripts
 def test_the_upgrade_page_shows_the_feature_level(admin, server):
     server.heal()
-    page = admin.finds("/ui/cluster/upgrade", "There is no upgrade to finalize.").shows("Feature level 2")
+    assert "Upgrade" in admin.go("/ui/cluster/quotas").texts(".tabs a")
+    page = admin.finds("/ui/cluster/upgrade", "Feature level 2").shows("There is no upgrade to finalize.")
     assert "node-1" in page.text and "1 to 2" in page.text
     page.inspect("upgrade")
 
