@@ -47,7 +47,8 @@ STAGES = (
     Stage("hvac", CLIENTS, "the integration tests of the Python client", BUILD),
     Stage("peers", CLIENTS, "the server with slapd, moto and OpenBao", BUILD),
     Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD),
-    Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD),
+    # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
+    Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, alone=True),
     Stage("unit", DEPLOYMENT, "the systemd unit", BUILD),
     Stage("haproxy", DEPLOYMENT, "the HAProxy configurations"),
     Stage("samples", DEPLOYMENT, "the sample configurations", BUILD),
