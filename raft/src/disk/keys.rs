@@ -12,8 +12,8 @@
 //! snapshots/held-<N>/      checkpoint that is being read; removed at start
 //! recv/                    a snapshot that another node is sending; removed at start
 //! ```
-//! Changing anything here makes existing data directories unreadable. Until the first release that takes a new fixture
-//! (`node/tests/fixtures`); after it, raise [`FORMAT`] and write the upgrade.
+//! Changing anything here makes existing data directories unreadable. A new layout needs a new [`FORMAT`] and a feature level
+//! (`node/schema/README.md`), and the old one must still be read.
 
 /// Layout version kept in every record of the log, and in the state under [`META_FORMAT`]; any other number is refused.
 pub(crate) const FORMAT: u32 = 1;
