@@ -48,7 +48,7 @@ pub use crate::{
     node::{
         MemberStatus, Next, Options, Raft, Status, Usage, start::Transport, survey::MemberReport,
     },
-    process::fail::point as fail_point,
+    process::fail::{is_safeguard_disabled, point as fail_point},
     types::{
         PeerInfo,
         command::{Applied, Command, CommandError, Expect, Op, Outcome},

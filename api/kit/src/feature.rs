@@ -20,6 +20,10 @@ pub const MAX_LEVEL: u32 = 2;
 pub enum Feature {
     /// The level is recorded in the seal configuration and in every `node.json`, which keeps older versions out.
     DowngradeProtection,
+    /// Members record which seal keys their configuration names, and a key change can be cancelled.
+    SealKeyTracking,
+    /// Members compare digests of their state at one log index.
+    StateDigest,
 }
 
 impl Feature {
@@ -27,7 +31,7 @@ impl Feature {
     #[must_use]
     pub const fn level(self) -> u32 {
         match self {
-            Self::DowngradeProtection => 2,
+            Self::DowngradeProtection | Self::SealKeyTracking | Self::StateDigest => 2,
         }
     }
 
@@ -35,6 +39,8 @@ impl Feature {
     const fn name(self) -> &'static str {
         match self {
             Self::DowngradeProtection => "downgrade protection",
+            Self::SealKeyTracking => "seal key tracking",
+            Self::StateDigest => "comparing state digests",
         }
     }
 

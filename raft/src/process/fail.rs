@@ -28,3 +28,11 @@ pub fn point(name: &str) {
 /// Nothing, in a build that is meant for use.
 #[cfg(not(debug_assertions))]
 pub fn point(_name: &str) {}
+
+/// Whether `STRONGROOM_DISABLE_SAFEGUARD` names this safeguard, so that a test can show that it detects the resulting data loss.
+/// Always `false` without debug assertions.
+#[must_use]
+pub fn is_safeguard_disabled(name: &str) -> bool {
+    cfg!(debug_assertions)
+        && std::env::var("STRONGROOM_DISABLE_SAFEGUARD").is_ok_and(|chosen| chosen == name)
+}
