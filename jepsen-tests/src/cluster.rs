@@ -636,6 +636,14 @@ impl Cluster {
         self.dir.as_ref().expect("there until drop").path()
     }
 
+    /// Leaves the directory in place when the cluster is dropped, and returns it.
+    pub fn keep(&mut self) -> &Path {
+        self.dir
+            .iter_mut()
+            .for_each(|dir| dir.disable_cleanup(true));
+        self.dir()
+    }
+
     /// Home directory of the command lines.
     #[must_use]
     pub fn home(&self) -> PathBuf {

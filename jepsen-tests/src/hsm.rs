@@ -181,6 +181,24 @@ impl Token {
         copy_dir(&golden.objects(), &self.objects());
     }
 
+    /// Adds the keys of `golden` that this token lacks, as an import from a backup does. A node may be using the token.
+    pub fn import_missing(&self, golden: &Self) {
+        copy_missing(&golden.objects(), &self.objects());
+    }
+
+    /// Deletes the keys that `golden` no longer has. It does not log in, so a node may be using this token.
+    pub fn retain_keys_of(&self, golden: &Self) {
+        let entries = |dir: &Path| fs::read_dir(dir).expect("token directory").flatten();
+        for token in entries(&self.objects()) {
+            let original = golden.objects().join(token.file_name());
+            for file in entries(&token.path()) {
+                if !original.join(file.file_name()).exists() {
+                    fs::remove_file(file.path()).expect("deleting a key");
+                }
+            }
+        }
+    }
+
     /// Whether a kill at the wrong moment has emptied one of the token's files.
     #[must_use]
     pub fn is_destroyed(&self) -> bool {
@@ -211,6 +229,18 @@ fn copy_dir(from: &Path, to: &Path) {
             copy_dir(&entry.path(), &target);
         } else {
             fs::copy(entry.path(), target).expect("copying a token");
+        }
+    }
+}
+
+fn copy_missing(from: &Path, to: &Path) {
+    for entry in fs::read_dir(from).expect("token directory") {
+        let entry = entry.expect("token directory");
+        let target = to.join(entry.file_name());
+        if entry.file_type().expect("type of a file").is_dir() {
+            copy_missing(&entry.path(), &target);
+        } else if !target.exists() {
+            fs::copy(entry.path(), target).expect("copying a key");
         }
     }
 }

@@ -18,6 +18,7 @@
     reason = "linked into tests only, where a surprise must end the test at the place where it happened"
 )]
 
+pub mod bit_flip;
 pub mod chaos;
 pub mod cli;
 pub mod client;
@@ -33,6 +34,7 @@ pub mod machine;
 pub mod nemesis;
 pub mod network;
 pub mod openloop;
+pub mod operator;
 pub mod process;
 pub mod run;
 pub mod stranger;

@@ -7,10 +7,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
     ops::Range,
-    os::unix::fs::FileExt as _,
-    path::{Path, PathBuf},
     sync::atomic::Ordering,
     thread,
     time::{Duration, Instant},
@@ -31,7 +28,7 @@ use super::{
     testbed::{Syncs, Testbed},
     workloads::Running,
 };
-use crate::{disk, machine::wait_for, network::Partition, verdict::Window};
+use crate::{bit_flip::flip_a_bit, disk, machine::wait_for, network::Partition, verdict::Window};
 
 /// The farthest that a clock is off, minutes.
 pub(super) const MAX_SKEW: i8 = 60;
@@ -526,40 +523,4 @@ impl<'a> Nemesis<'a> {
             self.random.random_range(milliseconds),
         ));
     }
-}
-
-/// In a file with `wanted` in its name if there is one, and not in the zeros that a log segment ends in. Says where.
-fn flip_a_bit(dir: &Path, wanted: &str, random: &mut StdRng) -> String {
-    let mut all = files(dir);
-    all.shuffle(random);
-    all.sort_by_key(|file| !file.to_string_lossy().contains(wanted));
-    for path in all {
-        let bytes = fs::read(&path).expect("a node's file");
-        let pages = bytes.chunks(512).take_while(|page| **page != [0; 512]);
-        let written: usize = pages.map(<[u8]>::len).sum();
-        if written > 0 {
-            let at = random.random_range(0..written);
-            let flipped = bytes[at] ^ (1 << random.random_range(0..8));
-            let file = fs::File::options().write(true).open(&path);
-            file.and_then(|file| file.write_all_at(&[flipped], at as u64))
-                .expect("a node's file");
-            return format!("byte {at} of {}", path.strip_prefix(dir).unwrap().display());
-        }
-    }
-    panic!("nothing is stored in {}", dir.display());
-}
-
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let paths = fs::read_dir(dir)
-        .expect("a node's directory")
-        .map(|entry| entry.unwrap().path());
-    paths
-        .flat_map(|path| {
-            if path.is_dir() {
-                files(&path)
-            } else {
-                vec![path]
-            }
-        })
-        .collect()
 }

@@ -1,0 +1,127 @@
+//! `jepsen-tests operator`: seeded random sequences of the documented procedures, mixed with `kill -9` and bit flips on one node.
+//!
+//! In: a [`Plan`]. Out: a line for each step, and a verdict.
+//!
+//! Invariants
+//! - Every seal key is destroyed as soon as the server says that it may be.
+//! - Each operation is refused without effect, or succeeds.
+//! - After each sequence all nodes restart cold, and every secret of the model reads back through every node.
+
+mod model;
+mod procedures;
+mod seals;
+mod site;
+
+use std::{process::ExitCode, time::Instant};
+
+use clap::ValueEnum as _;
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+
+use self::{
+    procedures::{Operator, Procedure},
+    site::{NODES, Site},
+};
+use crate::logs;
+
+/// What to run.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Plan {
+    /// The first seed. It decides the steps; how they meet the server's background work is up to the machine
+    #[arg(long, default_value_t = 0)]
+    seed: u64,
+    /// Number of sequences, each on a new cluster with the next seed. Stops at the first that fails
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    seeds: u64,
+    /// Steps in each sequence
+    #[arg(long, default_value_t = 10)]
+    steps: usize,
+    /// What the steps are drawn from, separated by commas [default: all]
+    #[arg(long, value_delimiter = ',')]
+    procedures: Vec<Procedure>,
+    /// Switches a safeguard off in a debug build of the server, to show that the workload then fails
+    #[arg(long, value_parser = ["restore-proof", "may-destroy", "corruption"])]
+    disable_safeguard: Option<String>,
+}
+
+enum Failure {
+    /// Data is lost, or a response was wrong.
+    Violation(String),
+    /// Something did not finish in time.
+    Stuck(String),
+}
+
+type Outcome<T = ()> = Result<T, Failure>;
+
+/// Runs the sequences. Exit code 0: all are valid. 1: a violation. 2: a procedure did not finish, though nothing was lost.
+#[must_use]
+pub fn run(plan: &Plan) -> ExitCode {
+    let mut totals = [0; 3];
+    for seed in plan.seed..plan.seed.saturating_add(plan.seeds) {
+        let started = Instant::now();
+        let mut operator = Operator::new(Site::start(plan.disable_safeguard.as_deref()), seed);
+        if let Err(failure) = sequence(plan, seed, &mut operator) {
+            return report(seed, &failure, &mut operator.site);
+        }
+        println!("seed {seed}: valid, {:.0?}", started.elapsed());
+        let counts = [operator.site.destroyed, operator.restored, operator.refused];
+        for (total, count) in totals.iter_mut().zip(counts) {
+            *total += count;
+        }
+    }
+    let [destroyed, restored, refused] = totals;
+    println!(
+        "valid: {} sequences of {} steps, {destroyed} keys destroyed, {restored} snapshots restored, {refused} restores refused",
+        plan.seeds, plan.steps
+    );
+    ExitCode::SUCCESS
+}
+
+fn sequence(plan: &Plan, seed: u64, operator: &mut Operator) -> Outcome {
+    let mut procedures = plan.procedures.clone();
+    if procedures.is_empty() {
+        procedures.extend(Procedure::value_variants());
+        // Twice as often as the others.
+        procedures.extend([Procedure::ChangeKey, Procedure::Restore]);
+    }
+    let mut random = StdRng::seed_from_u64(seed);
+    let steps = (0..plan.steps).try_for_each(|number| {
+        let procedure = *procedures.choose(&mut random).unwrap();
+        println!("seed {seed}, step {number}: {procedure:?}");
+        operator.step(number, procedure, random.random())
+    });
+    let stuck = match &steps {
+        Ok(()) => String::new(),
+        Err(Failure::Stuck(why)) => format!("{why}\nthen, "),
+        Err(Failure::Violation(_)) => return steps,
+    };
+    println!("seed {seed}: cold restart");
+    // Whatever does not come back now is lost.
+    if let Err(Failure::Violation(why) | Failure::Stuck(why)) = operator.check_after_cold_restart()
+    {
+        return Err(Failure::Violation(format!(
+            "{stuck}after a cold restart: {why}"
+        )));
+    }
+    let panics = NODES.map(|node| logs::panics(&operator.site.cluster.log(node)));
+    match panics.concat().first() {
+        Some(line) => Err(Failure::Violation(format!("a node has panicked: {line}"))),
+        None => steps,
+    }
+}
+
+fn report(seed: u64, failure: &Failure, site: &mut Site) -> ExitCode {
+    for node in NODES {
+        let log = logs::tail(&site.cluster.log(node), 15);
+        println!("---- node {node} ----\n{log}");
+    }
+    println!(
+        "the cluster's files are in {}",
+        site.cluster.keep().display()
+    );
+    let (verdict, why, code) = match failure {
+        Failure::Violation(why) => ("VIOLATION", why, 1),
+        Failure::Stuck(why) => ("UNKNOWN", why, 2),
+    };
+    println!("{verdict}: seed {seed}: {why}");
+    ExitCode::from(code)
+}

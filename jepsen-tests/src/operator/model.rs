@@ -1,0 +1,118 @@
+//! The secrets that the cluster must hold, and the check that it does.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::{
+    Failure, Outcome,
+    site::{Site, describe},
+};
+use crate::client::Session;
+
+const MOUNTS: [(&str, bool); 2] = [("plain", false), ("wrapped", true)];
+/// Secrets in each mount from the start: enough that a rewrap is sometimes caught in progress.
+const INITIAL: usize = 60;
+/// Changes at every step, so it tells which of two states the cluster is in.
+const MARKER: &str = "plain/marker";
+const PLAINTEXT: &str = "c3Ryb25ncm9vbQ==";
+
+#[derive(Clone, Debug)]
+pub(super) struct Model {
+    secrets: BTreeMap<String, String>,
+    /// Encrypted by a transit key, which is stored under seal wrap.
+    ciphertext: Value,
+}
+
+impl Model {
+    pub(super) fn set_up(site: &Site) -> Self {
+        let client = site.cluster.client(1);
+        let mut session = Session::new(client.clone());
+        let mut secrets = BTreeMap::new();
+        for (mount, seal_wrap) in MOUNTS {
+            site.cluster.mount_kv(mount, seal_wrap);
+            for number in 0..INITIAL {
+                let path = format!("{mount}/{number}");
+                let value = format!("{path};").repeat(60);
+                let body = json!({ "value": value });
+                let written = session.request("PUT", &format!("/v1/{path}"), Some(&body));
+                let _ = written.expect("a response").expect(204);
+                secrets.insert(path, value);
+            }
+        }
+        let transit = json!({ "type": "transit" });
+        let _ = client.put("sys/mounts/transit", &transit).expect(204);
+        let encrypted = client.put("transit/encrypt/key", &json!({ "plaintext": PLAINTEXT }));
+        Self {
+            secrets,
+            ciphertext: encrypted.expect(200).json()["data"]["ciphertext"].take(),
+        }
+    }
+
+    /// Adds a secret to each mount and overwrites one, through `node`. Each write is repeated until it is acknowledged.
+    pub(super) fn write(&mut self, site: &mut Site, node: usize, step: usize) -> Outcome {
+        let names = [format!("step-{step}"), (step % INITIAL).to_string()];
+        let in_mount = |(mount, _)| names.iter().map(move |name| format!("{mount}/{name}"));
+        for path in MOUNTS.into_iter().flat_map(in_mount).chain([MARKER.into()]) {
+            let value = format!("{path} at step {step}");
+            let body = json!({ "value": value });
+            site.wait(&format!("a write of {path}"), |site| {
+                match site.call(node, "PUT", &path, Some(&body)) {
+                    Some(response) if response.status == 204 => Ok(()),
+                    other => Err(describe(other.as_ref())),
+                }
+            })?;
+            self.secrets.insert(path, value);
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster is in this state, as opposed to that of another step.
+    pub(super) fn is_current(&self, site: &mut Site) -> Outcome<bool> {
+        let marker = site.wait("the marker", |site| site.get(1, MARKER))?;
+        Ok(marker["data"]["value"] == self.secrets[MARKER])
+    }
+
+    /// Reads everything through `node`. An error is retried, since a repair may be in progress; a wrong result is not.
+    pub(super) fn check(&self, site: &mut Site, node: usize) -> Outcome {
+        let mut session = Session::new(site.cluster.client(node));
+        let mut expect =
+            |method: &str, path: &str, body: Option<Value>, field: &str, expected: Value| {
+                let response = site.wait(&format!("{path} at node {node}"), |_| {
+                    match session
+                        .request(method, &format!("/v1/{path}"), body.as_ref())
+                        .ok()
+                    {
+                        Some(response) if response.status < 500 => Ok(response),
+                        other => Err(describe(other.as_ref())),
+                    }
+                })?;
+                if response.json()["data"][field] == expected {
+                    return Ok(());
+                }
+                Err(Failure::Violation(format!(
+                    "{path} at node {node} should be {expected}: {}",
+                    describe(Some(&response))
+                )))
+            };
+        for (path, value) in &self.secrets {
+            expect("GET", path, None, "value", json!(value))?;
+        }
+        for (mount, _) in MOUNTS {
+            let folder = format!("{mount}/");
+            let names = self
+                .secrets
+                .keys()
+                .filter_map(|path| path.strip_prefix(&folder));
+            expect("LIST", &folder, None, "keys", names.collect())?;
+        }
+        let body = json!({ "ciphertext": self.ciphertext });
+        expect(
+            "PUT",
+            "transit/decrypt/key",
+            Some(body),
+            "plaintext",
+            json!(PLAINTEXT),
+        )
+    }
+}

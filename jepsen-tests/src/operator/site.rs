@@ -1,0 +1,316 @@
+//! The cluster as its operator keeps it: starts nodes, enters shares where a node asks for them, and destroys keys as soon as allowed.
+
+use std::{
+    collections::BTreeSet,
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde_json::{Value, json};
+
+use super::{
+    Failure, Outcome,
+    seals::{Kind, Seals, static_id},
+};
+use crate::{Cluster, Options, Response, hsm::KEY_LABEL, logs, run};
+
+pub(super) const NODES: [usize; 3] = [1, 2, 3];
+/// For what takes a few seconds on an idle machine.
+const TIMEOUT: Duration = Duration::from_secs(90);
+const POLL: Duration = Duration::from_millis(50);
+/// Frequent Raft snapshots and a short log, so that the state is in table files and a new node gets it from another node's files.
+const STORAGE: &str = "snapshot_interval = \"1s\"\n  snapshot_threshold = 20\n  trailing_logs = 1";
+
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
+    pub(super) seals: Seals,
+    /// Every set of recovery shares or unseal keys so far; the last one should be valid.
+    pub(super) shares: Vec<Vec<String>>,
+    /// Labels of the keys in the HSM.
+    hsm_keys: BTreeSet<String>,
+    generated_keys: u8,
+    /// Counts changes of seals and keys. While it stays the same, a snapshot stays restorable.
+    pub(super) epoch: u32,
+    pub(super) destroyed: u32,
+    /// A node whose log was damaged. It may refuse to start, and is then replaced.
+    pub(super) damaged_log: Option<usize>,
+}
+
+impl Site {
+    pub(super) fn start(disabled_safeguard: Option<&str>) -> Self {
+        let mut cluster = Cluster::prepare(&Options {
+            binary: run::server(),
+            nodes: NODES.len(),
+            key_made_before: true,
+        });
+        for node in NODES {
+            cluster.configure(node, |config| {
+                STORAGE.clone_into(&mut config.storage_extra);
+                let variable = |name: &str| ("STRONGROOM_DISABLE_SAFEGUARD".into(), name.into());
+                config.environment.extend(disabled_safeguard.map(variable));
+            });
+        }
+        cluster.bring_up();
+        Self {
+            shares: vec![cluster.recovery_keys().to_vec()],
+            cluster,
+            seals: Seals::default(),
+            hsm_keys: BTreeSet::from([KEY_LABEL.to_owned()]),
+            generated_keys: 0,
+            epoch: 0,
+            destroyed: 0,
+            damaged_log: None,
+        }
+    }
+
+    /// A request with the root token; `None` without a response.
+    pub(super) fn call(
+        &self,
+        node: usize,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Option<Response> {
+        let client = self.cluster.client(node);
+        client.request(method, &format!("/v1/{path}"), body).ok()
+    }
+
+    /// The body of a successful GET, or why there is none.
+    pub(super) fn get(&self, node: usize, path: &str) -> Result<Value, String> {
+        match self.call(node, "GET", path, None) {
+            Some(response) if response.status == 200 => Ok(response.json()),
+            other => Err(format!(
+                "{path} at node {node}: {}",
+                describe(other.as_ref())
+            )),
+        }
+    }
+
+    /// Polls until `probe` succeeds, and attends to the nodes meanwhile. A timeout reports its last error.
+    pub(super) fn wait<T>(
+        &mut self,
+        what: &str,
+        mut probe: impl FnMut(&mut Self) -> Result<T, String>,
+    ) -> Outcome<T> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let error = match probe(self) {
+                Ok(found) => return Ok(found),
+                Err(error) => error,
+            };
+            if Instant::now() > deadline {
+                return Err(Failure::Stuck(format!("waiting for {what}: {error}")));
+            }
+            for node in NODES {
+                self.attend(node)?;
+            }
+            thread::sleep(POLL);
+        }
+    }
+
+    /// Does what the node's status asks an operator for.
+    fn attend(&mut self, node: usize) -> Outcome {
+        if !self.cluster.runs(node) {
+            if self.damaged_log.take_if(|it| *it == node).is_none() {
+                let log = logs::tail(&self.cluster.log(node), 8);
+                return Err(Failure::Violation(format!(
+                    "node {node} has exited:\n{log}"
+                )));
+            }
+            println!("    node {node} refuses its damaged log and is replaced");
+            self.cluster.kill9(node);
+            self.cluster.wipe(node);
+            self.cluster.spawn(node);
+        }
+        if let Ok(status) = self.get(node, "sys/seal-status") {
+            let migrate = status["migration"] == true;
+            if migrate || (status["sealed"] == true && status["recovery_seal"] == false) {
+                self.enter_shares(node, migrate);
+            }
+        }
+        Ok(())
+    }
+
+    /// The newest shares first: a node that was down during a rekey or a restore takes earlier ones once more.
+    fn enter_shares(&self, node: usize, migrate: bool) {
+        let put = |body: Value| self.call(node, "PUT", "sys/unseal", Some(&body));
+        for shares in self.shares.iter().rev() {
+            put(json!({ "reset": true }));
+            put(json!({ "key": shares[0], "migrate": migrate }));
+            let last = put(json!({ "key": shares[1], "migrate": migrate }));
+            if last.is_none_or(|response| response.status != 400) {
+                return;
+            }
+        }
+    }
+
+    /// Waits until all nodes vote and pass their health check.
+    pub(super) fn wait_healthy(&mut self) -> Outcome {
+        self.wait("a healthy cluster", |site| {
+            for node in NODES {
+                site.get(node, "sys/health?standbyok=true")?;
+            }
+            let state = site.get(1, "sys/storage/raft/configuration")?;
+            let servers = &state["data"]["config"]["servers"];
+            let votes = servers.as_array().into_iter().flatten();
+            let votes: Vec<_> = votes.map(|server| server["voter"] == true).collect();
+            if votes == [true; NODES.len()] {
+                Ok(())
+            } else {
+                Err(servers.to_string())
+            }
+        })
+    }
+
+    pub(super) fn leader(&mut self) -> Outcome<usize> {
+        self.wait("a leader", |site| {
+            site.cluster.find_leader().ok_or_else(|| "none".to_owned())
+        })
+    }
+
+    pub(super) fn stop(&mut self, node: usize, kill: bool) {
+        if !kill && self.cluster.runs(node) {
+            self.cluster.terminate(node);
+        }
+        // This also gives it a fresh copy of the HSM.
+        self.cluster.kill9(node);
+    }
+
+    /// Starts a stopped node with the operator's current seals.
+    pub(super) fn spawn(&mut self, node: usize) {
+        let seals = &self.seals;
+        self.cluster.configure(node, |config| seals.apply(config));
+        self.cluster.spawn(node);
+    }
+
+    pub(super) fn restart(&mut self, node: usize, kill: bool) -> Outcome {
+        self.stop(node, kill);
+        self.spawn(node);
+        self.wait_healthy()
+    }
+
+    /// Generates a key for the next configuration. Nodes see an HSM key from their next start on.
+    pub(super) fn generate_key(&mut self, kind: Kind) {
+        self.generated_keys += 1;
+        let number = self.generated_keys;
+        match kind {
+            Kind::Static => self.seals.current_key = number,
+            Kind::Pkcs11 => {
+                let label = format!("hsm-{number}");
+                let golden = self.cluster.golden();
+                golden.make_key(&label, &format!("{number:02x}"));
+                self.hsm_keys.insert(label.clone());
+                self.seals.key_label = label;
+            }
+        }
+    }
+
+    /// The entries of `sys/sealwrap/keys` as `node` reports them.
+    pub(super) fn keys(&self, node: usize) -> Result<Vec<Key>, String> {
+        let response = self.get(node, "sys/sealwrap/keys")?;
+        let keys = response["data"]["keys"].as_array().into_iter().flatten();
+        let text = |key: &Value, field: &str| key[field].as_str().unwrap_or_default().to_owned();
+        let key = |key: &Value| Key {
+            kind: text(key, "type"),
+            label: text(key, "label"),
+            is_active: key["state"] == "active",
+            may_destroy: key["may_destroy"] == true,
+            reasons: key["reasons"].to_string(),
+        };
+        Ok(keys.map(key).collect())
+    }
+
+    /// Destroys every key that `node` says may be destroyed: in the HSMs of the running nodes too, and in their configuration.
+    pub(super) fn destroy_keys(&mut self, node: usize) {
+        let keys = self.keys(node).unwrap_or_default();
+        for key in keys.iter().filter(|key| key.may_destroy) {
+            let is_previous = |number| static_id(number) == key.label;
+            if key.kind == "pkcs11" && self.hsm_keys.remove(&key.label) {
+                self.cluster.golden().remove_key(&key.label);
+                for node in NODES {
+                    self.cluster
+                        .token(node)
+                        .retain_keys_of(self.cluster.golden());
+                }
+                if key.label == self.seals.key_label {
+                    self.seals.disabled.take_if(|kind| *kind == Kind::Pkcs11);
+                }
+            } else if key.kind != "static" {
+                continue;
+            } else if self.seals.previous_key.is_some_and(is_previous) {
+                self.seals.previous_key = None;
+            } else if is_previous(self.seals.current_key)
+                && self.seals.disabled == Some(Kind::Static)
+            {
+                self.seals.disabled = None;
+            } else {
+                continue;
+            }
+            println!("    destroyed {} key {}", key.kind, key.label);
+            self.epoch += 1;
+            self.destroyed += 1;
+        }
+    }
+
+    /// Waits until the configured seals protect everything and every other key is destroyed.
+    pub(super) fn settle(&mut self) -> Outcome {
+        self.wait("the key change to finish", |site| {
+            if site.seals.enabled.is_empty() {
+                // After a rekey, a new seal key waits for the unseal keys on every node.
+                for node in NODES {
+                    site.enter_shares(node, false);
+                }
+            }
+            site.destroy_keys(1);
+            let rewrap = site.get(1, "sys/sealwrap/rewrap")?;
+            if rewrap["data"]["fully_wrapped"] != true {
+                return Err(rewrap["data"].to_string());
+            }
+            let is_retired = |key: &Key| {
+                matches!(&*key.kind, "pkcs11" | "static") && !site.seals.uses(&key.kind, &key.label)
+            };
+            let mut keys = site.keys(1)?.into_iter();
+            match keys.find(|key| is_retired(key) && !key.may_destroy) {
+                Some(key) => Err(format!("{} is still needed: {}", key.label, key.reasons)),
+                None => Ok(()),
+            }
+        })?;
+        self.destroy_keys(1);
+        (self.seals.disabled, self.seals.previous_key) = (None, None);
+        Ok(())
+    }
+
+    /// Has the running nodes forget the static keys and disabled seals that were dropped from their configuration.
+    pub(super) fn roll_out_removals(&mut self) -> Outcome {
+        for node in NODES {
+            let file = self.cluster.config_file(node);
+            let read = || std::fs::read_to_string(&file).expect("a node's configuration");
+            let (before, seals) = (read(), &self.seals);
+            self.cluster.configure(node, |config| seals.apply(config));
+            if read() != before {
+                self.epoch += 1;
+                self.wait_healthy()?;
+                if !self.cluster.reload(node).contains("done") {
+                    self.restart(node, false)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A physical seal key.
+pub(super) struct Key {
+    pub(super) kind: String,
+    pub(super) label: String,
+    pub(super) is_active: bool,
+    may_destroy: bool,
+    reasons: String,
+}
+
+pub(super) fn describe(response: Option<&Response>) -> String {
+    response.map_or_else(
+        || "no response".to_owned(),
+        |response| format!("{} {}", response.status, response.text().trim()),
+    )
+}
