@@ -20,11 +20,13 @@
 
 mod disk;
 mod health;
+mod integrity;
 mod members;
 mod net;
 mod node;
 mod process;
 mod reads;
+mod recovery;
 mod types;
 mod writes;
 
@@ -35,10 +37,15 @@ pub use crate::{
         LogContent, LogRow, ReadOnlyStores, StateRow, Stores, format0,
         identity::{Identity, IdentityError},
         level::{FEATURE_LEVELS, record_feature_level},
+        log::existence::{create_log, remove_unused_log},
         rocks::DatabaseSize,
+        state::offline::OfflineState,
         state::{Checkpoint, CheckpointRow, SnapshotStats, State, set_cache_size},
     },
     health::{compaction::SnapshotOptions, watchdog::room_above_reserve},
+    integrity::{
+        IntegrityStats, MemberVerification, ScrubOptions, Verification, VerifySpeed, VerifyStatus,
+    },
     members::{
         autopilot::{AutopilotStatus, ServerHealth},
         plan::{Autopilot, UpgradeStatus},
@@ -49,9 +56,11 @@ pub use crate::{
         MemberStatus, Next, Options, Raft, Status, Usage, start::Transport, survey::MemberReport,
     },
     process::fail::{is_safeguard_disabled, point as fail_point},
+    recovery::peers_file,
     types::{
         PeerInfo,
         command::{Applied, Command, CommandError, Expect, Op, Outcome},
+        damage::{Damage, DamageKind},
         error::{
             DialError, InitializeError, MembershipError, OpenError, ProposeError, ReadError,
             StartError, StateError, TransferError,

@@ -1,9 +1,9 @@
-//! `sys/storage/raft/snapshot` and `snapshot-force`: the two endpoints whose bodies have no bounded length, so that they
-//! have a pipeline of their own.
+//! `sys/storage/raft/snapshot`, `snapshot-force` and `snapshot-verify`: the endpoints whose bodies have no bounded length, so
+//! that they have a pipeline of their own.
 //!
 //! Invariants
 //! - A body is never in memory as a whole, in either direction.
-//! - A snapshot is what this node holds after a linearizable barrier; it is given by any node.
+//! - A snapshot is what this node holds after a linearizable barrier, or at once if a stale one is requested; it is given by any node.
 //! - Of a restore nothing is taken without a valid token, but on a node that belongs to no cluster.
 //! - A restore is carried out by the leader; its body is sent there once, so it is not tried again.
 
@@ -19,19 +19,22 @@ use super::{
     admit::{Asks, must_be_heard_out},
     client::{CLIENT, ClientAddr, Connection},
     error::ApiError,
-    forwarded, hold,
+    forwarded, hold, request,
     response::Answer,
 };
 use crate::{
     core::Core,
     dispatch,
     ports::{Role, Stream},
+    request_id::RequestId,
     sys,
     token::Remembered,
 };
 
 const SAVE: &str = "sys/storage/raft/snapshot";
 const FORCE: &str = "sys/storage/raft/snapshot-force";
+/// A path of its own: version 0.1.0 would ignore a parameter, and restore.
+const VERIFY: &str = "sys/storage/raft/snapshot-verify";
 /// Longest time a transfer may take; one that stands still is cut off long before.
 pub(super) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// What is still taken of the body of a restore that is refused: a client that is cut off while it sends does not see
@@ -66,7 +69,7 @@ impl Asked<'_> {
 /// Whether a request to this (still encoded) path is answered here.
 pub(super) fn is_streamed(path: &str) -> bool {
     path.strip_prefix("/v1/")
-        .is_some_and(|path| matches!(path, SAVE | FORCE))
+        .is_some_and(|path| matches!(path, SAVE | FORCE | VERIFY))
 }
 
 impl Server {
@@ -79,8 +82,8 @@ impl Server {
         let until = hold(Instant::now() + self.settings.max_request_duration);
         match (asked.path.as_str(), asked.operation) {
             (SAVE, Operation::Read) => self.save(&asked, &head, until).await,
-            (SAVE | FORCE, Operation::Write) => {
-                let force = asked.path == FORCE;
+            (SAVE | FORCE | VERIFY, Operation::Write) => {
+                let force = asked.path == FORCE || (asked.path == VERIFY && is_forced(&head)?);
                 let mut body = Watched { body: Some(body) };
                 let hear_out = must_be_heard_out(&head);
                 let outcome = self.restore(&asked, force, head, &mut body, until).await;
@@ -89,7 +92,7 @@ impl Server {
                 }
                 outcome
             }
-            (SAVE | FORCE, _) => Err(ApiError::UnsupportedOperation),
+            (SAVE | FORCE | VERIFY, _) => Err(ApiError::UnsupportedOperation),
             _ => Err(sys::unsupported()),
         }
     }
@@ -102,10 +105,11 @@ impl Server {
     ) -> Result<Answer, ApiError> {
         let admitted = self.admit(asked.asks(head), until).await?;
         let core = admitted.core.ok_or(ApiError::Sealed)?;
-        core.storage().linearize(until).await?;
+        let wanted = super::request::wanted(&head.headers)?;
+        let fresh = super::read(&core, &wanted, until).await?;
         self.may(asked, &core, admitted.caller.as_ref()).await?;
         let stream = self.node.snapshot().await?;
-        Ok(Answer::archive(stream))
+        Ok(fresh.mark(Answer::archive(stream)))
     }
 
     async fn may(
@@ -120,6 +124,13 @@ impl Server {
         dispatch::authorise(core, token, known, what, address, now_ms).await
     }
 
+    async fn verify_snapshot(&self, file: Stream, force: bool) -> Result<Answer, ApiError> {
+        let report = self.node.verify_snapshot(file, force).await?;
+        let mut answer = strongroom_kit::Answer::of(&report)?;
+        answer.warnings = report.warnings;
+        Answer::of(&answer, &RequestId::random().to_string())
+    }
+
     async fn restore(
         &self,
         asked: &Asked<'_>,
@@ -128,7 +139,11 @@ impl Server {
         body: &mut Watched,
         until: Instant,
     ) -> Result<Answer, ApiError> {
+        let verifies_only = asked.path == VERIFY;
         if self.node.is_empty() {
+            if verifies_only {
+                return self.verify_snapshot(body.take(), force).await;
+            }
             // There is nothing to protect yet, and nobody who could have a token.
             self.node.create_cluster(body.take(), force).await?;
             return Ok(Answer::empty(http::StatusCode::NO_CONTENT));
@@ -141,6 +156,9 @@ impl Server {
                     // It may lead no more without knowing: then it knows neither the newest tokens nor who was revoked.
                     core.storage().linearize(until).await?;
                     self.may(asked, &core, admitted.caller.as_ref()).await?;
+                    if verifies_only {
+                        return self.verify_snapshot(body.take(), force).await;
+                    }
                     self.node.restore(body.take(), force).await?;
                     return Ok(Answer::empty(http::StatusCode::NO_CONTENT));
                 }
@@ -162,6 +180,16 @@ impl Server {
             }
         }
     }
+}
+
+/// The `force` parameter in the query.
+fn is_forced(head: &Parts) -> Result<bool, ApiError> {
+    let query = request::query(&head.uri);
+    let Some((_, value)) = query.iter().find(|(name, _)| name == "force") else {
+        return Ok(false);
+    };
+    request::boolean(value)
+        .ok_or_else(|| ApiError::BadRequest("force must be true or false".to_owned()))
 }
 
 /// The body of a restore, until somebody takes it.

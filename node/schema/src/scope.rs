@@ -120,6 +120,7 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api FORCE",
     "api OWN",
     "api SAVE",
+    "api VERIFY",
     "api/console/",
     "api/src/sys/metrics.rs",
     // X.509.
@@ -190,6 +191,7 @@ pub(crate) const NOT_ENCODINGS: &[&str] = &[
     "api/src/http/form.rs",
     "api/src/sys/shares/",
     "raft/src/disk/manifest.rs",
+    "raft/src/recovery/peers.rs",
     // Only in memory.
     "raft/src/disk/state/outcomes/request_index.rs",
     "seal/src/entropy.rs",

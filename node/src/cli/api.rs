@@ -228,6 +228,12 @@ impl Api {
         self.headers.remove(WRAP_TTL);
     }
 
+    /// Lets the node respond to reads from its own state, without a leader.
+    pub(crate) fn allow_stale(&mut self) {
+        let stale = HeaderValue::from_static("stale");
+        self.headers.insert("x-strongroom-consistency", stale);
+    }
+
     /// Does not send anything again.
     pub(crate) fn without_retries(&mut self) {
         self.client.set_retries(0);
@@ -335,7 +341,12 @@ impl Api {
 
     /// `POST`s a file of any length.
     pub(crate) fn upload(&mut self, path: &str, file: &Path) -> Result<(), ApiError> {
-        let url = format!("{}/v1/{}", self.address, encode(path));
+        self.upload_to(&encode(path), file).map(drop)
+    }
+
+    /// `POST`s a file to `target`, an encoded path with its query, and returns the body of the response.
+    pub(crate) fn upload_to(&mut self, target: &str, file: &Path) -> Result<Bytes, ApiError> {
+        let url = format!("{}/v1/{target}", self.address);
         if self.only_show {
             let shown = self.curl(&Method::POST, &url, None);
             let data = quoted(&format!("@{}", file.display()));
@@ -349,7 +360,8 @@ impl Api {
         let headers = self.request_headers(&Method::POST).map_err(failed)?;
         let sending = Box::pin(self.client.upload(&url, &headers, file));
         let response = self.runtime.block_on(sending).map_err(failed)?;
-        succeeded(Method::POST, url.clone(), response)
+        let body = response.body().clone();
+        succeeded(Method::POST, url.clone(), response).map(|()| body)
     }
 
     fn request_headers(&self, method: &Method) -> Result<HeaderMap, ClientError> {
@@ -426,7 +438,7 @@ fn errors_of(body: &[u8]) -> Option<Vec<String>> {
     Some(texts.collect())
 }
 
-fn timeout(environment: &Environment) -> Result<Duration, Failure> {
+pub(super) fn timeout(environment: &Environment) -> Result<Duration, Failure> {
     let Some((name, value)) = environment.find("CLIENT_TIMEOUT") else {
         return Ok(DEFAULT_TIMEOUT);
     };

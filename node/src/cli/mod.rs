@@ -25,6 +25,7 @@ mod manual;
 mod migrate;
 mod mounts;
 mod namespaces;
+mod offline_snapshot;
 mod oidc;
 mod operator;
 mod options;
@@ -34,6 +35,7 @@ mod policy;
 mod raft;
 mod rekey;
 mod replace;
+mod seal_keys;
 mod secret;
 mod secrets;
 mod serve;
@@ -43,6 +45,7 @@ mod token;
 mod tokens;
 mod unseal;
 mod upgrade;
+mod verify;
 mod words;
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::{
     raft::{Raft, StepDown},
     rekey::{Rekey, RotateKeys},
     replace::Replace,
-    secret, serve,
+    seal_keys, secret, serve,
     unseal::Unseal,
     upgrade::Upgrade,
 };
@@ -80,8 +80,8 @@ pub(crate) enum Operator {
     Rotate(OnServer<WithFormat<Rotate>>),
     /// Seal the node at -address.
     ///
-    /// It forgets its keys and answers nothing any more until it is unsealed by hand, or, if it unseals itself, is started again. With "rotate", it
-    /// stays as it is, and the cluster gets a new seal key.
+    /// It forgets its keys and answers nothing any more until it is unsealed by hand, or, if it unseals itself, is started again. The subcommands
+    /// manage the cluster's seal keys and seal nothing.
     Seal(OnServer<Seal>),
     /// Let the HSM's PIN be tried once more.
     ///
@@ -133,6 +133,7 @@ impl Run for Operator {
             Self::SealResetPinGuard(command) => command.run(cx),
             Self::StepDown(command) => command.run(cx),
             Self::Storage(Storage::Inspect(command)) => command.run(cx),
+            Self::Storage(Storage::Snapshot(command)) => command.run(cx),
             Self::Unseal(command) => command.run(cx),
             Self::Upgrade(command) => command.run(cx),
             Self::ValidateConfig(command) => command.run(cx),
@@ -148,6 +149,14 @@ pub(crate) enum Storage {
     /// Every stored key with its layer (plain, barrier, seal-wrapped), length and a hex view. Decrypts nothing.
     #[command(after_help = "Example:\n  $ strongroom operator storage inspect /var/lib/strongroom")]
     Inspect(WithFormat<serve::Inspect>),
+    /// Save a snapshot from the data directory of a stopped node.
+    ///
+    /// It includes the writes that are only in the Raft log. Needs no server and no seal, decrypts nothing, and does not change the directory.
+    /// Restore the file with -force.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator storage snapshot /var/lib/strongroom node.snap"
+    )]
+    Snapshot(super::offline_snapshot::OfflineSnapshot),
 }
 
 /// `operator seal`.
@@ -164,15 +173,33 @@ pub(crate) enum SealKey {
     /// Have the cluster use another key in the HSM.
     ///
     /// The server makes it, if it may make keys ("generate_key"), and every node must find it in its HSM. What the old key has wrapped is wrapped anew
-    /// in the background; "strongroom read sys/sealwrap/rewrap" says when the old one may be destroyed.
+    /// in the background; "strongroom operator seal may-destroy" says when the old one may be destroyed.
     #[command(after_help = "Example:\n  $ strongroom operator seal rotate")]
     Rotate(OnServer<RotateSeal>),
+    /// Cancel a change of the seal key that has not taken over yet.
+    ///
+    /// If the nodes' configuration still names the new key, the change starts again; a warning says so.
+    #[command(after_help = "Example:\n  $ strongroom operator seal cancel")]
+    Cancel(OnServer<seal_keys::Cancel>),
+    /// List the seal keys, and whether each may be destroyed.
+    #[command(after_help = "Example:\n  $ strongroom operator seal keys")]
+    Keys(OnServer<WithFormat<seal_keys::Keys>>),
+    /// Check whether a seal key may be destroyed.
+    ///
+    /// The exit code is 0 if it may, 2 if it must be kept, and 1 for an error or an unknown label. If several keys have the label, all must be
+    /// destroyable. Snapshots that were saved manually are not checked: "operator raft snapshot inspect" lists the keys that one needs.
+    #[command(after_help = "Example:\n  $ strongroom operator seal may-destroy strongroom-2025")]
+    MayDestroy(OnServer<seal_keys::MayDestroy>),
 }
 
 impl Run for Seal {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        if let Some(SealKey::Rotate(command)) = self.instead {
-            return command.run(cx);
+        match self.instead {
+            Some(SealKey::Rotate(command)) => return command.run(cx),
+            Some(SealKey::Cancel(command)) => return command.run(cx),
+            Some(SealKey::Keys(command)) => return command.run(cx),
+            Some(SealKey::MayDestroy(command)) => return command.run(cx),
+            None => {}
         }
         cx.api()?
             .call(Method::PUT, "sys/seal", None)

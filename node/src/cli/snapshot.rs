@@ -14,7 +14,7 @@ use strongroom_seal::inspect::{KeyName, describe_key};
 use super::{
     Context, Failure,
     options::{OnServer, Run, WithFormat},
-    output::{Format, columns},
+    output::{Format, columns, plain},
     secret,
 };
 use crate::{
@@ -22,25 +22,30 @@ use crate::{
     snapshot::{
         archive,
         archive::{ArchiveError, Whole},
+        needs::{Collector, SnapshotNeeds},
     },
 };
 
 const SAVE: &str = "sys/storage/raft/snapshot";
 const FORCE: &str = "sys/storage/raft/snapshot-force";
+const VERIFY: &str = "sys/storage/raft/snapshot-verify";
 
 /// `operator raft snapshot …`.
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {
     /// Verify a snapshot file and say what it is of.
     ///
-    /// Where its state stands, which cluster and which HSM key it needs. Needs no server and decrypts nothing.
+    /// Shows its index, its cluster, and the seal keys that its values need. Needs no server and decrypts nothing.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot inspect cluster.snap")]
     Inspect(WithFormat<Inspect>),
     /// Replace all data of the cluster by those of a snapshot.
     ///
     /// Secrets, mounts, tokens. Members, addresses and the cluster's id stay. On a server that is not initialized it makes a new cluster.
-    #[command(after_help = "Example:\n  $ strongroom operator raft snapshot restore cluster.snap")]
-    Restore(OnServer<Restore>),
+    /// Every node must first prove that it can open the seal keys that the snapshot needs.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap"
+    )]
+    Restore(OnServer<WithFormat<Restore>>),
     /// Save all data of the cluster to a file.
     ///
     /// Encrypted as they are stored. Any node can be asked. To be used the file needs the cluster's HSM key.
@@ -61,12 +66,18 @@ impl Run for Snapshot {
 /// `operator raft snapshot save`.
 #[derive(Args)]
 pub(crate) struct Save {
+    /// Save what this node has, without a leader or quorum. Recent writes may be missing.
+    #[arg(long)]
+    stale: bool,
     file: PathBuf,
 }
 
 impl Run for Save {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
         let mut api = cx.api()?;
+        if self.stale {
+            api.allow_stale();
+        }
         let failed = |what: String| Failure::Remote(format!("Error taking the snapshot: {what}"));
         if api.only_show {
             // Says so without opening anything.
@@ -83,14 +94,14 @@ impl Run for Save {
 }
 
 /// The file to write: aside until it is whole, if it is a file at all.
-struct Target {
-    file: File,
+pub(super) struct Target {
+    pub(super) file: File,
     aside: Option<PathBuf>,
     path: PathBuf,
 }
 
 impl Target {
-    fn open(path: &Path) -> io::Result<Self> {
+    pub(super) fn open(path: &Path) -> io::Result<Self> {
         let is_special = fs::metadata(path).is_ok_and(|found| {
             let kind = found.file_type();
             kind.is_char_device() || kind.is_fifo() || kind.is_socket()
@@ -118,7 +129,7 @@ impl Target {
     }
 
     /// Verifies what was written and gives it its name.
-    fn keep(mut self) -> Result<(), String> {
+    pub(super) fn keep(mut self) -> Result<(), String> {
         self.file.flush().map_err(|error| error.to_string())?;
         let Some(aside) = self.aside.clone() else {
             return Ok(());
@@ -151,11 +162,14 @@ impl Drop for Target {
 /// `operator raft snapshot restore`.
 #[derive(Args)]
 pub(crate) struct Restore {
-    /// Restore although the snapshot's checksums were not sealed by this cluster's HSM key, or are damaged.
+    /// Restore although the snapshot's checksums were not sealed by this cluster's key, or a member cannot be asked for its proof.
     ///
-    /// Its keys must open with this HSM all the same.
+    /// A node that reports a key that it cannot open still refuses the restore.
     #[arg(long)]
     force: bool,
+    /// Run all checks of a restore, show the needed keys and each node's result, and change nothing.
+    #[arg(long)]
+    verify_only: bool,
     file: PathBuf,
 }
 
@@ -163,11 +177,76 @@ impl Run for Restore {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
         File::open(&self.file)
             .map_err(|error| Failure::Remote(format!("Error opening source file: {error}")))?;
+        if self.verify_only {
+            return self.verify(cx);
+        }
         let target = if self.force { FORCE } else { SAVE };
         let mut api = cx.api()?;
         api.upload(target, &self.file)
             .map_err(|error| error.during("Error installing the snapshot"))
     }
+}
+
+impl Restore {
+    fn verify(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        const FAILED: &str = "Error verifying the snapshot";
+        let query = if self.force { "?force=true" } else { "" };
+        let body = cx.api()?.upload_to(&format!("{VERIFY}{query}"), &self.file);
+        let body = body.map_err(|error| error.during(FAILED))?;
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let Some(nodes) = response.pointer("/data/nodes") else {
+            let why = format!("{FAILED}: the server's response is not a report");
+            return Err(Failure::Remote(why));
+        };
+        if cx.format != Format::Table {
+            return secret::print(cx, &response);
+        }
+        secret::print_warnings(cx, &response);
+        let keys = key_table(response.pointer("/data/keys").unwrap_or(&Value::Null));
+        let nodes = table(nodes, &[("Node", "node_id"), ("Status", "status")]);
+        cx.print(&format!(
+            "{keys}\n{nodes}\nSuccess! The snapshot can be restored. Nothing was changed.\n"
+        ))
+    }
+}
+
+fn key_table(keys: &Value) -> String {
+    let fields = [
+        ("Needed Key", "label"),
+        ("ID", "id"),
+        ("HMAC Key", "hmac_label"),
+        ("Seal", "seal"),
+        ("Version", "version"),
+        ("Values", "values"),
+        ("Only By This Key", "exclusive_values"),
+    ];
+    table(keys, &fields)
+}
+
+/// A row for each object in `items`, and a column for each title and field name.
+fn table(items: &Value, fields: &[(&str, &str)]) -> String {
+    let line = |cell: &dyn Fn(&str, &str) -> String| {
+        let cells = fields.iter().map(|(title, name)| cell(title, name));
+        let mut cells: Vec<String> = cells.collect();
+        cells
+            .iter_mut()
+            .take(1)
+            .for_each(|first| first.insert(0, ' '));
+        cells
+    };
+    let mut rows = vec![
+        line(&|title, _| title.to_owned()),
+        line(&|_, _| "----".to_owned()),
+    ];
+    for item in items.as_array().into_iter().flatten() {
+        rows.push(line(&|_, name| {
+            let value = item
+                .get(name)
+                .filter(|value| !value.is_null() && *value != "");
+            value.map_or_else(|| "n/a".to_owned(), plain)
+        }));
+    }
+    columns(&rows)
 }
 
 /// `operator raft snapshot inspect`.
@@ -182,11 +261,23 @@ impl Run for Inspect {
             Failure::Local(format!("Failed to read snapshot: {}", chain(error)))
         };
         let file = File::open(&self.file).map_err(|error| failed(&error))?;
-        let (whole, kinds) = count(file).map_err(|error| failed(&error))?;
-        if cx.format != Format::Table {
-            return secret::print_structured(cx, &as_json(&whole, &kinds));
+        let mut collector = Collector::new();
+        let (whole, kinds) = count(file, &mut collector).map_err(|error| failed(&error))?;
+        // The rest can be shown of a newer version's snapshot, too.
+        let needs = collector.finish();
+        let keys = json!(needs.as_ref().ok().map(SnapshotNeeds::report));
+        match needs.map(|found| found.needs.without_key(&found.config)) {
+            Ok(0) => {}
+            Ok(values) => cx.complain(&format!(
+                "WARNING! No seal key on record opens {values} of the values; only a break-glass key may."
+            )),
+            Err(why) => cx.complain(&format!("WARNING! The needed keys are unknown: {why}")),
         }
-        cx.print(&as_text(&whole, &kinds))
+        if cx.format != Format::Table {
+            return secret::print_structured(cx, &as_json(&whole, &kinds, &keys));
+        }
+        let text = as_text(&whole, &kinds, &keys);
+        cx.print(&format!("{text}\n{}", key_table(&keys)))
     }
 }
 
@@ -198,7 +289,7 @@ struct Kind {
     size: u64,
 }
 
-fn count(file: File) -> Result<(Whole, Vec<Kind>), ArchiveError> {
+fn count(file: File, needs: &mut Collector) -> Result<(Whole, Vec<Kind>), ArchiveError> {
     let kind = |name| Kind {
         name,
         ..Kind::default()
@@ -206,6 +297,7 @@ fn count(file: File) -> Result<(Whole, Vec<Kind>), ArchiveError> {
     let mut encrypted = kind("(encrypted names)");
     let mut core = kind("core");
     let whole = archive::read(file, |_, row| {
+        needs.add(&row.key, &row.value);
         let kind = match describe_key(&row.key) {
             KeyName::Core(_) => &mut core,
             KeyName::Encrypted(_) | KeyName::Unknown => &mut encrypted,
@@ -217,7 +309,7 @@ fn count(file: File) -> Result<(Whole, Vec<Kind>), ArchiveError> {
     Ok((whole, vec![encrypted, core]))
 }
 
-fn as_json(whole: &Whole, kinds: &[Kind]) -> Value {
+fn as_json(whole: &Whole, kinds: &[Kind], keys: &Value) -> Value {
     let meta = &whole.meta;
     let stats: Vec<Value> = kinds
         .iter()
@@ -235,10 +327,11 @@ fn as_json(whole: &Whole, kinds: &[Kind]) -> Value {
         "TotalCountKV": kinds.iter().map(|kind| kind.count).sum::<u64>(),
         "TotalSizeKV": kinds.iter().map(|kind| kind.size).sum::<u64>(),
         "Strongroom": meta.strongroom,
+        "NeededKeys": keys,
     })
 }
 
-fn as_text(whole: &Whole, kinds: &[Kind]) -> String {
+fn as_text(whole: &Whole, kinds: &[Kind], keys: &Value) -> String {
     let (meta, own) = (&whole.meta, &whole.meta.strongroom);
     let mut facts = vec![
         ("ID", meta.id.clone()),
@@ -254,7 +347,12 @@ fn as_text(whole: &Whole, kinds: &[Kind]) -> String {
         ("Seal", own.seal_type.clone()),
     ];
     for key in &own.seal_keys {
-        let shown = format!("{} ({})", key.label, key.fingerprint);
+        let is_unneeded = keys.as_array().is_some_and(|needed| {
+            let is_same = |one: &Value| one.get("version") == Some(&key.version.into());
+            !needed.iter().any(is_same)
+        });
+        let note = if is_unneeded { ", not needed" } else { "" };
+        let shown = format!("{} ({}){note}", key.label, key.fingerprint);
         facts.push(("HSM Key", shown));
     }
     let width = facts.iter().map(|(name, _)| name.len()).max().unwrap_or(0) + 6;

@@ -6,8 +6,10 @@
 //! raft.lock                held while a process has the stores open
 //! raft/<number>.seg        the log (log/segments.rs)
 //! raft/DURABLE             lower bound of what was synced (witness.rs)
+//! raft/peers.json          put there by an operator, and removed once it is carried out (recovery/)
 //! state/CURRENT            name of the live generation
 //! state/gen-<N>/           RocksDB: the state. CFs `kv`, `kv-b`: opaque key → mod_index u64 BE | value; CF `meta`
+//! state/gen-<N>/DAMAGED    or DIVERGED: the generation waits for a repair (state/condition.rs)
 //! snapshots/<index>-<term>-<node>/   RocksDB checkpoint of a generation, and what it covers (META)
 //! snapshots/held-<N>/      checkpoint that is being read; removed at start
 //! recv/                    a snapshot that another node is sending; removed at start
@@ -28,6 +30,10 @@ pub(crate) const STATE_DIR: &str = "state";
 pub(crate) const CURRENT_FILE: &str = "CURRENT";
 /// The first generation.
 pub(crate) const FIRST_GENERATION: u64 = 1;
+/// In a generation's directory: a checksum has failed. Its text is the reason.
+pub(crate) const DAMAGED_FILE: &str = "DAMAGED";
+/// In a generation's directory: its digest differed from the majority's. Its text is the reason.
+pub(crate) const DIVERGED_FILE: &str = "DIVERGED";
 /// Directory of local snapshots.
 pub(crate) const SNAPSHOT_DIR: &str = "snapshots";
 /// In a snapshot's directory: what it covers. RocksDB leaves names it does not know alone.

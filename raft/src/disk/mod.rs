@@ -12,6 +12,7 @@ pub(crate) mod level;
 pub(crate) mod log;
 mod manifest;
 pub(crate) mod rocks;
+mod salvage;
 pub(crate) mod state;
 #[cfg(test)]
 mod tests;
@@ -51,7 +52,7 @@ impl std::fmt::Debug for Stores {
 
 /// Held while the stores are open; released when dropped.
 #[derive(Debug)]
-pub(crate) struct DirLock(#[expect(dead_code, reason = "held for its lock")] File);
+pub(crate) struct DirLock(#[expect(dead_code, reason = "held for its lock")] Option<File>);
 
 impl DirLock {
     fn take(dir: &Path) -> Result<Self, OpenError> {
@@ -61,12 +62,37 @@ impl DirLock {
             source,
         };
         let file = File::create(&path).map_err(read)?;
-        match file.try_lock() {
-            Ok(()) => Ok(Self(file)),
+        let locked = file.try_lock();
+        Self::outcome(dir, file, locked)
+    }
+
+    /// For readers: changes nothing. A node creates the file before it opens anything, but a copy of the directory may lack it.
+    fn share(dir: &Path) -> Result<Self, OpenError> {
+        let path = dir.join(LOCK_FILE);
+        match File::open(&path) {
+            Ok(file) => {
+                let locked = file.try_lock_shared();
+                Self::outcome(dir, file, locked)
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self(None)),
+            Err(source) => Err(OpenError::Read { path, source }),
+        }
+    }
+
+    fn outcome(
+        dir: &Path,
+        file: File,
+        locked: Result<(), TryLockError>,
+    ) -> Result<Self, OpenError> {
+        match locked {
+            Ok(()) => Ok(Self(Some(file))),
             Err(TryLockError::WouldBlock) => Err(OpenError::Locked {
                 path: dir.to_owned(),
             }),
-            Err(TryLockError::Error(source)) => Err(read(source)),
+            Err(TryLockError::Error(source)) => Err(OpenError::Read {
+                path: dir.join(LOCK_FILE),
+                source,
+            }),
         }
     }
 }
@@ -79,7 +105,26 @@ impl Stores {
     /// `Locked` while another process has them; `Foreign` or `UnknownFormat` when they are not this node's or this
     /// version's; `Damaged` when data that was there once is gone.
     pub fn open(dir: &Path, identity: &Identity) -> Result<Self, OpenError> {
+        // The log is created before these.
+        let current = dir.join(STATE_DIR).join(keys::CURRENT_FILE);
+        let has_state = current.exists() || dir.join(keys::SNAPSHOT_DIR).exists();
+        if has_state && !log::existence::has_segments(&dir.join(LOG_DIR)) {
+            return Self::reopen(dir, identity);
+        }
         Self::open_with(dir, identity, LogStore::open)
+    }
+
+    /// Like [`Stores::open`], for a node that has been a member: its log is never created anew, because it stands for the node's votes
+    /// and for the entries that it has acknowledged.
+    ///
+    /// # Errors
+    /// As [`Stores::open`]; also `Damaged` when the log or its vote is gone.
+    pub fn reopen(dir: &Path, identity: &Identity) -> Result<Self, OpenError> {
+        let log_dir = dir.join(LOG_DIR);
+        if matches!(log_dir.try_exists(), Ok(false)) {
+            return Err(log::existence::lost(&log_dir));
+        }
+        Self::open_with(dir, identity, LogStore::reopen)
     }
 
     /// Like [`Stores::open`], with another way to open the log.
@@ -87,6 +132,15 @@ impl Stores {
         dir: &Path,
         identity: &Identity,
         open_log: impl FnOnce(&Path, &Identity) -> Result<LogStore, OpenError>,
+    ) -> Result<Self, OpenError> {
+        Self::open_parts(dir, identity, open_log, State::open)
+    }
+
+    fn open_parts(
+        dir: &Path,
+        identity: &Identity,
+        open_log: impl FnOnce(&Path, &Identity) -> Result<LogStore, OpenError>,
+        open_state: impl FnOnce(&Path, &Identity) -> Result<State, OpenError>,
     ) -> Result<Self, OpenError> {
         let read = |path: &Path| {
             let path = path.to_owned();
@@ -101,7 +155,7 @@ impl Stores {
             .and_then(|dir| dir.sync_all())
             .map_err(read(dir))?;
         let log = open_log(&log_dir, identity)?;
-        let state = match State::open(dir, identity) {
+        let state = match open_state(dir, identity) {
             Ok(state) => Arc::new(state),
             Err(error) => {
                 log.close();
@@ -277,7 +331,7 @@ impl Stores {
                 source: io::Error::new(io::ErrorKind::NotFound, "this is not a data directory"),
             });
         }
-        let lock = DirLock::take(dir)?;
+        let lock = DirLock::share(dir)?;
         let state_dir = dir.join(STATE_DIR);
         let number = state::current_generation(&state_dir)?.unwrap_or(keys::FIRST_GENERATION);
         let generation = state::generation_dir(&state_dir, number);

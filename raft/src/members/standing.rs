@@ -21,6 +21,8 @@ use crate::{
 
 /// Election time-outs that a node waits if a voter of a newer version could lead; others campaign after one to two.
 const OLDER: u32 = 4;
+/// Election timeouts that a damaged node waits, so that any healthy voter comes first. Not for ever: it may have the longest log.
+const DAMAGED: u32 = 6;
 /// Election time-outs that an ineligible node waits if an eligible voter could lead.
 const INELIGIBLE: u32 = 10;
 /// Election time-outs of silence after which a node asks whether it still belongs.
@@ -46,35 +48,45 @@ pub(crate) fn patience(membership: &Membership, own: u64, timing: Timing) -> Dur
     }
 }
 
+/// [`patience`], prolonged while this node is damaged.
+fn campaign_delay(members: &Members) -> Duration {
+    let (own, timing) = (members.cluster.raft_id, members.cluster.timing);
+    members.cluster.metrics(|metrics| {
+        let membership = metrics.membership_config.membership();
+        let patience = patience(membership, own, timing);
+        if members.vitals.health().damaged && membership.voter_ids().any(|id| id != own) {
+            return patience + timing.election_max * DAMAGED;
+        }
+        patience
+    })
+}
+
 /// Whether this node may campaign as soon as the leader is known to be gone.
 pub(crate) fn may_campaign_at_once(members: &Members) -> bool {
-    let patience = members.cluster.metrics(|metrics| {
-        let membership = metrics.membership_config.membership();
-        patience(membership, members.cluster.raft_id, members.cluster.timing)
-    });
-    patience.is_zero() && members.vitals.health().may_campaign()
+    campaign_delay(members).is_zero() && is_fit(members)
+}
+
+fn is_fit(members: &Members) -> bool {
+    members.vitals.health().may_campaign() && !members.cluster.log.awaits_epoch()
 }
 
 /// Runs until cancelled.
 pub(crate) async fn run(members: Members) {
-    let mut may_elect = true;
+    let mut may_elect = None;
     let mut asked = Instant::now();
     loop {
         tokio::time::sleep(members.cluster.timing.heartbeat).await;
-        let (leads, patience) = members.cluster.metrics(|metrics| {
-            let membership = metrics.membership_config.membership();
-            let patience = patience(membership, members.cluster.raft_id, members.cluster.timing);
-            (metrics.state.is_leader(), patience)
-        });
+        let leads = members.cluster.metrics(|metrics| metrics.state.is_leader());
+        let patience = campaign_delay(&members);
         if leads {
             members.cluster.heard_now();
             continue;
         }
         let silence = members.cluster.silence();
-        let may = silence >= patience && members.vitals.health().may_campaign();
-        if may != may_elect {
+        let may = silence >= patience && is_fit(&members);
+        if Some(may) != may_elect {
             members.cluster.core.runtime_config().elect(may);
-            may_elect = may;
+            may_elect = Some(may);
         }
         let pause = members.cluster.timing.election_max;
         if silence >= pause * ASK_AFTER && asked.elapsed() >= pause {

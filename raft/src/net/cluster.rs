@@ -111,6 +111,10 @@ impl Cluster {
     /// In whose words this node was removed from the cluster, if that is certain.
     pub(crate) fn removed(&self) -> Option<String> {
         let links = self.links.as_ref()?;
+        // Also while there is a leader: former members may have a quorum among themselves, whose writes would be lost.
+        if let Some(reason) = links.dialer.superseded() {
+            return Some(reason.clone());
+        }
         let said = links.dialer.removals(self.heard_at())?;
         let for_long = said.last.duration_since(said.first) >= self.timing.election_max * 2;
         for_long.then_some(said.reason)

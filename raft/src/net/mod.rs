@@ -8,11 +8,13 @@ mod append;
 pub(crate) mod cluster;
 mod control;
 mod error;
+mod fence;
 mod frame;
 mod handshakes;
 mod network;
 mod peer;
 mod read_ahead;
+mod recovery;
 pub(crate) mod role;
 mod server;
 mod snapshot;
@@ -22,9 +24,14 @@ pub(crate) use self::{
     control::CallError,
     network::{Factory, Links},
     peer::{Dialer, Directory, Probe},
+    recovery::{RecoveryPort, members_digest},
     server::{Host, Server},
-    snapshot::{Incoming, Receiver},
-    wire::{Call, FailedCheck, HealthReply, ProposeCall, ProposeReply, Proposed, Reply},
+    snapshot::Receiver,
+    wire::Report,
+    wire::{
+        Call, CheckReply, CheckVerdict, FailedCheck, HealthReply, PollCheck, ProposeCall,
+        ProposeReply, Proposed, Reply, StartCheck, UNKNOWN_CALL,
+    },
 };
 pub use self::{
     peer::{ALPN, PeerStream},

@@ -10,7 +10,7 @@ use std::{
     future::poll_fn,
     io,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -30,13 +30,16 @@ use super::{
     wire::{Hello, PROTOCOL, Purpose, Welcome},
 };
 use crate::{
-    disk::identity::{Identity, cluster_id_from_hex, cluster_id_hex},
+    disk::{
+        identity::{Identity, cluster_id_from_hex, cluster_id_hex},
+        log::LogStore,
+    },
     net::error::PeerError,
     process::{
         lock,
         runtime::{Instant, Tcp, TcpStream},
     },
-    types::{PeerInfo, error::DialError},
+    types::{PeerInfo, epoch::Epoch, error::DialError},
 };
 
 /// ALPN name of this crate's protocol; the number is the version of framing and handshake.
@@ -149,6 +152,10 @@ pub(crate) struct Dialer {
     /// For each step: connecting, TLS, hello.
     step: Duration,
     removals: Mutex<Option<Removals>>,
+    /// Tells this node's epoch; `None` before Raft runs.
+    log: Option<LogStore>,
+    /// In whose words the cluster was recovered without this node.
+    superseded: OnceLock<String>,
 }
 
 impl Dialer {
@@ -166,7 +173,20 @@ impl Dialer {
             by_alpn: Mutex::default(),
             step,
             removals: Mutex::default(),
+            log: None,
+            superseded: OnceLock::new(),
         }
+    }
+
+    /// For a node that runs Raft on `log`.
+    pub(crate) fn with_log(mut self, log: LogStore) -> Self {
+        self.log = Some(log);
+        self
+    }
+
+    /// In whose words the cluster was recovered without this node, if a member of the recovered cluster has said so.
+    pub(crate) fn superseded(&self) -> Option<&String> {
+        self.superseded.get()
     }
 
     /// What has been said about a removal of this node since a leader was last heard, at `heard`.
@@ -229,10 +249,10 @@ impl Dialer {
         id: u64,
         alpn: &'static str,
     ) -> Result<PeerStream, DialError> {
-        let addr = self
-            .directory
-            .address(id)
-            .ok_or(DialError::UnknownMember(id))?;
+        // Until then the directory holds the members from before a recovery.
+        let is_current = !self.log.as_ref().is_some_and(LogStore::awaits_epoch);
+        let addr = self.directory.address(id).filter(|_| is_current);
+        let addr = addr.ok_or(DialError::UnknownMember(id))?;
         let failed = |source| DialError::Connect {
             id,
             addr: addr.clone(),
@@ -258,9 +278,39 @@ impl Dialer {
 
     /// Connects to member `id` for Raft's own messages.
     pub(crate) async fn open(&self, id: u64, purpose: Purpose) -> Result<Connection, DialError> {
-        let stream = self.connect(id, ALPN).await?;
-        let mut connection = Framed::new(stream, FrameCodec);
-        let welcome = timeout(self.step, self.greet(&mut connection, id, purpose))
+        let own = &self.identity;
+        let epoch = self.log.as_ref().map(LogStore::epoch).unwrap_or_default();
+        let hello = Hello {
+            purpose: purpose.number(),
+            epoch: Some(epoch.0),
+            ..hello(&own.cluster_id, own.raft_id, id)
+        };
+        let (connection, welcome) = self.greet(id, &hello).await?;
+        if welcome.refused.is_empty() {
+            return Ok(connection);
+        }
+        // What a former member says about removal does not count.
+        match Epoch(welcome.epoch) {
+            theirs if welcome.removed && theirs == epoch => self.note_removal(&welcome.refused),
+            theirs if welcome.removed && theirs.supersedes(epoch) => {
+                self.superseded.get_or_init(|| welcome.refused.clone());
+            }
+            _ => {}
+        }
+        Err(DialError::Refused {
+            id,
+            reason: welcome.refused,
+        })
+    }
+
+    /// Connects to member `id` and exchanges the first messages.
+    pub(super) async fn greet(
+        &self,
+        id: u64,
+        hello: &Hello,
+    ) -> Result<(Connection, Welcome), DialError> {
+        let mut connection = Framed::new(self.connect(id, ALPN).await?, FrameCodec);
+        let welcome = timeout(self.step, exchange(&mut connection, hello))
             .await
             .map_err(|_| DialError::TimedOut(id))?
             .map_err(|source| DialError::Connect {
@@ -268,40 +318,20 @@ impl Dialer {
                 addr: self.directory.address(id).unwrap_or_default(),
                 source,
             })?;
-        if welcome.refused.is_empty() {
-            Ok(connection)
-        } else {
-            if welcome.removed {
-                self.note_removal(&welcome.refused);
-            }
-            Err(DialError::Refused {
-                id,
-                reason: welcome.refused,
-            })
-        }
+        Ok((connection, welcome))
     }
+}
 
-    async fn greet(
-        &self,
-        connection: &mut Connection,
-        to: u64,
-        purpose: Purpose,
-    ) -> io::Result<Welcome> {
-        let own = &self.identity;
-        let hello = Hello {
-            purpose: purpose.number(),
-            ..hello(&own.cluster_id, own.raft_id, to)
-        };
-        send(connection, frame(Kind::Hello, &hello)).await?;
-        let answer = connection
-            .next()
-            .await
-            .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
-        if answer.kind != Kind::Welcome {
-            return Err(io::Error::other(PeerError::Expected("a welcome")));
-        }
-        Welcome::decode(answer.body).map_err(io::Error::other)
+async fn exchange(connection: &mut Connection, hello: &Hello) -> io::Result<Welcome> {
+    send(connection, frame(Kind::Hello, hello)).await?;
+    let answer = connection
+        .next()
+        .await
+        .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))??;
+    if answer.kind != Kind::Welcome {
+        return Err(io::Error::other(PeerError::Expected("a welcome")));
     }
+    Welcome::decode(answer.body).map_err(io::Error::other)
 }
 
 /// The first message of node `from` to node `to`, without a purpose.
@@ -311,7 +341,7 @@ pub(crate) fn hello(cluster_id: &[u8; 16], from: u64, to: u64) -> Hello {
         cluster_id: cluster_id.to_vec(),
         from,
         to,
-        purpose: 0,
+        ..Hello::default()
     }
 }
 

@@ -10,6 +10,7 @@
 //! - Raft's own messages are taken from every node of the cluster, even one this node does not know *yet*: a node that
 //!   is behind must not refuse a leader that was elected without it. Only a leader with a fresh quorum knows the
 //!   membership for certain, and it refuses non-members; streams of other protocols are for known members only.
+//! - Members from before a recovery are refused by every node (`fence.rs`).
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -30,16 +31,18 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::{codec::Framed, sync::CancellationToken};
 
 use super::{
+    fence,
     frame::{FIRST, Frame, FrameCodec, Kind},
     handshakes::{Handshakes, Place},
     peer::{
         ALPN, Connection, Directory, PeerStream, certificate_identity, feed, flush, frame, send,
     },
     read_ahead::ReadAhead,
+    recovery::running_report,
     snapshot::Receiver,
     wire::{
         Append, AppendReply, Call, CallMessage, Hello, PROTOCOL, Purpose, Reply, ReplyMessage,
-        Welcome, is_contiguous,
+        UNKNOWN_CALL, Welcome, is_contiguous,
     },
 };
 use crate::{
@@ -50,7 +53,7 @@ use crate::{
         runtime::{Instant, TcpListener, TcpStream},
         tasks::Tasks,
     },
-    types::{AppendRequest, AppendResult, TypeConfig},
+    types::{AppendRequest, AppendResult, TypeConfig, epoch::Epoch},
 };
 
 /// Connections of nodes that have proved themselves.
@@ -193,6 +196,7 @@ impl<H: Host> Server<H> {
             match purpose {
                 Purpose::Append => self.serve_append(connection).await,
                 Purpose::Snapshot => self.snapshots.serve(connection, from).await,
+                Purpose::Repair => self.snapshots.supply(connection, from).await,
                 Purpose::Control | Purpose::Propose => self.serve_control(connection, from).await,
             }
         };
@@ -213,7 +217,7 @@ impl<H: Host> Server<H> {
     }
 
     async fn pass_on(&self, from: u64, alpn: &[u8], stream: PeerStream) -> io::Result<()> {
-        if !self.directory.contains(from) {
+        if !self.is_member(from) {
             tracing::warn!(node = from, "a node that is no member was turned away");
             return Err(io::Error::other(PeerError::NotMember));
         }
@@ -241,15 +245,44 @@ impl<H: Host> Server<H> {
             return Err(io::Error::other(PeerError::Expected("a hello")));
         }
         let hello = Hello::decode(hello.body).map_err(io::Error::other)?;
-        let removed = self.knows_as_removed(from);
-        let refused = match self.check(&hello, from) {
-            Ok(purpose) => return Ok(Some(purpose)),
-            Err(why) => why,
+        if hello.inquiry {
+            let report = running_report(&self.cluster);
+            send(connection, frame(Kind::Welcome, &report)).await?;
+            return Ok(None);
+        }
+        let (refused, removed) = match self.fence(&hello, from) {
+            Some(refusal) => refusal,
+            None => match self.check(&hello, from) {
+                Ok(purpose) => return Ok(Some(purpose)),
+                Err(why) => (why, self.knows_as_removed(from)),
+            },
         };
         self.log_refusal(from, &refused);
-        let refusal = frame(Kind::Welcome, &Welcome { refused, removed });
-        send(connection, refusal).await?;
+        let refusal = Welcome {
+            refused,
+            removed,
+            epoch: self.cluster.log.epoch().0,
+            report: None,
+        };
+        send(connection, frame(Kind::Welcome, &refusal)).await?;
         Ok(None)
+    }
+
+    /// Why a node of another epoch is refused, and whether it is certainly no member.
+    fn fence(&self, hello: &Hello, from: u64) -> Option<(String, bool)> {
+        let log = &self.cluster.log;
+        let is_voted_for = log.vote().is_some_and(|it| it.leader_id.node_id == from);
+        let is_known = self.is_member(from) || is_voted_for;
+        if fence::accepts(log.epoch(), hello.epoch.map(Epoch), is_known) {
+            return None;
+        }
+        let is_out = !is_known && !log.awaits_epoch() && self.cluster.leader().is_some();
+        Some((fence::refusal(from, is_out), is_out))
+    }
+
+    /// Whether `from` is in this node's membership, unless that is from before a recovery.
+    fn is_member(&self, from: u64) -> bool {
+        self.directory.contains(from) && !self.cluster.log.awaits_epoch()
     }
 
     /// Tells the peer that its hello was accepted.
@@ -377,7 +410,7 @@ impl<H: Host> Server<H> {
 
     async fn answer(&self, call: Option<Call>, from: u64) -> Reply {
         let answered = match call {
-            None => Err("a call of unknown kind".to_owned()),
+            None => Err(UNKNOWN_CALL.to_owned()),
             Some(Call::Append(append)) => self.heartbeat(append).await,
             Some(Call::Vote(vote)) => match vote.try_into() {
                 Err(error) => Err(format!("{error}")),

@@ -21,6 +21,9 @@ use crate::types::{
 /// Version of the messages behind ALPN `strongroom-raft/1`.
 pub(crate) const PROTOCOL: u32 = 1;
 
+/// The failure with which every version responds to a call that it does not know.
+pub(crate) const UNKNOWN_CALL: &str = "a call of unknown kind";
+
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -32,6 +35,8 @@ pub(crate) enum Purpose {
     Snapshot,
     /// Commands for the leader to propose: many and as large as an entry may be.
     Propose,
+    /// One snapshot in the other direction, for a damaged node.
+    Repair,
 }
 
 impl Purpose {
@@ -41,6 +46,7 @@ impl Purpose {
             Self::Control => 2,
             Self::Snapshot => 3,
             Self::Propose => 4,
+            Self::Repair => 5,
         }
     }
 
@@ -50,6 +56,7 @@ impl Purpose {
             2 => Some(Self::Control),
             3 => Some(Self::Snapshot),
             4 => Some(Self::Propose),
+            5 => Some(Self::Repair),
             _ => None,
         }
     }
@@ -67,6 +74,12 @@ pub(crate) struct Hello {
     pub(crate) to: u64,
     #[prost(uint32, tag = "5")]
     pub(crate) purpose: u32,
+    /// The [`Epoch`](crate::types::epoch::Epoch) of the sender's vote. Absent in an inquiry, and from version 0.1.0.
+    #[prost(uint64, optional, tag = "6")]
+    pub(crate) epoch: Option<u64>,
+    /// The sender has a `peers.json`, and only asks for a [`Report`].
+    #[prost(bool, tag = "7")]
+    pub(crate) inquiry: bool,
 }
 
 /// Answer to a [`Hello`].
@@ -78,6 +91,35 @@ pub(crate) struct Welcome {
     /// Refused because the cluster has removed the node, says a leader whose quorum answers.
     #[prost(bool, tag = "2")]
     pub(crate) removed: bool,
+    /// In a refusal: the [`Epoch`](crate::types::epoch::Epoch) of the refusing node's vote.
+    #[prost(uint64, tag = "3")]
+    pub(crate) epoch: u64,
+    /// In the response to an inquiry.
+    #[prost(message, optional, tag = "4")]
+    pub(crate) report: Option<Report>,
+}
+
+/// What a node tells one that has a `peers.json`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Report {
+    /// Digest of the members in its own file or, if it is running, in its membership.
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) members: Vec<u8>,
+    /// The [`Epoch`](crate::types::epoch::Epoch) of its vote.
+    #[prost(uint64, tag = "2")]
+    pub(crate) epoch: u64,
+    /// It runs Raft, so its log may change, and is not reported.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_running: bool,
+    #[prost(bool, tag = "4")]
+    pub(crate) has_leader: bool,
+    #[prost(message, optional, tag = "5")]
+    pub(crate) last: Option<LogIdProto>,
+    #[prost(message, optional, tag = "6")]
+    pub(crate) committed: Option<LogIdProto>,
+    /// Its state waits for a repair.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_damaged: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -190,7 +232,7 @@ impl From<&AppendResult> for AppendReply {
 /// Request on a control connection.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CallMessage {
-    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Call", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13")]
     pub(crate) call: Option<Call>,
 }
 
@@ -226,12 +268,16 @@ pub(crate) enum Call {
     /// Has the leader propose a command.
     #[prost(message, tag = "11")]
     Propose(ProposeCall),
+    #[prost(message, tag = "12")]
+    StartCheck(StartCheck),
+    #[prost(message, tag = "13")]
+    PollCheck(PollCheck),
 }
 
 /// Answer on a control connection.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ReplyMessage {
-    #[prost(oneof = "Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "Reply", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub(crate) reply: Option<Reply>,
 }
 
@@ -263,6 +309,8 @@ pub(crate) enum Reply {
     Health(HealthReply),
     #[prost(message, tag = "11")]
     Proposed(ProposeReply),
+    #[prost(message, tag = "12")]
+    Check(CheckReply),
 }
 
 /// How fit a node says it is.
@@ -285,6 +333,72 @@ pub(crate) struct HealthReply {
     pub(crate) max_level: u32,
     #[prost(uint32, tag = "7")]
     pub(crate) recorded_level: u32,
+    /// It has found damage in its data, and has not repaired it yet.
+    #[prost(bool, tag = "8")]
+    pub(crate) damaged: bool,
+}
+
+/// Has a node compute the digest of its state after a command that is yet to be proposed.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct StartCheck {
+    /// That command's request id.
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) round: Vec<u8>,
+    /// Also verify all checksums.
+    #[prost(bool, tag = "2")]
+    pub(crate) scrub: bool,
+    #[prost(bool, tag = "3")]
+    pub(crate) throttled: bool,
+}
+
+/// Requests the result of a [`StartCheck`].
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct PollCheck {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) round: Vec<u8>,
+    /// Log index of the command; 0: it was not committed.
+    #[prost(uint64, tag = "2")]
+    pub(crate) index: u64,
+    /// Ends the check.
+    #[prost(message, optional, tag = "3")]
+    pub(crate) verdict: Option<CheckVerdict>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CheckVerdict {
+    /// The digest of a majority of voters; empty: there is none.
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) digest: Vec<u8>,
+    /// The voters that have it.
+    #[prost(uint64, repeated, tag = "2")]
+    pub(crate) voters: Vec<u64>,
+    /// There is none, and digests differ.
+    #[prost(bool, tag = "3")]
+    pub(crate) undecided: bool,
+}
+
+/// Response to a [`PollCheck`]. Empty until the check is done.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CheckReply {
+    #[prost(bool, tag = "1")]
+    pub(crate) done: bool,
+    /// Log index of the digest.
+    #[prost(uint64, tag = "2")]
+    pub(crate) index: u64,
+    /// SHA-256; empty: none was computed.
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) digest: Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    pub(crate) scrubbed_bytes: u64,
+    /// The node's damage, if it has any.
+    #[prost(string, tag = "5")]
+    pub(crate) damage: String,
+    /// That damage is an earlier verdict.
+    #[prost(bool, tag = "6")]
+    pub(crate) diverged: bool,
+    /// Why the digest or the scrub is incomplete, if it is.
+    #[prost(string, tag = "7")]
+    pub(crate) error: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

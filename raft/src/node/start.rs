@@ -21,9 +21,10 @@ use crate::{
         state::{Core, Machine},
     },
     health::{compaction, watchdog::Watchdog},
+    integrity::Integrity,
     members::{Members, reconcile, standing, suspect::Suspicion},
     net::{
-        Dialer, Directory, Factory, Incoming, IncomingStream, Links, Receiver, Server,
+        Dialer, Directory, Factory, IncomingStream, Links, Receiver, Server,
         cluster::Cluster,
         role::{Role, Timing},
     },
@@ -127,12 +128,9 @@ async fn start(
     let role = watch::Sender::new(Role::default());
     let directory = Arc::<Directory>::default();
     let dialer = transport.as_ref().map(|transport| {
-        Arc::new(Dialer::new(
-            options.identity.clone(),
-            Arc::clone(&directory),
-            Arc::clone(&transport.client_tls),
-            timing.step(),
-        ))
+        let (identity, tls) = (options.identity.clone(), Arc::clone(&transport.client_tls));
+        let dialer = Dialer::new(identity, Arc::clone(&directory), tls, timing.step());
+        Arc::new(dialer.with_log(stores.log.clone()))
     });
     let links = dialer.clone().map(|dialer| {
         Arc::new(Links::new(
@@ -145,10 +143,14 @@ async fn start(
         ))
     });
     let users = TaskTracker::new();
-    let machine = Machine::new(Arc::clone(&stores.state), stores.log.clone()).tracked(&users);
+    let machine = Machine::new(Arc::clone(&stores.state), stores.log.clone());
+    let machine = machine.tolerating_damage().tracked(&users);
     let created = Core::new(
         raft_id,
-        Arc::new(config),
+        Arc::new(openraft::Config {
+            enable_elect: !stores.log.awaits_epoch(),
+            ..config
+        }),
         Factory(links.clone()),
         stores.log.clone(),
         machine,
@@ -177,6 +179,18 @@ async fn start(
         options.max_entry_size,
         tasks.clone(),
     );
+    let writes = Arc::new(writes);
+    let snapshots = Receiver {
+        cluster: cluster.clone(),
+        state: Arc::clone(&stores.state),
+        incoming: Arc::default(),
+    };
+    let integrity = Integrity::start(
+        snapshots.clone(),
+        Arc::clone(&vitals),
+        Arc::clone(&writes),
+        &tasks,
+    );
     let leader_since_ms = Arc::default();
     let raft = Raft(Arc::new(Inner {
         cluster: cluster.clone(),
@@ -189,6 +203,7 @@ async fn start(
         role: role.subscribe(),
         leader_since_ms: Arc::clone(&leader_since_ms),
         writes,
+        integrity,
         tasks: tasks.clone(),
         users,
         lock: Mutex::new(Some(stores.lock)),
@@ -239,11 +254,7 @@ async fn start(
             step: timing.step(),
             tasks,
             newest: Mutex::default(),
-            snapshots: Receiver {
-                cluster: cluster.clone(),
-                state: raft.state(),
-                incoming: Incoming::default(),
-            },
+            snapshots,
             refused: Mutex::default(),
         };
         server.spawn(transport.listeners);
@@ -261,7 +272,7 @@ async fn elect_at_once_if_alone(cluster: &Cluster, raft_id: u64) {
             voters == [raft_id]
         })
         .await;
-    if matches!(alone, Ok(true)) {
+    if matches!(alone, Ok(true)) && !cluster.log.awaits_epoch() {
         // An error means that Raft has stopped, which `fatal` tells.
         drop(cluster.core.trigger().elect(false).await);
     }

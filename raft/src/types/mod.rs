@@ -5,6 +5,8 @@
 //! - The `Debug` and `Display` of application data print a length only: openraft logs entries at debug level.
 
 pub(crate) mod command;
+pub(crate) mod damage;
+pub(crate) mod epoch;
 pub(crate) mod error;
 pub(crate) mod proto;
 pub(crate) mod restore;

@@ -53,7 +53,7 @@ const STEP: Duration = Duration::from_secs(30);
 /// How long an init waits for the HSM's entropy.
 const FIRST_SEED: Duration = Duration::from_secs(10);
 /// The Raft id of a cluster's first node.
-const FIRST_RAFT_ID: u64 = 1;
+pub(super) const FIRST_RAFT_ID: u64 = 1;
 
 /// Shares and threshold, checked.
 #[derive(Clone, Copy, Debug)]
@@ -138,6 +138,14 @@ pub(crate) async fn bootstrap(config: &Config, dir: &Path) -> Result<HalfInit, I
     let identity = match Identity::load(dir).map_err(|e| failed(&e))? {
         Some(identity) => identity,
         None => {
+            // What an interrupted join has left.
+            if !strongroom_raft::remove_unused_log(dir).map_err(|e| failed(&e))? {
+                return Err(InitError::Failed(
+                    "the data directory holds data but no node.json; put that file back, or start with an empty directory"
+                        .to_owned(),
+                ));
+            }
+            SealBundle::remove(dir).map_err(|e| failed(&e))?;
             let mut cluster_id = [0; 16];
             getrandom::fill(&mut cluster_id).map_err(|e| failed(&e))?;
             let identity = Identity {
@@ -146,6 +154,7 @@ pub(crate) async fn bootstrap(config: &Config, dir: &Path) -> Result<HalfInit, I
                 name: config.storage.node_id.clone(),
             };
             identity.save(dir).map_err(|e| failed(&e))?;
+            strongroom_raft::fail_point("init-identity-saved");
             identity
         }
     };
@@ -224,11 +233,12 @@ impl HalfInit {
         // Only its CA is of use.
         let own = Keyring::generate(clock::now_ms(), &ca.certificate, &ca.key)
             .map_err(|error| failed(chain(&error)))?;
+        candidate.check_format(hsm).await?;
         let keyring = candidate.wrap_keyring(hsm, &own).await?;
         if !force {
             candidate.check_seal(hsm).await?;
         }
-        staging::commit(&self.raft, id, candidate, keyring, || Ok(())).await?;
+        staging::commit(&self.raft, id, candidate, &keyring).await?;
         match self.finished() {
             Ok(Some(bundle)) => Ok(bundle),
             Ok(None) => Err(failed("the seal data is not in the state".to_owned())),

@@ -14,7 +14,7 @@ use std::{net::SocketAddr, path::Path, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use strongroom_api::ports::{AnswerRequest, Challenge, ChallengeRequest, JoinError, JoinGrant};
-use strongroom_raft::{Identity, PeerInfo, Raft, Status};
+use strongroom_raft::{Identity, PeerInfo, Raft, Status, create_log, fail_point};
 use strongroom_seal::{
     config::SealConfig,
     hsm::{Hsm, HsmError},
@@ -274,7 +274,13 @@ pub(crate) async fn finish(
         name: answer.server_id,
     };
     bundle.save(dir).map_err(|e| failed(&e))?;
+    // Before the identity: a member without a log has lost it, and does not start.
+    let (log_dir, owner) = (dir.to_owned(), identity.clone());
+    let created = tokio::task::spawn_blocking(move || create_log(&log_dir, &owner)).await;
+    created.map_err(|e| failed(&e))?.map_err(|e| failed(&e))?;
+    fail_point("join-log-created");
     identity.save(dir).map_err(|e| failed(&e))?;
+    fail_point("join-identity-saved");
     Ok((identity, bundle))
 }
 
@@ -288,7 +294,7 @@ fn discard_half_initialized(dir: &Path) -> std::io::Result<()> {
     };
     let mut any = gone(std::fs::remove_file(dir.join(IDENTITY_FILE)))?;
     files::sync_dir(dir)?;
-    for name in ["raft", "state"] {
+    for name in ["raft", "state", "snapshots"] {
         any |= gone(std::fs::remove_dir_all(dir.join(name)))?;
     }
     files::sync_dir(dir)?;

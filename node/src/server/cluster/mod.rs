@@ -12,10 +12,19 @@ use std::path::Path;
 
 use strongroom_raft::{Identity, OpenError, Stores};
 
-/// Opens log and state off the async threads: recovery waits for the disk.
+use crate::server::keys::bundle::SealBundle;
+
+/// Opens log and state off the async threads: recovery waits for the disk. Only an init that has not finished may create the log.
 pub(crate) async fn open_stores(dir: &Path, identity: &Identity) -> Result<Stores, OpenError> {
     let (dir, identity) = (dir.to_owned(), identity.clone());
-    match tokio::task::spawn_blocking(move || Stores::open(&dir, &identity)).await {
+    let open = move || {
+        if identity.raft_id == init::FIRST_RAFT_ID && !SealBundle::is_saved(&dir) {
+            Stores::open(&dir, &identity)
+        } else {
+            Stores::reopen_or_repair(&dir, &identity)
+        }
+    };
+    match tokio::task::spawn_blocking(open).await {
         Ok(opened) => opened,
         Err(panic) => std::panic::resume_unwind(panic.into_panic()),
     }

@@ -97,7 +97,13 @@ impl SealBundle {
 
     /// The newer of the copies in the state and in `seal.json`; `None` before initialization.
     pub(crate) fn newest(dir: &Path, state: &State) -> Result<Option<Self>, BundleError> {
-        let state = Self::from_state(state)?;
+        let state = match Self::from_state(state) {
+            // The file's keys open the cluster port, through which the state is repaired.
+            Err(error @ BundleError::State(_)) if state.damage().is_some() => {
+                return Self::load(dir)?.ok_or(error).map(Some);
+            }
+            read => read?,
+        };
         let file = match (Self::load(dir), &state) {
             (Err(BundleError::Damaged(why)), Some(_)) => {
                 tracing::warn!(
@@ -148,6 +154,19 @@ impl SealBundle {
             &root_key.1,
             &keyring.1,
         )))
+    }
+
+    /// Whether `dir` has a `seal.json`, or may have one.
+    pub(crate) fn is_saved(dir: &Path) -> bool {
+        dir.join(FILE).try_exists().unwrap_or(true)
+    }
+
+    /// Removes `seal.json`, if there is one.
+    pub(crate) fn remove(dir: &Path) -> std::io::Result<()> {
+        match std::fs::remove_file(dir.join(FILE)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
+            Ok(()) | Err(_) => files::sync_dir(dir),
+        }
     }
 
     /// The copy in `seal.json`.

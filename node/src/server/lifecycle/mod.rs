@@ -16,6 +16,7 @@
 pub(crate) mod create;
 pub(crate) mod development;
 pub(crate) mod joining;
+mod recovery;
 pub(crate) mod stage;
 pub(crate) mod startup;
 
@@ -105,6 +106,7 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
         );
     }
     let Some(identity) = Identity::load(dir).map_err(|error| unusable(chain(&error)))? else {
+        recovery::refuse_without_data(dir).map_err(unusable)?;
         return Ok(Stage::Empty);
     };
     if identity.name != shared.config.storage.node_id {
@@ -133,7 +135,10 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
     let finished = half.finished().map_err(|error| unusable(chain(&error)));
     half.close().await;
     match finished? {
-        None => Ok(Stage::Empty),
+        None => {
+            recovery::refuse_without_data(dir).map_err(unusable)?;
+            Ok(Stage::Empty)
+        }
         Some(bundle) => {
             bundle.save(dir).map_err(|error| unusable(chain(&error)))?;
             tracing::info!(
@@ -342,6 +347,7 @@ async fn run(
     let running = match start(shared, &identity, &bundle, keyring, stores, &life).await {
         Ok(running) => running,
         Err(StartError::Fatal(error)) => return Err(error),
+        Err(StartError::Stopped) => return Ok(Stage::Stopped),
         Err(StartError::Again { why, stores }) => {
             tracing::error!("{why}");
             set_failed(shared, &bundle, &why);

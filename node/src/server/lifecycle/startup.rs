@@ -24,19 +24,19 @@ use crate::{
     server::{
         cluster::{gate::JoinGate, open_stores},
         keys::bundle::SealBundle,
-        lifecycle::stage::FatalError,
+        lifecycle::{recovery::recover, stage::FatalError},
         net::{cluster_tls, cluster_tls::ClusterTls, forward, forward::Forwarder},
-        port::{NodePort, unseal},
+        port::{NodePort, member_calls, unseal},
         process::{
             chain, jittered,
             options::{cluster_identity, forwarded_settings, peer_info, raft_options},
         },
         rotation,
-        rotation::{cluster_ca, seal_key},
+        rotation::{cluster_ca, key_report::BriefSurveys, seal_key},
         shared::{Running, Shared},
         unsealed::{
-            auto, autopilot, feature_level, readiness, readiness::Readiness, restore, save,
-            serving, sweep, unseal_trial,
+            auto, autopilot, feature_level, readiness, readiness::Readiness, restore,
+            retained::Retained, save, serving, sweep, unseal_trial,
         },
     },
 };
@@ -45,6 +45,8 @@ use crate::{
 const ANNOUNCE: Duration = Duration::from_secs(60);
 pub(crate) enum StartError {
     Fatal(FatalError),
+    /// The node was told to stop; its stores are closed.
+    Stopped,
     /// The cause may go away: a port in use, for one.
     Again {
         why: String,
@@ -111,10 +113,12 @@ pub(crate) async fn start(
     let recorded = feature_level::record(dir, bundle.config.level()).await;
     let recorded = recorded.map_err(unusable)?;
     let options = raft_options(config, identity.clone());
+    let stores = recover(shared, bundle, stores, (&options, &transport), stop).await?;
     let raft = Raft::start(stores, options, Some(transport))
         .await
         .map_err(|error| unusable(chain(&error)))?;
     raft.set_recorded_level(recorded);
+    raft.set_scrub_options(config.storage.scrub);
 
     let cluster = cluster_identity(config, &identity.cluster_id);
     let running = Arc::new(Running {
@@ -127,6 +131,8 @@ pub(crate) async fn start(
         keys_turn: Mutex::default(),
         seal_key_wanted: Notify::new(),
         seal_key_trouble: ArcSwapOption::empty(),
+        key_surveys: BriefSurveys::default(),
+        retained: Retained::default(),
         keys_are_old: AtomicBool::new(false),
         forwarder: Arc::new(Forwarder::new(raft.clone())),
         gate: JoinGate::default(),
@@ -134,7 +140,6 @@ pub(crate) async fn start(
         readiness: Readiness::new(shared.has_joined.load(Ordering::Relaxed)),
         core: ArcSwapOption::empty(),
         between: AtomicBool::new(false),
-        paused: AtomicBool::new(false),
         trouble: ArcSwapOption::empty(),
         unseal_trial: ArcSwapOption::empty(),
         died: watch::Sender::default(),
@@ -143,7 +148,8 @@ pub(crate) async fn start(
     });
     let node = Arc::new(NodePort(Arc::clone(shared)));
     let service = Service::for_followers(node, forwarded_settings(config, &shared.limits));
-    tokio::spawn(forward::serve(incoming, service));
+    let calls = member_calls::handler(Arc::clone(shared));
+    tokio::spawn(forward::serve(incoming, service, calls));
     let serve = serving::keep(Arc::clone(shared), Arc::clone(&running), keyring);
     running.spawn_critical("serving", stop, serve);
     let tidy = restore::tidy(Arc::clone(shared), Arc::clone(&running));

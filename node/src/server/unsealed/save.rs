@@ -16,7 +16,7 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use strongroom_api::ports::{SnapshotError, Stream};
-use strongroom_raft::Checkpoint;
+use strongroom_raft::{Checkpoint, PeerInfo};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm};
 use tokio::{
     runtime::Handle,
@@ -100,15 +100,7 @@ impl Snapshot {
 
     /// Writes the file. Blocks, and needs the runtime for the HSM.
     pub(crate) fn write<W: Write>(&self, out: W, runtime: &Handle) -> io::Result<W> {
-        let each = |put: &mut PutRow<'_>| {
-            let mut pace = Pace::new();
-            for row in self.checkpoint.rows()? {
-                let (key, mod_index, value) = row?;
-                put(&key, mod_index, &value)?;
-                pace.keep(key.len() + value.len());
-            }
-            Ok(())
-        };
+        let each = |put: &mut PutRow<'_>| self.checkpoint.each_row(put);
         let seal = |sums: &[u8]| {
             runtime
                 .block_on(self.hsm.wrap_core_by_any(SUMS_PATH, sums))
@@ -173,19 +165,48 @@ impl Pace {
     }
 }
 
+/// The data that a snapshot is made of.
+pub(crate) trait Source {
+    /// Index and term of the last entry, and the number of puts ever applied.
+    fn position(&self) -> (u64, u64, u64);
+
+    /// The members, whether each votes, and the log index of that membership.
+    fn membership(&self) -> (Vec<(PeerInfo, bool)>, u64);
+
+    /// Visits every row in key order. Blocks.
+    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()>;
+}
+
+impl Source for Checkpoint {
+    fn position(&self) -> (u64, u64, u64) {
+        (self.index(), self.term(), self.put_count())
+    }
+
+    fn membership(&self) -> (Vec<(PeerInfo, bool)>, u64) {
+        self.members()
+    }
+
+    fn each_row(&self, put: &mut PutRow<'_>) -> io::Result<()> {
+        let mut pace = Pace::new();
+        for row in self.rows()? {
+            let (key, mod_index, value) = row?;
+            put(&key, mod_index, &value)?;
+            pace.keep(key.len() + value.len());
+        }
+        Ok(())
+    }
+}
+
 /// What `meta.json` says, from one pass over the rows.
-fn describe(checkpoint: &Checkpoint, facts: Own) -> io::Result<Meta> {
+pub(crate) fn describe(source: &impl Source, facts: Own) -> io::Result<Meta> {
     let (mut length, mut count) = (rows::Length::empty(), 0);
     let seal_config = core_key(SEAL_CONFIG);
     let mut seal_keys = Vec::new();
-    let mut pace = Pace::new();
-    for row in checkpoint.rows()? {
-        let (key, _, value) = row?;
-        length.add(&key, &value);
-        pace.keep(key.len() + value.len());
+    source.each_row(&mut |key, _, value| {
+        length.add(key, value);
         count += 1;
         if *key == *seal_config {
-            let config = SealConfig::from_json(&value).map_err(io::Error::other)?;
+            let config = SealConfig::from_json(value).map_err(io::Error::other)?;
             let name = |key: &strongroom_seal::config::SealKey| SealKeyName {
                 version: key.version,
                 label: key.label.clone(),
@@ -193,14 +214,15 @@ fn describe(checkpoint: &Checkpoint, facts: Own) -> io::Result<Meta> {
             };
             seal_keys = config.keys().iter().map(name).collect();
         }
-    }
-    let (members, configuration_index) = checkpoint.members();
-    let server = |(info, voter): (strongroom_raft::PeerInfo, bool)| Server {
+        Ok(())
+    })?;
+    let (members, configuration_index) = source.membership();
+    let server = |(info, voter): (PeerInfo, bool)| Server {
         suffrage: u32::from(!voter),
         id: info.name,
         address: info.cluster_addr,
     };
-    let (index, term) = (checkpoint.index(), checkpoint.term());
+    let (index, term, puts) = source.position();
     let meta = Meta {
         id: format!("{term}-{index}-{}", clock::now_ms()),
         index,
@@ -213,7 +235,7 @@ fn describe(checkpoint: &Checkpoint, facts: Own) -> io::Result<Meta> {
         strongroom: Own {
             seal_keys,
             rows: count,
-            puts: checkpoint.put_count(),
+            puts,
             ..facts
         },
         ..Meta::default()

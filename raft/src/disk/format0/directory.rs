@@ -118,7 +118,7 @@ fn open_state(path: &Path, owner: &[u8]) -> io::Result<(DB, Position)> {
 }
 
 /// The newest complete Raft snapshot. Only complete ones are named `<index>-<term>-<node>`.
-fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>> {
+pub(crate) fn newest_snapshot(dir: &Path) -> io::Result<Option<(LogId, PathBuf)>> {
     let entries = match fs::read_dir(dir.join(SNAPSHOT_DIR)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries?,

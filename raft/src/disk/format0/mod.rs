@@ -17,7 +17,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use self::{directory::Directory, replay::Replayed};
+use self::directory::Directory;
+pub(super) use self::{directory::newest_snapshot, replay::Replayed};
 use crate::{
     disk::{identity::Identity, keys::LOG_DIR},
     types::error::OpenError,

@@ -24,6 +24,7 @@ use crate::{
         keys::{self, CF_META, be_u64},
         rocks::cf,
         state::{
+            Position,
             apply::{Change, Changes, View},
             read_staging, split_value,
         },
@@ -66,14 +67,14 @@ impl Seen {
 }
 
 /// What the end of the log changes in the state.
-pub(super) struct Replayed {
+pub(crate) struct Replayed {
     /// The column family that is live at the end.
     family: &'static str,
     /// None of the family's stored rows is left.
     cleared: bool,
     /// `None`: deleted.
     rows: BTreeMap<Bytes, Option<(u64, Bytes)>>,
-    pub(super) puts: u64,
+    pub(crate) puts: u64,
 }
 
 /// Applies every entry that the directory's state has not.
@@ -106,7 +107,7 @@ pub(super) fn replay(directory: &Directory) -> io::Result<Replayed> {
             requests.insert(id, Some(Seen(index, has_window.then_some(clock_ms))));
         }
     }
-    Ok(Replayed::new(directory, changes))
+    Ok(Replayed::new(&directory.position, changes))
 }
 
 fn decode(encoded: &Encoded) -> Result<(Header, Command), String> {
@@ -174,14 +175,15 @@ impl View for Directory {
 }
 
 impl Replayed {
-    fn new(directory: &Directory, changes: Changes) -> Self {
-        let mut restores = directory.restores();
+    /// `changes` on top of a state that stands at `base`.
+    pub(crate) fn new(base: &Position, changes: Changes) -> Self {
+        let mut restores = base.restored.0;
         for change in &changes.list {
             if let Change::Restored { restores: now, .. } = change {
                 restores = *now;
             }
         }
-        let puts = directory.position.puts.saturating_add(changes.puts);
+        let puts = base.puts.saturating_add(changes.puts);
         let puts = puts.max(changes.puts_floor);
         let (live, mut cleared, mut rows) = (keys::live(restores), false, BTreeMap::new());
         for change in changes.list {
@@ -214,7 +216,7 @@ impl Replayed {
     }
 
     /// Visits the rows of `state` with the changes merged in, in key order.
-    pub(super) fn for_each_row(
+    pub(crate) fn for_each_row(
         &self,
         state: &DB,
         mut visit: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,

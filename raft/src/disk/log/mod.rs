@@ -15,10 +15,14 @@
 //!
 //! Source: openraft `docs/protocol/io_ordering`; Ongaro's dissertation §10.2.1 (the leader writes in parallel).
 
+mod epoch;
+pub(crate) mod existence;
 mod flusher;
+mod offline;
 mod reader;
 mod record;
 mod recover;
+mod scrub;
 mod segments;
 mod sizes;
 mod storage;
@@ -156,22 +160,40 @@ impl LogStore {
         Self::open_with(path, identity, || Ok(()))
     }
 
+    /// Opens the log of a member, which must be there; see [`existence`].
+    pub(crate) fn reopen(path: &Path, identity: &Identity) -> Result<Self, OpenError> {
+        check_not_set_back(path)?;
+        let recovered = recover(path)?;
+        existence::require_vote(path, recovered.last.as_ref())?;
+        Self::resume(path, identity, recovered, || Ok(()))
+    }
+
     /// Like [`LogStore::open`]; `before_sync` lets tests make the flusher's syncs slow or fail.
     pub(crate) fn open_with(
         path: &Path,
         identity: &Identity,
+        before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
+    ) -> Result<Self, OpenError> {
+        check_not_set_back(path)?;
+        Self::resume(path, identity, recover(path)?, before_sync)
+    }
+
+    /// Continues the log that was `recovered` from `path`.
+    fn resume(
+        path: &Path,
+        identity: &Identity,
+        recovered: Recovered,
         mut before_sync: impl FnMut() -> Result<(), String> + Send + 'static,
     ) -> Result<Self, OpenError> {
         let read = |source| OpenError::Read {
             path: path.to_owned(),
             source,
         };
-        check_not_set_back(path)?;
         let Recovered {
             segments,
             last,
             unused,
-        } = recover(path)?;
+        } = recovered;
         let is_new = last.is_none();
         let last = last.unwrap_or_else(|| {
             Head::origin(keys::format_value(&identity.cluster_id, identity.raft_id))
@@ -513,14 +535,20 @@ pub(crate) struct ReadOnlyLog {
     segments: Segments,
     /// Of its entries.
     indexes: std::ops::Range<u64>,
+    /// Running number of its last change.
+    changes: u64,
 }
 
 impl ReadOnlyLog {
     /// Opens the log in `path` without changing it.
     pub(crate) fn open(path: &Path) -> Result<Self, OpenError> {
         let Recovered { segments, last, .. } = recover(path)?;
-        let indexes = last.map_or(0..0, |last| last.summary().indexes());
-        Ok(Self { segments, indexes })
+        let summary = last.map(|last| last.summary()).unwrap_or_default();
+        Ok(Self {
+            segments,
+            indexes: summary.indexes(),
+            changes: summary.number,
+        })
     }
 
     /// All entries in order, up to the first error.

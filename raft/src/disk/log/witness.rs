@@ -47,13 +47,7 @@ impl Witness {
         let read = (&file).take(LEN as u64).read_to_end(&mut bytes);
         read.map_err(unreadable)?;
         match decode(&bytes) {
-            Some(synced) if synced > found => {
-                return Err(OpenError::Damaged {
-                    path: dir.to_owned(),
-                    why: format!("{} synced writes of the log are gone", synced - found),
-                });
-            }
-            Some(_) => {}
+            Some(synced) => compare(dir, synced, found)?,
             None => tracing::warn!(
                 path = %dir.display(),
                 "the log's witness file is damaged; whether the tail of the log is complete is not known"
@@ -66,6 +60,25 @@ impl Witness {
     pub(super) fn record(&self, changes: u64) -> io::Result<()> {
         self.0.write_all_at(&encode(changes), 0)
     }
+}
+
+/// As [`Witness::open`], without creating or changing the file. One that cannot be read proves nothing.
+pub(super) fn check(dir: &Path, found: u64) -> Result<(), OpenError> {
+    let mut bytes = Vec::with_capacity(LEN);
+    let file = File::open(dir.join(WITNESS_FILE));
+    let read = file.and_then(|file| file.take(LEN as u64).read_to_end(&mut bytes));
+    let synced = read.ok().and_then(|_| decode(&bytes));
+    compare(dir, synced.unwrap_or(0), found)
+}
+
+fn compare(dir: &Path, synced: u64, found: u64) -> Result<(), OpenError> {
+    if synced <= found {
+        return Ok(());
+    }
+    Err(OpenError::Damaged {
+        path: dir.to_owned(),
+        why: format!("{} synced writes of the log are gone", synced - found),
+    })
 }
 
 fn encode(changes: u64) -> Vec<u8> {

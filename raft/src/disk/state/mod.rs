@@ -12,11 +12,16 @@
 pub(super) mod apply;
 mod checkpoint;
 mod commit;
+mod condition;
+mod digest;
 mod generation;
 mod helpers;
 mod machine;
+pub(crate) mod offline;
 mod outcomes;
+mod replace;
 mod rows;
+mod scrub;
 pub(crate) mod snapshot;
 mod stored;
 
@@ -42,14 +47,18 @@ pub use self::{
     snapshot::SnapshotStats,
 };
 use self::{
+    digest::DigestRequests,
     generation::{Generation, generations, set_current},
     helpers::Helpers,
+    replace::Feed,
     rows::Look,
     stored::{claim, damaged, flush, index_of},
 };
 pub(crate) use self::{
+    digest::{DigestPoint, StateDigest},
     generation::{current_generation, generation_dir},
     machine::{Core, Machine},
+    scrub::Meter,
     snapshot::{SnapshotDir, Snapshots},
     stored::{Position, live_family, read_position, read_staging, split_value},
 };
@@ -59,6 +68,7 @@ use crate::{
         keys::{self, CF_META, FIRST_GENERATION, META_INSTALLED, SNAPSHOT_DIR, STATE_DIR},
         rocks::{self, cf},
     },
+    process::lock,
     types::{
         LogId,
         command::Applied,
@@ -82,6 +92,8 @@ pub struct State {
     /// Held while a snapshot is built.
     building: Mutex<()>,
     helpers: Arc<Helpers>,
+    feed: Feed,
+    pub(crate) digests: DigestRequests,
 }
 
 impl std::fmt::Debug for State {
@@ -143,8 +155,19 @@ impl State {
         sweep_leftovers(data, dir, number).map_err(read(dir))?;
         let root = data.join(SNAPSHOT_DIR);
         let snapshots = Snapshots::open(root.clone(), identity).map_err(read(&root))?;
-        Ok(Self {
-            dir: dir.to_owned(),
+        let dir = dir.to_owned();
+        Ok(Self::new(dir, identity, generation, position, snapshots))
+    }
+
+    fn new(
+        dir: PathBuf,
+        identity: &Identity,
+        generation: Generation,
+        position: Position,
+        snapshots: Snapshots,
+    ) -> Self {
+        Self {
+            dir,
             identity: identity.clone(),
             live: ArcSwapOption::from_pointee(generation),
             readable: index_of(&position).into(),
@@ -153,7 +176,9 @@ impl State {
             counters: Arc::default(),
             building: Mutex::default(),
             helpers: Arc::default(),
-        })
+            feed: Feed::default(),
+            digests: DigestRequests::default(),
+        }
     }
 
     /// The value under `key` and the log index of its last write.
@@ -201,7 +226,7 @@ impl State {
     pub fn outcome(&self, request: &[u8; 16]) -> Result<Option<Applied>, StateError> {
         let live = self.live.load();
         let generation = live.as_ref().ok_or(StateError::Closed)?;
-        let found = generation.remembered(request)?;
+        let found = generation.watched(|| generation.remembered(request))?;
         // Asked afterwards: what goes while it is read is forgotten by then.
         let next = self.readable() + 1;
         Ok(found.filter(|first| !apply::is_forgotten(first.index, next)))
@@ -308,7 +333,7 @@ impl State {
             if wanted.is_some_and(|wanted| wanted != restores) {
                 return Err(StateError::Superseded);
             }
-            let found = read(generation, keys::live(restores));
+            let found = generation.watched(|| read(generation, keys::live(restores)));
             if generation.restores.load(Ordering::Acquire) == restores {
                 return Ok(found?);
             }
@@ -444,7 +469,12 @@ impl State {
 
     /// Flushes and closes the database; later calls fail. Blocks up to a few seconds for readers to finish.
     pub(crate) fn close(&self) {
-        let Some(generation) = self.live.swap(None) else {
+        let live = {
+            // A repair that is replacing the generation would open the state again.
+            let _building = lock(&self.building);
+            self.live.swap(None)
+        };
+        let Some(generation) = live else {
             return;
         };
         if let Err(error) = flush(&generation.db, true) {

@@ -1,0 +1,98 @@
+//! Tells a member's log from a new one, so that a node that has lost its log never votes under its old Raft id.
+//!
+//! Invariants
+//! - A joiner's log is created, with a vote in term 0, before its identity is saved. The first node votes before it has seal data.
+//!   So a member's log always holds a vote, and one without was lost or replaced.
+//! - A refusal changes nothing on disk.
+
+use std::{fs, io, path::Path};
+
+use super::{LogStore, record::Head, recover::recover};
+use crate::{
+    disk::{
+        identity::Identity,
+        keys::{LOG_DIR, STATE_DIR, segment_number},
+    },
+    types::{Vote, error::OpenError},
+};
+
+/// The error for a member whose log in `path` is gone.
+pub(crate) fn lost(path: &Path) -> OpenError {
+    OpenError::Damaged {
+        path: path.to_owned(),
+        why: "the Raft log is missing, and with it this node's vote and the entries that it has acknowledged; if it is on a volume \
+              that is not mounted, mount that and start again"
+            .to_owned(),
+    }
+}
+
+/// Whether the directory `path` has any file of a log.
+pub(crate) fn has_segments(path: &Path) -> bool {
+    let mut files = fs::read_dir(path).into_iter().flatten().flatten();
+    files.any(|file| file.file_name().to_str().and_then(segment_number).is_some())
+}
+
+/// Refuses the log in `path`, whose last record is `last`, unless it holds a vote.
+pub(super) fn require_vote(path: &Path, last: Option<&Head>) -> Result<(), OpenError> {
+    let vote = last.and_then(|last| last.summary().vote);
+    vote.map(drop).ok_or_else(|| lost(path))
+}
+
+/// Durably creates the log of a node that is joining a cluster, in data directory `dir`. Call it before [`Identity::save`]. Blocks.
+///
+/// # Errors
+/// `Foreign` if `dir` has another node's log; `Read` if it cannot be written.
+pub fn create_log(dir: &Path, identity: &Identity) -> Result<(), OpenError> {
+    let path = dir.join(LOG_DIR);
+    let failed = |source| OpenError::Read {
+        path: path.clone(),
+        source,
+    };
+    fs::create_dir_all(&path).map_err(failed)?;
+    let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
+    synced.map_err(failed)?;
+    let log = LogStore::open(&path, identity)?;
+    let first = Vote::new(0, identity.raft_id);
+    let queued = log.update(None, |then| then.vote = then.vote.or(Some(first)));
+    log.close();
+    queued.and_then(|()| log.0.flusher.check()).map_err(failed)
+}
+
+/// Removes what [`create_log`] has left in `dir` when the join was interrupted. Returns `false`, and removes nothing, if `dir` holds
+/// a state or log entries. Call it only if `dir` has no identity. Blocks.
+///
+/// # Errors
+/// When the log cannot be read or removed.
+pub fn remove_unused_log(dir: &Path) -> Result<bool, OpenError> {
+    let path = dir.join(LOG_DIR);
+    let failed = |source| OpenError::Read {
+        path: path.clone(),
+        source,
+    };
+    if dir.join(STATE_DIR).try_exists().map_err(failed)? {
+        return Ok(false);
+    }
+    if !path.try_exists().map_err(failed)? {
+        return Ok(true);
+    }
+    let last = recover(&path)?.last;
+    if last.is_some_and(|head| head.summary().last.is_some()) {
+        return Ok(false);
+    }
+    remove_files(&path).map_err(failed)?;
+    Ok(true)
+}
+
+/// Keeps the directory, which may be a mount point. The witness goes first: without the segment it would report lost writes.
+fn remove_files(path: &Path) -> io::Result<()> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(path)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            files.push(entry.path());
+        }
+    }
+    files.sort_by_key(|file| file.extension().is_some());
+    files.iter().try_for_each(fs::remove_file)?;
+    fs::File::open(path)?.sync_all()
+}

@@ -1,0 +1,55 @@
+//! Keeps nodes of different [epochs](Epoch) apart, so that former members cannot disturb a recovered cluster.
+//!
+//! Raft ids cannot do it: former members that have a quorum among themselves assign the same ids as the recovered cluster.
+//!
+//! Invariants
+//! - A node of an earlier epoch is refused at the handshake, before it can learn a term.
+//! - A node of a later epoch is accepted. It dials only the members that its recovery has listed, and those that joined since.
+
+use crate::types::epoch::Epoch;
+
+/// Whether a node in epoch `own` accepts a connection from one in epoch `peer`. Version 0.1.0 sends no epoch; after a recovery it
+/// is accepted only if it `is_known` as a member.
+pub(super) fn accepts(own: Epoch, peer: Option<Epoch>, is_known: bool) -> bool {
+    match peer {
+        Some(peer) => peer == own || peer.supersedes(own),
+        None => own == Epoch::default() || is_known,
+    }
+}
+
+/// Why node `from` is refused; `is_out`: it is certainly no member.
+pub(super) fn refusal(from: u64, is_out: bool) -> String {
+    if !is_out {
+        return format!(
+            "the cluster was recovered with raft/peers.json, and node {from} has not been part of it since"
+        );
+    }
+    format!(
+        "the cluster was recovered with raft/peers.json without node {from}, which must rejoin with an empty data directory; \
+         keep the old one, as it may hold writes that the recovered cluster lacks"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_same_or_a_later_epoch_is_accepted() {
+        let original = Epoch::default();
+        let (recovered, fork) = (original.next(1), original.next(2));
+        for (own, peer, is_known, want) in [
+            (original, None, false, true),
+            (original, Some(original), false, true),
+            (original, Some(recovered), false, true),
+            (recovered, Some(recovered), false, true),
+            (recovered, Some(original), true, false),
+            (recovered, Some(fork), true, false),
+            (fork, Some(recovered), true, false),
+            (recovered, None, false, false),
+            (recovered, None, true, true),
+        ] {
+            assert_eq!(accepts(own, peer, is_known), want, "{own:?} {peer:?}");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Reads `raft/peers.json`, in Vault's format: `[{"id": "a", "address": "10.0.0.1:8201", "non_voter": false}]`.
+//!
+//! As in Vault, field names are case-insensitive and unknown fields are ignored. A byte order mark, UTF-16, and a scheme before the
+//! address are accepted as well, since they have only one meaning.
+
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    net::Ipv6Addr,
+    path::Path,
+};
+
+use serde_json::{Map, Value};
+
+/// No list of members comes near this size, in bytes, or this length.
+const MAX_SIZE: u64 = 1 << 20;
+const MAX_PEERS: usize = 256;
+const EXAMPLE: &str = r#"[{"id": "NODE_ID", "address": "HOST:8201", "non_voter": false}]"#;
+
+/// One entry of the file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Peer {
+    /// The `node_id`.
+    pub(super) name: String,
+    /// `host:port` of the cluster port.
+    pub(super) address: String,
+    pub(super) votes: bool,
+}
+
+/// The content of a valid file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Peers {
+    pub(super) list: Vec<Peer>,
+    /// Names of the fields that were ignored.
+    pub(super) ignored: Vec<String>,
+}
+
+/// Reads the file at `path` on the node named `own`. `Ok(None)`: there is no such file. The error is for the operator. Blocks.
+pub(super) fn read(path: &Path, own: &str) -> Result<Option<Peers>, String> {
+    let mut bytes = Vec::new();
+    match File::open(path).and_then(|file| file.take(MAX_SIZE + 1).read_to_end(&mut bytes)) {
+        Ok(size) if size as u64 > MAX_SIZE => Err("it is larger than 1 MiB".to_owned()),
+        Ok(_) => parse(&bytes, own).map(Some),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("it cannot be read: {error}")),
+    }
+}
+
+fn parse(bytes: &[u8], own: &str) -> Result<Peers, String> {
+    let text = text_of(bytes).ok_or("it is neither UTF-8 nor UTF-16")?;
+    let value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| format!("it is not valid JSON ({error}); expected {EXAMPLE}"))?;
+    let Value::Array(entries) = value else {
+        return Err(format!("it is not a JSON array; expected {EXAMPLE}"));
+    };
+    if entries.len() > MAX_PEERS {
+        return Err(format!("it lists more than {MAX_PEERS} nodes"));
+    }
+    let mut peers = Peers::default();
+    for (entry, number) in entries.iter().zip(1_usize..) {
+        let object = entry.as_object();
+        let object =
+            object.ok_or_else(|| format!("entry {number} is not an object; expected {EXAMPLE}"))?;
+        let peer = peer_of(object, &mut peers.ignored);
+        let peer = peer.map_err(|why| format!("entry {number}: {why}"))?;
+        if peers.list.iter().any(|other| other.name == peer.name) {
+            return Err(format!("it has the id {:?} twice", peer.name));
+        }
+        if peers.list.iter().any(|other| other.address == peer.address) {
+            return Err(format!("it has the address {:?} twice", peer.address));
+        }
+        peers.list.push(peer);
+    }
+    if !peers.list.iter().any(|peer| peer.votes) {
+        return Err("it needs at least one voter".to_owned());
+    }
+    if !peers.list.iter().any(|peer| peer.name == own) {
+        let names: Vec<&String> = peers.list.iter().map(|peer| &peer.name).collect();
+        return Err(format!(
+            "it lists {names:?}, but not this node, whose node_id is {own:?}"
+        ));
+    }
+    Ok(peers)
+}
+
+fn text_of(bytes: &[u8]) -> Option<String> {
+    let utf16 = |unit: fn([u8; 2]) -> u16| {
+        let (pairs, rest) = bytes.as_chunks();
+        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+        String::from_utf16(&units).ok().filter(|_| rest.is_empty())
+    };
+    match bytes {
+        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        _ => String::from_utf8(bytes.to_vec()).ok(),
+    }
+}
+
+fn peer_of(object: &Map<String, Value>, ignored: &mut Vec<String>) -> Result<Peer, String> {
+    let (mut id, mut address, mut non_voter) = (None, None, None);
+    for (name, value) in object {
+        let field = match name.to_ascii_lowercase().as_str() {
+            "id" => &mut id,
+            "address" => &mut address,
+            "non_voter" => &mut non_voter,
+            _ => {
+                ignored.push(name.clone());
+                continue;
+            }
+        };
+        if field.replace(value).is_some() {
+            return Err(format!("it has the field {name:?} twice"));
+        }
+    }
+    let text = |field: &str, value: Option<&Value>| match value {
+        Some(Value::String(text)) if !text.is_empty() => Ok(text.clone()),
+        None | Some(Value::Null | Value::String(_)) => {
+            Err(format!("\"{field}\" is missing or empty"))
+        }
+        Some(other) => Err(format!("\"{field}\" must be a string, not {other}")),
+    };
+    Ok(Peer {
+        name: text("id", id)?,
+        address: host_and_port(&text("address", address)?)?,
+        votes: match non_voter {
+            None | Some(Value::Null) => true,
+            Some(Value::Bool(non_voter)) => !non_voter,
+            Some(other) => return Err(format!("\"non_voter\" must be true or false, not {other}")),
+        },
+    })
+}
+
+fn host_and_port(address: &str) -> Result<String, String> {
+    let trimmed = address.trim().trim_end_matches('/');
+    let mut schemes = ["https://", "http://"].into_iter();
+    let bare = schemes.find_map(|scheme| trimmed.strip_prefix(scheme));
+    let bare = bare.unwrap_or(trimmed);
+    let is_host = |host: &str| match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {
+        Some(literal) => literal.parse::<Ipv6Addr>().is_ok(),
+        None => {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+            (1..=253).contains(&host.len()) && host.chars().all(is_allowed)
+        }
+    };
+    let parts = bare.rsplit_once(':');
+    match parts.map(|(host, port)| (host, port.parse::<u16>())) {
+        Some((host, Ok(port @ 1..))) if is_host(host) => Ok(format!("{host}:{port}")),
+        _ => Err(format!(
+            "the address {address:?} is not the HOST:PORT of a cluster_addr"
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ONE: &str = r#"[{"id": "a", "address": "h:1"}]"#;
+
+    #[test]
+    fn equivalent_forms_give_the_same_list() {
+        let want = parse(ONE.as_bytes(), "a").unwrap().list;
+        assert!(matches!(&want[..], [peer] if peer.votes && peer.address == "h:1"));
+        let marked = format!("\u{feff}{ONE}\r\n");
+        for bytes in [
+            marked.clone().into_bytes(),
+            marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+            marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+            br#"[{"ID": "a", "Address": " https://h:1/", "non_voter": null, "x": 1}]"#.to_vec(),
+        ] {
+            assert_eq!(parse(&bytes, "a").unwrap().list, want);
+        }
+    }
+
+    #[test]
+    fn a_bad_file_is_refused_with_the_cause() {
+        let two = |second: &str| format!(r#"[{{"id": "a", "address": "h:1"}}, {second}]"#);
+        for (text, want) in [
+            (String::new(), "not valid JSON"),
+            (format!("{ONE}{ONE}"), "not valid JSON"),
+            ("{}".to_owned(), "not a JSON array"),
+            ("[]".to_owned(), "at least one voter"),
+            (ONE.replace('}', r#", "non_voter": true}"#), "one voter"),
+            (ONE.replace("\"a\"", "\"b\""), "not this node"),
+            (two(r#""h:2""#), "entry 2 is not an object"),
+            (two(r#"{"id": "a", "address": "h:2"}"#), "id \"a\" twice"),
+            (two(r#"{"id": "b", "address": "h:01"}"#), "\"h:1\" twice"),
+            (two(r#"{"id": 2, "address": "h:2"}"#), "must be a string"),
+            (two(r#"{"node_id": "b"}"#), "entry 2: \"id\" is missing"),
+            (two(r#"{"id": "b", "address": "h"}"#), "HOST:PORT"),
+            (two(r#"{"id": "b", "address": "::1:2"}"#), "HOST:PORT"),
+            (ONE.replace('}', r#", "non_voter": "no"}"#), "true or false"),
+        ] {
+            let error = parse(text.as_bytes(), "a").unwrap_err();
+            assert!(error.contains(want), "{text}: {error}");
+        }
+    }
+}

@@ -1,0 +1,254 @@
+//! Decides what a node with a `peers.json` does next: a pure function of its own log and of what the listed nodes report.
+//!
+//! Invariants
+//! - Only the node with the most up-to-date log writes the new membership, so its log has whatever another one could have committed.
+//! - It does so once every listed node has reported, or earlier if those that have are a quorum both of the old membership, and so
+//!   hold every acknowledged write, and of the new one.
+//!
+//! Source: Ongaro's dissertation §3.6.1 (election restriction).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::peers::Peer;
+use crate::{
+    members::plan::majority,
+    net::Report,
+    types::{LogId, Membership, PeerInfo, epoch::Epoch, proto::log_id_of},
+};
+
+/// A listed node, this one included, and what is known of it.
+#[derive(Clone, Debug)]
+pub(super) struct Listed {
+    pub(super) peer: Peer,
+    /// `None`: no member of that name is in this node's membership.
+    pub(super) raft_id: Option<u64>,
+    pub(super) report: Result<Report, String>,
+}
+
+/// What to do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Nothing yet; why, for the operator.
+    Wait(String),
+    /// The cluster has a leader and these very members.
+    Unneeded,
+    /// Begin `epoch` with `membership`, if this node's log has all that the others have `committed`.
+    Begin {
+        epoch: Epoch,
+        membership: Membership,
+        committed: Vec<(String, LogId)>,
+    },
+}
+
+/// The next step of node `own_id`, whose report is `own` and whose newest membership is `old`.
+pub(super) fn plan(own_id: u64, own: &Report, old: &Membership, listed: &[Listed]) -> Step {
+    let (mut present, mut missing) = (BTreeMap::new(), Vec::new());
+    for node in listed {
+        let name = &node.peer.name;
+        match (node.raft_id, &node.report) {
+            (Some(id), Ok(report)) if !report.is_running => {
+                if let Some(why) = conflict(own, report) {
+                    return Step::Wait(format!("`{name}` {why}"));
+                }
+                present.insert(id, (&node.peer, report));
+            }
+            (_, Ok(report)) if is_settled(own, report) => return Step::Unneeded,
+            (_, Ok(report)) if is_elsewhere(own, report) => {
+                return Step::Wait(format!(
+                    "`{name}` has been recovered already; if this node was not listed there, it must rejoin with an empty data directory"
+                ));
+            }
+            (_, Ok(_)) => missing.push(format!(
+                "`{name}` (it is running: restart it with the same file)"
+            )),
+            (_, Err(why)) => missing.push(format!("`{name}` ({why})")),
+        }
+    }
+    let has_majority = |voters: &BTreeSet<u64>| {
+        voters.iter().filter(|id| present.contains_key(id)).count() >= majority(voters.len())
+    };
+    let voters = listed.iter().filter(|node| node.peer.votes);
+    let voters: BTreeSet<u64> = voters.filter_map(|node| node.raft_id).collect();
+    let has_quorums = listed.iter().all(|node| node.raft_id.is_some())
+        && has_majority(&voters)
+        && !old.get_joint_config().is_empty()
+        && old.get_joint_config().iter().all(has_majority);
+    if !missing.is_empty() && !has_quorums {
+        return Step::Wait(format!(
+            "waiting for {}; start and unseal every listed node, and list only nodes that have their data",
+            missing.join(", ")
+        ));
+    }
+    let best = present.iter().max_by_key(|(id, (peer, report))| {
+        (log_id_of(report.last), !report.is_damaged, peer.votes, **id)
+    });
+    if let Some((_, (peer, _))) = best.filter(|(id, _)| **id != own_id) {
+        return Step::Wait(format!(
+            "waiting for `{}`, whose log is the most up to date, to start the cluster",
+            peer.name
+        ));
+    }
+    if let Some(why) = unfit(own_id, own) {
+        return Step::Wait(why.to_owned());
+    }
+    let epochs = present.values().map(|(_, report)| report.epoch);
+    let epoch = Epoch(epochs.max().unwrap_or_default()).next(crc32c::crc32c(&own.members));
+    let committed = present
+        .values()
+        .filter_map(|(peer, report)| Some((peer.name.clone(), log_id_of(report.committed)?)));
+    match new_membership(own_id, voters, old, listed) {
+        Ok(membership) => Step::Begin {
+            epoch,
+            membership,
+            committed: committed.collect(),
+        },
+        Err(why) => Step::Wait(why),
+    }
+}
+
+/// The epoch of the last entry in a node's log.
+pub(super) fn log_epoch(report: &Report) -> Epoch {
+    Epoch::of(report.last.map_or(0, |id| id.term))
+}
+
+/// Why `other`, which has a `peers.json` too, cannot be recovered together with this node.
+fn conflict(own: &Report, other: &Report) -> Option<&'static str> {
+    let (ours, theirs) = (log_epoch(own), log_epoch(other));
+    if other.members != own.members {
+        Some("has a different peers.json; every node needs the same list")
+    } else if ours != theirs && ours.recoveries() == theirs.recoveries() {
+        Some(
+            "was recovered separately from this node, so their data cannot be merged; list only one of them",
+        )
+    } else {
+        None
+    }
+}
+
+fn is_settled(own: &Report, running: &Report) -> bool {
+    running.has_leader && running.members == own.members && running.epoch == own.epoch
+}
+
+fn is_elsewhere(own: &Report, running: &Report) -> bool {
+    let (ours, theirs) = (log_epoch(own), Epoch(running.epoch));
+    ours != theirs && !ours.supersedes(theirs)
+}
+
+/// Why the cluster cannot start from this node's data.
+fn unfit(own_id: u64, own: &Report) -> Option<&'static str> {
+    if own.is_damaged {
+        Some("this node's state is damaged; recover from another node, or restore a snapshot")
+    } else if own.last.is_none_or(|last| last.index < own_id) {
+        // A Raft id is the index of an entry that was written for it.
+        Some(
+            "this node has not received the cluster's data since it joined; recover from another node, or restore a snapshot",
+        )
+    } else {
+        None
+    }
+}
+
+/// This node votes in any case, because only its log can be elected. If it is listed as a non-voter, autopilot demotes it afterwards.
+fn new_membership(
+    own_id: u64,
+    mut voters: BTreeSet<u64>,
+    old: &Membership,
+    listed: &[Listed],
+) -> Result<Membership, String> {
+    voters.insert(own_id);
+    let member = |node: &Listed| {
+        let id = node.raft_id?;
+        let info = PeerInfo {
+            name: node.peer.name.clone(),
+            cluster_addr: node.peer.address.clone(),
+            non_voter: !node.peer.votes,
+            ..old.get_node(&id).cloned().unwrap_or_default()
+        };
+        Some((id, info))
+    };
+    let nodes: BTreeMap<u64, PeerInfo> = listed.iter().filter_map(member).collect();
+    Membership::new(vec![voters], nodes).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::log_id;
+
+    fn at(term: u64, index: u64) -> Result<Report, String> {
+        Ok(Report {
+            last: Some((&log_id(term, 1, index)).into()),
+            epoch: Epoch::of(term).0,
+            ..Report::default()
+        })
+    }
+
+    fn changed(report: Result<Report, String>, change: fn(&mut Report)) -> Result<Report, String> {
+        report.map(|mut report| {
+            change(&mut report);
+            report
+        })
+    }
+
+    /// The step of node 1, of `members` voters, if nodes 1, 2, … are listed and report so.
+    fn step(members: u64, reports: &[Result<Report, String>]) -> String {
+        let nodes: BTreeMap<_, _> = (1..=members).map(|id| (id, PeerInfo::default())).collect();
+        let old = Membership::new(vec![(1..=members).collect()], nodes).unwrap();
+        let listed = reports.iter().zip(1..).map(|(report, id)| Listed {
+            peer: Peer {
+                name: format!("n{id}"),
+                address: format!("h:{id}"),
+                votes: true,
+            },
+            raft_id: (id <= members).then_some(id),
+            report: report.clone(),
+        });
+        let own = reports[0].as_ref().unwrap();
+        match plan(1, own, &old, &listed.collect::<Vec<_>>()) {
+            Step::Wait(why) => why,
+            Step::Unneeded => "unneeded".to_owned(),
+            Step::Begin { epoch, .. } => format!("begin {}", epoch.recoveries()),
+        }
+    }
+
+    #[test]
+    fn only_a_log_with_every_acknowledged_write_begins() {
+        let down = || Err("down".to_owned());
+        let recovered = |tag| Epoch::default().next(tag).first_term().unwrap();
+        let running = |term| changed(at(term, 0), |it| it.is_running = true);
+        let led = changed(running(2), |it| it.has_leader = true);
+        let other_file = changed(at(2, 8), |it| it.members = vec![1]);
+        let damaged = changed(at(2, 9), |it| it.is_damaged = true);
+        for (members, reports, want) in [
+            (3, vec![at(2, 9)], "begin 1"),
+            (3, vec![at(recovered(1), 9)], "begin 2"),
+            (3, vec![at(2, 9), at(2, 8), at(1, 20)], "begin 1"),
+            (3, vec![at(1, 20), at(2, 8), at(1, 9)], "`n2`, whose log"),
+            (3, vec![at(2, 9), at(2, 8), down()], "begin 1"),
+            (3, vec![at(2, 9), down()], "waiting for `n2` (down)"),
+            // The third may be the only survivor with an acknowledged write.
+            (5, vec![at(2, 9), at(2, 8), down()], "waiting for `n3`"),
+            // The third is no member.
+            (2, vec![at(2, 9), at(2, 8), down()], "waiting for `n3`"),
+            (3, vec![at(2, 9), at(2, 8), other_file], "different"),
+            (3, vec![at(2, 9), running(2)], "restart it"),
+            (3, vec![at(2, 9), led], "unneeded"),
+            (
+                3,
+                vec![at(2, 9), at(2, 8), running(recovered(1))],
+                "already",
+            ),
+            (
+                3,
+                vec![at(recovered(2), 9), at(recovered(1), 9)],
+                "separately",
+            ),
+            (3, vec![at(2, 9), damaged.clone()], "begin 1"),
+            (3, vec![damaged], "damaged"),
+            (3, vec![Ok(Report::default())], "not received"),
+        ] {
+            let step = step(members, &reports);
+            assert!(step.contains(want), "{reports:?}: {step}");
+        }
+    }
+}

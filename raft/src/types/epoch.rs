@@ -1,0 +1,64 @@
+//! The epoch of a cluster: which recovery from lost quorum, if any, a term descends from.
+//!
+//! ```text
+//! term = recoveries × 10^14 + tag × 10^9 + elections
+//! ```
+//!
+//! The epoch is part of the term, so every vote, log entry and snapshot carries it without a new format, and no number of elections
+//! takes a former member's term past the recovered cluster's. The tag tells apart two recoveries of the same cluster.
+
+/// Terms in one epoch.
+const TERMS: u64 = 1_000_000_000;
+/// Epochs with the same number of recoveries.
+const TAGS: u64 = 100_000;
+
+/// See the module's description. The default is the epoch of a cluster that was never recovered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Epoch(pub(crate) u64);
+
+impl Epoch {
+    /// The epoch that `term` belongs to.
+    pub(crate) fn of(term: u64) -> Self {
+        Some(Self(term / TERMS))
+            .filter(|epoch| epoch.recoveries() > 0)
+            .unwrap_or_default()
+    }
+
+    /// How many recoveries have led to it.
+    pub(crate) fn recoveries(self) -> u64 {
+        self.0 / TAGS
+    }
+
+    /// Whether it has had more recoveries than `other`. Of two epochs with equally many, neither supersedes the other.
+    pub(crate) fn supersedes(self, other: Self) -> bool {
+        self.recoveries() > other.recoveries()
+    }
+
+    /// The epoch after one more recovery, tagged by `seed`.
+    pub(crate) fn next(self, seed: u32) -> Self {
+        let first = (self.recoveries() + 1).saturating_mul(TAGS);
+        Self(first.saturating_add(u64::from(seed) % TAGS))
+    }
+
+    /// Its lowest term; `None` if terms cannot hold it.
+    pub(crate) fn first_term(self) -> Option<u64> {
+        self.0.checked_mul(TERMS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elections_stay_in_their_epoch() {
+        let original = Epoch::default();
+        assert_eq!(Epoch::of(5 * TERMS), original);
+        let (one, other) = (original.next(7), original.next(u32::MAX));
+        assert_eq!(one.first_term(), Some(100_007_000_000_000));
+        assert_eq!(Epoch::of(100_007_999_999_999), one);
+        assert!(one.supersedes(original) && one.next(0).supersedes(other));
+        assert!(one != other && !one.supersedes(other) && !other.supersedes(one));
+        assert_eq!(Epoch(u64::MAX).next(1).first_term(), None);
+    }
+}
