@@ -18,12 +18,14 @@ use crate::{
     mounts::{Change, Mount, MountError, MountTable},
     ports::{Expect, StoreError},
     request_id::RequestId,
+    rewrap::unreadable::Unreadable,
     storage::{Batch, Layer, StorageError},
 };
 
-/// Values that a step looks at, and bytes of them that it writes unless one alone has more.
+/// Values that a step looks at.
 const TOGETHER: usize = 64;
-const BYTES: usize = 256 << 10;
+/// What encryption and an envelope add to a value, bytes, about.
+const OVERHEAD: usize = 512;
 
 /// How the seal wrap of a mount has changed since it was enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,11 +161,21 @@ impl Converter {
             .keys_after(&mount.folder(), self.after.as_deref(), limit)
             .await?
         {
-            if let Some((path, mut entry)) =
-                storage.in_other_layer(&key, mount.data_layer()).await?
-            {
-                bytes += entry.value.len();
-                if bytes > BYTES && batch.changes() {
+            let found = match storage.in_other_layer(&key, mount.data_layer()).await {
+                Ok(found) => found,
+                Err(error) => {
+                    if let Some(value) = Unreadable::diagnose(storage, &key, error).await? {
+                        tracing::warn!(
+                            error = value.error,
+                            "an unreadable value does not follow the seal wrap of its mount"
+                        );
+                    }
+                    None
+                }
+            };
+            if let Some((path, mut entry)) = found {
+                bytes += entry.value.len() + 2 * key.len() + OVERHEAD;
+                if bytes > storage.batch_bytes() && batch.changes() {
                     break;
                 }
                 batch.check_stored(key.to_vec(), Expect::ModIndex(entry.mod_index));
@@ -174,7 +186,10 @@ impl Converter {
         self.thwarted = false;
         if batch.changes() {
             table.stays(&mut batch);
-            match storage.commit(batch, &RequestId::random(), deadline).await {
+            match storage
+                .commit_maintenance(batch, &RequestId::random(), deadline)
+                .await
+            {
                 Ok(_) => {}
                 Err(StorageError::Store(StoreError::CheckFailed)) => {
                     self.thwarted = true;

@@ -48,8 +48,8 @@ const CACHE_OVERHEAD: usize = 256;
 /// Names one listing may return; more is refused rather than cut off.
 pub const MAX_LISTED: usize = 1_000_000;
 
-/// From this length on, bytes, a value that is encrypted anew gets a command of its own.
-const LARGE: usize = 128 << 10;
+/// Bytes of values after which a background job ends its command, unless `max_entry_size` is low.
+const BATCH_BYTES: usize = 256 << 10;
 
 /// Written by every command that holds a value which one of several seals has not wrapped. Only its log index counts.
 pub(crate) const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
@@ -225,6 +225,8 @@ pub struct Storage {
     /// Set on a copy for a request that this node carries out without leading; see [`Storage::guarded`].
     guard: Option<Arc<Guard>>,
     feature_level: Arc<AtomicU32>,
+    /// Set on a copy for [`Storage::commit_maintenance`].
+    is_maintenance: bool,
 }
 
 /// One entry for each key, or what is written over and over would fill them.
@@ -328,6 +330,7 @@ impl Storage {
             wrap,
             caches,
             guard: None,
+            is_maintenance: false,
             feature_level: Arc::new(AtomicU32::new(strongroom_kit::feature::MIN_LEVEL)),
         }
     }
@@ -618,6 +621,26 @@ impl Storage {
         Ok(committed.index)
     }
 
+    /// As [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and removal of many entries. They may exceed
+    /// `max_entry_size`, because no client could make them smaller and they would fail forever.
+    pub(crate) async fn commit_maintenance(
+        &self,
+        batch: Batch,
+        request_id: &RequestId,
+        deadline: Instant,
+    ) -> Result<u64, StorageError> {
+        let storage = Self {
+            is_maintenance: true,
+            ..self.clone()
+        };
+        storage.commit(batch, request_id, deadline).await
+    }
+
+    /// Bytes after which a background job ends its command. Half as much again still fits `max_entry_size`.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        BATCH_BYTES.min(self.store.max_entry_size() / 2)
+    }
+
     /// As [`Storage::commit`], for a request that makes something up: `answer`, at most 32 KiB less what encryption adds, is remembered
     /// with the outcome. With the log index comes `Some` if the request was carried out before: nothing of `batch` was written, and the
     /// client is to get that first answer instead of this one.
@@ -747,11 +770,23 @@ pub(crate) struct Looked {
 }
 
 impl Looked {
-    /// Whether it leaves no room for others in a command.
-    pub(crate) fn is_large(&self) -> bool {
+    /// Bytes that it adds to a command: the value, and its key in a check and in a put.
+    pub(crate) fn size(&self) -> usize {
+        const FRAMING: usize = 32;
         let renewed = self.renewed.as_ref();
-        renewed.is_some_and(|renewed| renewed.value.len() > LARGE)
+        renewed.map_or(0, |renewed| {
+            renewed.value.len() + 2 * renewed.key.len() + FRAMING
+        })
     }
+}
+
+/// What is known of a stored value without decrypting it.
+pub(crate) struct Header {
+    pub(crate) mod_index: u64,
+    /// Version of the seal key that wraps it.
+    pub(crate) wrapped_by: Option<u32>,
+    /// See [`SealWrap::lacks_key_for`].
+    pub(crate) lacks_key: bool,
 }
 
 impl Storage {
@@ -818,6 +853,15 @@ impl Storage {
         }))
     }
 
+    /// The header of the value under a stored key.
+    pub(crate) async fn header(&self, key: &[u8]) -> Result<Option<Header>, StorageError> {
+        Ok(self.store.get(key).await?.map(|stored| Header {
+            mod_index: stored.mod_index,
+            wrapped_by: self.wrap.wrapped_by(&stored.value),
+            lacks_key: self.wrap.lacks_key_for(&stored.value),
+        }))
+    }
+
     /// Path and value under a stored key, if it is seal-wrapped and `layer` is not that, or the other way round.
     pub(crate) async fn in_other_layer(
         &self,
@@ -829,13 +873,7 @@ impl Storage {
         let Some(path) = other.and(self.barrier.path(key)?) else {
             return Ok(None);
         };
-        match self.get_either(&path).await {
-            Err(StorageError::Barrier(BarrierError::Damaged)) => {
-                tracing::warn!("a damaged value does not follow the seal wrap of its mount");
-                Ok(None)
-            }
-            read => Ok(read?.map(|entry| (path, entry))),
-        }
+        Ok(self.get_either(&path).await?.map(|entry| (path, entry)))
     }
 
     /// While a restore checks a snapshot, the HSM wraps by that snapshot's key. No walk would come back for such a value.
@@ -899,6 +937,9 @@ impl Storage {
         deadline: Instant,
     ) -> Result<Committed, StoreError> {
         let Some(guard) = &self.guard else {
+            if self.is_maintenance {
+                return self.store.commit_maintenance(batch, deadline).await;
+            }
             return self.store.commit(batch, deadline).await;
         };
         let looked_at = guard.looked_at.iter();

@@ -80,7 +80,7 @@ fn deadline() -> Instant {
 
 async fn commit(storage: &Storage, batch: Batch) -> Result<(), ApiError> {
     storage
-        .commit(batch, &RequestId::random(), deadline())
+        .commit_maintenance(batch, &RequestId::random(), deadline())
         .await?;
     Ok(())
 }

@@ -159,6 +159,12 @@ impl SealWrapper {
         ask_once(&self.opened, asked.finalize().into(), ask).await
     }
 
+    /// See [`Hsm::lacks_key_for`].
+    #[must_use]
+    pub fn lacks_key_for(&self, stored: &[u8]) -> bool {
+        self.hsm.lacks_key_for(stored)
+    }
+
     /// Forgets and wipes every data key; for sealing and for a change of keys.
     pub async fn clear(&self) {
         *self.current.lock().await = Current::default();

@@ -218,7 +218,7 @@ fn postpone(
 async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<(), ApiError> {
     if batch.changes() {
         storage
-            .commit(batch, &RequestId::random(), deadline)
+            .commit_maintenance(batch, &RequestId::random(), deadline)
             .await?;
     }
     Ok(())

@@ -225,7 +225,10 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
             let written = match done.await {
                 Ok((_, batch)) if batch.changes() => {
                     let id = RequestId::random();
-                    let committed = core.storage().commit(batch, &id, deadline).await;
+                    let committed = core
+                        .storage()
+                        .commit_maintenance(batch, &id, deadline)
+                        .await;
                     committed.map(drop).map_err(ApiError::from)
                 }
                 Ok(_) => Ok(()),

@@ -55,7 +55,9 @@ pub(crate) async fn remove(
         }
         let mut batch = Batch::default();
         table.rewrite(&[], &gone, &mut batch)?;
-        storage.commit(batch, &id.fresh(), clock.deadline()).await?;
+        storage
+            .commit_maintenance(batch, &id.fresh(), clock.deadline())
+            .await?;
         if is_last {
             tracing::info!(id = namespace.id(), "a namespace was deleted");
             return Ok(());

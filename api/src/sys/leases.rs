@@ -386,7 +386,7 @@ pub(crate) async fn end_all_under(
         }
         // A repetition finds others, and what it ends twice has ended.
         storage
-            .commit(batch, &request_id.fresh(), clock.deadline())
+            .commit_maintenance(batch, &request_id.fresh(), clock.deadline())
             .await?;
     }
     Ok(())

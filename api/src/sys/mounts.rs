@@ -420,7 +420,7 @@ pub(crate) async fn remove_folder(
         }
         // A repetition finds other keys, and nobody will miss what it removes twice.
         storage
-            .commit(batch, &request_id.fresh(), clock.deadline())
+            .commit_maintenance(batch, &request_id.fresh(), clock.deadline())
             .await?;
     }
 }

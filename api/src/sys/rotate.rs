@@ -5,10 +5,15 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Answer, Any, Change, Data, Endpoint, Failure, duration, read, write};
+use strongroom_kit::{Answer, Any, Change, Data, Endpoint, Failure, delete, duration, read, write};
 
-use super::{At, Sys};
-use crate::{rewrap, rotation::RotationConfig, token::time};
+use super::{At, Sys, seal_keys::physical_keys};
+use crate::{
+    rewrap::{self, Progress},
+    rotation::RotationConfig,
+    seal_keys::{KeyPurpose, PhysicalKey},
+    token::time,
+};
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -21,6 +26,7 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
         read ("rotate/keyring/config", config,        "The same as rotate/config"),
         write("rotate/keyring/config", change_config, "The same as rotate/config"),
         write("rotate/seal",           rotate_seal,   "Replaces the key in the HSM; old ones open what they have wrapped").runs(Leader).sudo(),
+        delete("rotate/seal",          cancel_seal,   "Cancels a change of the seal key that has not taken over yet").runs(Leader).sudo(),
         write("rotate/cluster-ca",     rotate_ca,     "Replaces the CA that nodes know one another by").runs(Leader).sudo(),
         read ("sealwrap/rewrap",       rewrapping,    "Which keys there are, and what old ones still protect").runs(Leader).sudo(),
         write("sealwrap/rewrap",       begin,         "Looks for everything that old keys protect, and encrypts it anew").runs(Leader).sudo(),
@@ -91,23 +97,36 @@ async fn rotate_seal(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
     })
 }
 
+async fn cancel_seal(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+    let warnings = cx.engine.node.cancel_seal_key_change().await?;
+    cx.engine.mark_changed();
+    Ok(Answer {
+        warnings,
+        ..Answer::default()
+    })
+}
+
 /// Vault's fields, and which keys there are.
 #[derive(Serialize, JsonSchema)]
 struct Rewrapping {
     entries: Entries,
     /// Whether values are being looked at, or are about to be.
     is_running: bool,
-    /// Whether the newest keys protect everything, on every node.
+    /// Whether the active keys protect everything, and every node has confirmed that it is configured for them.
     fully_wrapped: bool,
     /// When the last scan of all values began.
     started: Option<String>,
     /// When it was over.
     ended: Option<String>,
-    seal_keys: Vec<SealKey>,
+    /// The encryption keys on record, as in `sys/sealwrap/keys`.
+    seal_keys: Vec<PhysicalKey>,
+    /// The first 100 values that `entries.failed` counts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreadable: Vec<UnreadableValue>,
     barrier_keys: Vec<BarrierKey>,
     /// Nodes that still need an older key of the HSM to unseal themselves, or earlier unseal keys.
     nodes_behind: Vec<String>,
-    /// Why a new key of the HSM has not taken over yet.
+    /// Why a new seal key has not taken over yet, or which nodes are unreachable or configured for other keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
     /// When the break-glass key last got the cluster a new seal key.
@@ -126,20 +145,17 @@ struct Entries {
     succeeded: u64,
 }
 
-/// A key in the HSM.
+/// A value that could not be re-encrypted.
 #[derive(Serialize, JsonSchema)]
-struct SealKey {
-    version: u32,
-    /// Name of the seal that has it; a version has a key in each.
-    seal: String,
-    /// In the HSM.
-    label: String,
-    /// There, in hex.
-    id: String,
-    /// `prepared`, `active` or `decrypt-only`.
-    state: &'static str,
-    /// How many values it wraps, as far as they were looked at.
-    values: u64,
+struct UnreadableValue {
+    /// Path of the mount that it belongs to; `null`: none.
+    mount: Option<String>,
+    /// Its storage path, within the mount if there is one. Base64 of the stored key if the name is damaged too.
+    path: String,
+    /// Version of the seal key that wraps it.
+    seal_key_version: Option<u32>,
+    /// Why it could not be re-encrypted.
+    error: String,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -155,7 +171,12 @@ async fn rewrapping(cx: At<'_>, (): ()) -> Result<Data<Rewrapping>, Failure> {
     storage.barrier().catch_up().await?;
     let status = rewrap::status(storage).await?;
     let keys = cx.engine.node.keys().await?;
+    let mut seal_keys = physical_keys(cx.engine).await?;
+    seal_keys.retain(|key| key.version.is_some() && key.purpose == KeyPurpose::Encryption);
+    // A key that took over meanwhile must not be reported with the result of the previous walk.
+    let is_complete = status.is_complete && rewrap::status(storage).await? == status;
     let progress = status.progress.unwrap_or_default();
+    let unreadable = unreadable_values(cx.engine, &progress).await?;
     let at = |ms: u64| (ms > 0).then(|| time(ms)).flatten();
     let active = keys.barrier.last().map(|(term, _)| *term);
     Ok(Data(Rewrapping {
@@ -165,21 +186,11 @@ async fn rewrapping(cx: At<'_>, (): ()) -> Result<Data<Rewrapping>, Failure> {
             succeeded: progress.succeeded,
         },
         is_running: status.is_running,
-        fully_wrapped: status.is_complete && keys.behind.is_empty() && keys.waits_for.is_none(),
+        fully_wrapped: is_complete && keys.behind.is_empty() && keys.waits_for.is_none(),
         started: at(progress.began_ms),
         ended: at(progress.ended_ms),
-        seal_keys: keys
-            .seal
-            .into_iter()
-            .map(|key| SealKey {
-                values: progress.wrapped.get(&key.version).copied().unwrap_or(0),
-                version: key.version,
-                seal: key.seal,
-                label: key.label,
-                id: key.id,
-                state: key.state,
-            })
-            .collect(),
+        seal_keys,
+        unreadable,
         barrier_keys: keys
             .barrier
             .iter()
@@ -193,6 +204,37 @@ async fn rewrapping(cx: At<'_>, (): ()) -> Result<Data<Rewrapping>, Failure> {
         waits_for: keys.waits_for,
         break_glass_used: keys.break_glass_used_ms.and_then(time),
     }))
+}
+
+async fn unreadable_values(
+    sys: &Sys,
+    progress: &Progress,
+) -> Result<Vec<UnreadableValue>, Failure> {
+    let named = rewrap::unreadable::named(sys.core()?.storage(), progress).await?;
+    if named.is_empty() {
+        return Ok(Vec::new());
+    }
+    let table = sys.mounts().await?;
+    let each = named.into_iter().map(|value| {
+        let stored = value.path.unwrap_or(value.key);
+        // The system backend and the token store share a folder, whose paths are not those of their API.
+        let mut mounts = table
+            .mounts
+            .values()
+            .filter(|mount| !matches!(mount.kind.as_str(), "system" | "token"));
+        let within = mounts.find_map(|mount| {
+            let path = stored.strip_prefix(&mount.folder())?.strip_prefix('/')?;
+            Some((Some(mount.path.clone()), path.to_owned()))
+        });
+        let (mount, path) = within.unwrap_or((None, stored));
+        UnreadableValue {
+            mount,
+            path,
+            seal_key_version: value.seal_key,
+            error: value.error,
+        }
+    });
+    Ok(each.collect())
 }
 
 /// 204: it has begun; 200: it was going on.

@@ -724,7 +724,7 @@ async fn revoke_orphan(cx: Cx<'_, Sys>, OfToken { token, .. }: OfToken) -> Resul
         }
         // A repetition finds fewer children, and changes only those.
         storage
-            .commit(batch, &sys.request_id.fresh(), sys.deadline)
+            .commit_maintenance(batch, &sys.request_id.fresh(), sys.deadline)
             .await?;
     }
     ends(cx, &found.id, &found.entry).await

@@ -253,7 +253,7 @@ pub(crate) async fn end_other_roots(
         }
         rights::changed(&mut batch);
         let id = RequestId::random();
-        match storage.commit(batch, &id, deadline).await {
+        match storage.commit_maintenance(batch, &id, deadline).await {
             Ok(_) => ended += others.len(),
             // A family has grown meanwhile.
             Err(StorageError::Store(StoreError::CheckFailed)) if Instant::now() < deadline => {}

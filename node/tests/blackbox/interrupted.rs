@@ -235,7 +235,8 @@ fn stanzas(seals: Seals, config: &NodeConfig, second: &str) -> String {
 }
 
 fn has_new_seal_key(status: &Value) -> bool {
-    status["seal_keys"][0]["state"] == "decrypt-only"
+    let mut keys = status["seal_keys"].as_array().into_iter().flatten();
+    keys.any(|key| key["state"] == "active" && key["version"] != 1)
 }
 
 /// A change that the configuration asks for.

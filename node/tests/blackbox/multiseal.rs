@@ -94,7 +94,8 @@ fn a_second_hsm_is_added_fails_and_outlives_the_first() {
             });
         }
     }
-    wait_fully_wrapped(&cluster, 2);
+    let keys = wait_fully_wrapped(&cluster, 2)["seal_keys"].take();
+    assert_eq!(keys.as_array().unwrap().len(), 2, "each key once: {keys}");
 
     // Writes go on without it, and get its slot when it is back.
     second.iter().for_each(Token::take_away);

@@ -6,11 +6,12 @@ use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
     Cluster, Options,
     cluster::{NodeConfig, read, write},
+    hsm::KEY_LABEL,
     logs::{NODES_AWAY, STARTING},
     machine::wait_for,
 };
 
-use crate::BINARY;
+use crate::{BINARY, seal_keys::wait_key};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
@@ -104,6 +105,8 @@ fn a_cluster_changes_its_seal() {
     write(&cluster.client(1), "kv/static", "3");
     // What the HSM has wrapped is wrapped anew before the HSM can go.
     wait_fully_wrapped(&cluster, 3);
+    wait_key(&cluster, 1, KEY_LABEL, "decrypt-only", &[]);
+    wait_key(&cluster, 1, "unseal-key", "decrypt-only", &["recovery_key"]);
     restart_with(&mut cluster, |_| Some(new.clone()));
     cluster.wait_unsealed(1);
 
@@ -378,10 +381,16 @@ fn new_unseal_keys_take_the_place_of_the_old_ones() {
     cluster.wait_all();
     assert_eq!(read(&cluster.client(3), "kv/a").as_deref(), Some("b"));
 
-    // The way back for who has lost the new keys.
-    let _ = cluster
-        .strongroom(1, &["operator", "raft", "snapshot", "restore", &snapshot])
-        .ok();
+    // The nodes have only the new keys now: the snapshot's must be shown to exist.
+    let restore = ["operator", "raft", "snapshot", "restore", &snapshot];
+    let refused = cluster.strongroom(1, &restore).expect(2).stderr;
+    for node in 1..=3 {
+        let lacks = format!("node node-{node} cannot open key `unseal-key`");
+        assert!(refused.contains(&lacks), "{refused}");
+        cluster.wait_warning(node, "the snapshot's unseal keys");
+        assert!(!takes(&cluster, node, &new) && takes(&cluster, node, &old));
+    }
+    let _ = cluster.strongroom(1, &restore).ok();
     wait_for("the old seal data", PATIENCE, || {
         (cluster.seal_status(3)["n"] == 3).then_some(())
     });

@@ -89,14 +89,16 @@ def test_rotate_the_barrier_key(admin, server):
 @pytest.mark.own_faults
 def test_rotate_the_hsm_key_and_watch(admin, server):
     admin.go("/ui/cluster/keys").press("Rotate the seal key").shows("The new key waits.").shows("Prepared").inspect("keys-waiting")
+    admin.press("Cancel the key change").shows("The key change is cancelled").shows("Decrypts only")
+    admin.press("Rotate the seal key").shows("Prepared")
     server.replicate_keys()
     # By itself a node looks for the key only about twice a minute.
     for node in set(server.nodes) - {server.leader()}:
         node.kill()
         server.heal()
     admin.shows("The newest keys protect everything.")
-    new, old = admin.texts("#seal-keys tbody tr")
-    assert "Active" in new and old.endswith("Decrypts only\t0")
+    new, _cancelled, old = admin.texts("#seal-keys tbody tr")
+    assert "Active" in new and "Decrypts only\t0" in old
     assert admin.fact("Encrypted anew") != "0"
 
 

@@ -100,6 +100,17 @@ impl Writes {
         self.propose_encoded(command.encode(), max, deadline).await
     }
 
+    /// See [`crate::Raft::propose_maintenance`].
+    pub(crate) async fn propose_maintenance(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Applied, ProposeError> {
+        command.check_answer()?;
+        self.propose_encoded(command.encode(), MAX_ENTRY_SIZE, deadline)
+            .await
+    }
+
     /// See [`crate::Raft::propose`]; `max`: largest size, bytes.
     pub(crate) async fn propose_encoded(
         &self,

@@ -82,6 +82,24 @@ impl Hsm {
         known: &SealConfig,
         asked: bool,
     ) -> Result<Option<SealKey>, HsmError> {
+        self.plan(known, asked, false).await
+    }
+
+    /// As [`Hsm::plan_next`], and also if the configuration names a key that the cluster has had, or another static or transit key.
+    /// Only for a configuration that all members share: during a rollout, an old one must not ask for the old key back.
+    ///
+    /// # Errors
+    /// As [`Hsm::plan_next`].
+    pub async fn plan_configured(&self, known: &SealConfig) -> Result<Option<SealKey>, HsmError> {
+        self.plan(known, false, true).await
+    }
+
+    async fn plan(
+        &self,
+        known: &SealConfig,
+        asked: bool,
+        is_agreed: bool,
+    ) -> Result<Option<SealKey>, HsmError> {
         // A reload must not come between the consent and the seals that it is for.
         let turn = self.0.turn.lock().await;
         let enabled = self.enabled();
@@ -93,13 +111,19 @@ impl Hsm {
         drop(turn);
         let mut parts = Vec::new();
         for backend in &enabled {
+            let stanza = backend.configured_key();
+            let returns = is_agreed
+                && !known
+                    .active_parts()
+                    .any(|part| stanza.is_met_by(part, known));
+            is_new |= returns;
             match &backend.place {
                 Place::Kept(keeper) => parts.push(soft::plan(keeper, version)?),
                 Place::Module(module) => {
                     let own = known.only(|part| backend.owns(part));
                     let current = own.active().filter(|_| !moves);
                     let next = module
-                        .plan_next(&own, version, asked, current.is_none())
+                        .plan_next(&own, version, asked, current.is_none(), returns)
                         .await?;
                     is_new |= next.is_some();
                     parts.extend(next.or_else(|| current.map(|key| once_more(key, version))));

@@ -12,6 +12,7 @@ use super::{
     helper::Isolated,
     local::Local,
     make::{self, Wanted},
+    view::View,
 };
 use crate::{
     config::{KeyOrigin, SealConfig, SealKey},
@@ -25,6 +26,8 @@ pub(super) struct Module {
     /// Without the PIN.
     config: Arc<HsmConfig>,
     host: Host,
+    /// `Some`: it shares the connection of another handle, and pins nothing there.
+    view: Option<Arc<View>>,
 }
 
 /// Where the library is loaded.
@@ -50,7 +53,34 @@ impl Module {
                 Host::Helper(Arc::new(Isolated::start(Arc::clone(&config), pin, helper)?))
             }
         };
-        Ok(Self { config, host })
+        Ok(Self {
+            config,
+            host,
+            view: None,
+        })
+    }
+
+    /// A handle to the same connection that has opened no key.
+    pub(super) fn view(&self) -> Self {
+        Self {
+            view: Some(Arc::default()),
+            ..self.clone()
+        }
+    }
+
+    /// Has the next [`Module::open`] restart the context.
+    pub(super) async fn mark_stale(&self) -> Result<(), HsmError> {
+        match &self.host {
+            Host::Local(local) => {
+                local.mark_stale();
+                Ok(())
+            }
+            Host::Helper(helper) => helper.mark_stale().await,
+        }
+    }
+
+    pub(super) fn config(&self) -> &HsmConfig {
+        &self.config
     }
 
     pub(super) fn subscribe(&self) -> watch::Receiver<Health> {
@@ -72,17 +102,19 @@ impl Module {
         }
     }
 
-    /// See [`super::Hsm::plan_next`].
+    /// See [`super::Hsm::plan_next`]. `returns`: the configured key is wanted even if the cluster has had its label.
     pub(super) async fn plan_next(
         &self,
         known: &SealConfig,
         version: u32,
         asked: bool,
         moves: bool,
+        returns: bool,
     ) -> Result<Option<SealKey>, HsmError> {
         let config = &self.config;
         // A cluster that comes from another seal may have been here before.
-        let is_known = !moves && known.keys().iter().any(|key| key.label == config.key_label);
+        let had_label = known.keys().iter().any(|key| key.label == config.key_label);
+        let is_known = had_label && !moves && !returns;
         let wanted = match (asked, is_known) {
             (false, true) => return Ok(None),
             (_, false) => Wanted::configured(config, version),
@@ -93,7 +125,11 @@ impl Module {
                 ));
             }
         };
-        let intent = self.plan(wanted).await?;
+        let mut intent = self.plan(wanted).await?;
+        // An earlier rotation that a restore has undone may have generated it. It stays a successor of the configured label.
+        if asked && is_known && !intent.cka_id.is_empty() {
+            intent.origin = KeyOrigin::Generated;
+        }
         if !(asked || moves) && intent.origin == KeyOrigin::Generated {
             // Another label in the configuration may be a mistake: nobody has asked for a key to be made.
             return Err(HsmError::KeyMissing {
@@ -109,6 +145,9 @@ impl Module {
 
     /// Versions of the keys that were found.
     pub(super) fn versions(&self) -> Vec<u32> {
+        if let Some(view) = &self.view {
+            return view.versions();
+        }
         let keys = match &self.host {
             Host::Local(local) => local.keys(),
             Host::Helper(helper) => helper.keys(),
@@ -125,6 +164,9 @@ impl Module {
 
     /// `again`: also if they are open, because one may be there now that was not.
     pub(super) async fn open(&self, config: &SealConfig, again: bool) -> Result<(), HsmError> {
+        if let Some(view) = &self.view {
+            return view.open(self, config).await;
+        }
         match &self.host {
             Host::Local(local) => local.open(config, again).await,
             Host::Helper(helper) => helper.open(config, again).await,
@@ -137,13 +179,37 @@ impl Module {
         T: Send + 'static,
         F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
     {
+        if let Some(view) = &self.view {
+            let own = view.records().ok_or_else(|| which.not_there())?;
+            return self.with_unpinned(own, which, work).await;
+        }
         match &self.host {
             Host::Local(local) => local.with(which, work).await,
             Host::Helper(helper) => helper.with(which, work).await,
         }
     }
 
+    /// Has `work` done with one of the keys of `own`, whatever is pinned.
+    pub(super) async fn with_unpinned<T, F>(
+        &self,
+        own: SealConfig,
+        which: Which,
+        work: F,
+    ) -> Result<T, HsmError>
+    where
+        T: Send + 'static,
+        F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+    {
+        match &self.host {
+            Host::Local(local) => local.with_unpinned(own, which, work).await,
+            Host::Helper(helper) => helper.with_unpinned(&own, which, work).await,
+        }
+    }
+
     pub(super) async fn shutdown(&self) {
+        if self.view.is_some() {
+            return;
+        }
         match &self.host {
             Host::Local(local) => local.shutdown().await,
             Host::Helper(helper) => helper.shutdown().await,

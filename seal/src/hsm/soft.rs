@@ -26,6 +26,7 @@ use crate::{
     config::{KeyOrigin, KeyState, SealConfig, SealKey},
     envelope::{GCM_IV_LEN, Sealed, SealedRef, Suite},
     nonce::Nonces,
+    physical::UNSEAL_KEY,
     secret::{SecretBytes, random_array},
 };
 
@@ -128,7 +129,7 @@ impl SoftKeys {
 /// See [`super::Hsm::plan_key`].
 pub(super) fn plan(keeper: &Keeper, version: u32) -> Result<SealKey, HsmError> {
     let label = match keeper.id()? {
-        id if id.is_empty() => "unseal-key".to_owned(),
+        id if id.is_empty() => UNSEAL_KEY.to_owned(),
         id => id,
     };
     Ok(SealKey {

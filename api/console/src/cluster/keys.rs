@@ -15,6 +15,7 @@ use crate::{
 
 const TITLE: &str = "HSM and keys";
 const REWRAP: &str = "sys/sealwrap/rewrap";
+const ROTATE_SEAL: &str = "sys/rotate/seal";
 
 /// What can be done: the API's path, the button, and what happens.
 const ACTS: [(&str, &str, &str); 4] = [
@@ -24,9 +25,9 @@ const ACTS: [(&str, &str, &str); 4] = [
         "New values get a new key at once; the others follow in the background. Clients notice nothing.",
     ),
     (
-        "sys/rotate/seal",
+        ROTATE_SEAL,
         "Rotate the seal key",
-        "Makes a new seal key, which takes over when every node has found it. Root key, barrier key and CA are replaced with it. Keep the old key for older snapshots.",
+        "Makes a new seal key, which takes over when every node has found it. Root key, barrier key and CA are replaced with it. Keep the old key until this page says that it may be destroyed.",
     ),
     (
         "sys/rotate/cluster-ca",
@@ -46,8 +47,11 @@ pub(crate) async fn keys(user: User) -> Outcome {
     shown(&user, &html! { @if is_begun { (page::alert(Mood::Sound, &html! { "Begun. It goes on without this page." })) } }).await
 }
 
-/// Begins one of [`ACTS`].
+/// Begins one of [`ACTS`], or cancels a change of the seal key.
 pub(crate) async fn change(user: User, Form(form): Form) -> Outcome {
+    if form.get("do") == "cancel" {
+        return cancel(&user).await;
+    }
     let Some((path, ..)) = ACTS.iter().find(|(path, ..)| *path == form.get("do")) else {
         return Ok(page::missing().await.into_response());
     };
@@ -55,14 +59,27 @@ pub(crate) async fn change(user: User, Form(form): Form) -> Outcome {
     if said.is_ok() {
         return Ok(Redirect::to("/ui/cluster/keys?done").into_response());
     }
-    shown(
-        &user,
-        &page::alert(
-            Mood::Act,
-            &html! { b { "Not done. " } (page::words(&said.why())) },
-        ),
+    shown(&user, &refusal(&said)).await
+}
+
+/// Without a redirect, which would lose the warnings.
+async fn cancel(user: &User) -> Outcome {
+    let said = user.delete(ROTATE_SEAL).await;
+    if !said.is_ok() {
+        return shown(user, &refusal(&said)).await;
+    }
+    let notice = html! {
+        (page::alert(Mood::Sound, &html! { "The key change is cancelled, if one was waiting." }))
+        (page::warnings(&said.body))
+    };
+    shown(user, &notice).await
+}
+
+fn refusal(said: &Said) -> Markup {
+    page::alert(
+        Mood::Act,
+        &html! { b { "Not done. " } (page::words(&said.why())) },
     )
-    .await
 }
 
 async fn shown(user: &User, notice: &Markup) -> Outcome {
@@ -72,15 +89,22 @@ async fn shown(user: &User, notice: &Markup) -> Outcome {
         .iter()
         .filter(|(path, ..)| rights.may_write(path) && rights.may("sudo", path))
         .collect();
+    let may_cancel = rights.may("delete", ROTATE_SEAL) && rights.may("sudo", ROTATE_SEAL);
     let content = html! {
         (super::tabs(user, TITLE))
         (notice)
         (live::part("keys", &state))
-        @if !acts.is_empty() {
+        @if !acts.is_empty() || may_cancel {
             section {
                 h2 { "Replace keys" }
                 @for (path, label, text) in acts {
                     form.choice method="post" action="/ui/cluster/keys" { p { (text) } button.button name="do" value=(path) { (label) } }
+                }
+                @if may_cancel {
+                    form.choice method="post" action="/ui/cluster/keys" {
+                        p { "Gives up a new seal key that has not taken over yet. The active key stays in use." }
+                        button.button name="do" value="cancel" { "Cancel the key change" }
+                    }
                 }
             }
         }
@@ -100,14 +124,15 @@ pub(super) async fn state(user: &User) -> Result<Markup, Stop> {
         (false, true) => "Values are being encrypted anew.",
         (false, false) => "A change of keys is not finished.",
     };
+    let is_prepared = rows(keys.field("seal_keys")).any(|key| at(key, "state") == "prepared");
     let behind = texts(keys.field("nodes_behind"));
     Ok(html! {
         div.head { div {
             h1 { (heading) }
-            @if keys.field("fully_wrapped") != true { p { "Destroy no key and remove no seal until this is over." } }
+            @if keys.field("fully_wrapped") != true { p { "Remove no seal until this is over." } }
         } }
         (page::warnings(&seals.body))
-        @if let Some(why) = keys.field("waits_for").as_str() { (page::alert(Mood::Look, &html! { b { "The new key waits. " } (page::words(why)) })) }
+        @if let Some(why) = keys.field("waits_for").as_str() { (page::alert(Mood::Look, &html! { b { (if is_prepared { "The new key waits. " } else { "Not finished. " }) } (page::words(why)) })) }
         @if !behind.is_empty() { (page::alert(Mood::Look, &html! { b { "Still unsealed by an old key: " } (behind.join(", ")) })) }
         @if let Some(time) = keys.field("break_glass_used").as_str() { (page::alert(Mood::Look, &html! { "The break-glass key was used on " (text::time(time)) "." })) }
         (seal_keys(&keys, &seals))
@@ -133,7 +158,7 @@ fn seal_keys(keys: &Said, seals: &Said) -> Markup {
             h2 { "Seal keys" }
             table {
                 caption.unseen { "Seal keys, the newest first" }
-                thead { tr { th scope="col" { "Version" } th scope="col" { "Seal and label" } th scope="col" { "State" } th.num scope="col" { "Values" } } }
+                thead { tr { th scope="col" { "Version" } th scope="col" { "Seal and label" } th scope="col" { "State" } th.num scope="col" { "Values" } th scope="col" { "May be destroyed" } } }
                 tbody { @for key in rows(keys.field("seal_keys")).rev() { tr {
                     td { (at(key, "version")) }
                     td.path { (text_at(key, "seal")) " " span.soft { (text_at(key, "label")) } }
@@ -143,8 +168,26 @@ fn seal_keys(keys: &Said, seals: &Said) -> Markup {
                         "prepared" => b.look { "Prepared" },
                         _ => "Decrypts only",
                     } }
-                    td.num { @if keys.field("started").is_null() { span.soft { "not counted" } } @else { (number(key, "values")) } }
+                    td.num { @if at(key, "values").is_null() { span.soft { "not counted" } } @else { (number(key, "values")) } }
+                    td { (verdict(key)) }
                 } } }
+            }
+            p.soft { (page::words("Snapshots that were saved manually are not checked: `strongroom operator raft snapshot inspect` lists the keys that one needs. `strongroom operator seal keys` also lists HMAC keys.")) }
+        }
+    }
+}
+
+/// Whether a key may be destroyed, and why not.
+fn verdict(key: &Value) -> Markup {
+    let configured_on = texts(at(key, "configured_on"));
+    html! {
+        @if at(key, "may_destroy") == true {
+            b.sound { "Yes" }
+            @if !configured_on.is_empty() { div.soft { "First remove it from the configuration of " (configured_on.join(", ")) "." } }
+        } @else {
+            "No"
+            @if at(key, "state") != "active" {
+                @for reason in rows(at(key, "reasons")) { div.soft { (page::words(text_at(reason, "message"))) } }
             }
         }
     }
@@ -162,6 +205,9 @@ fn rewrap(keys: &Said) -> Markup {
                 dt { "Values looked at" } dd { (number(entries, "processed")) }
                 dt { "Encrypted anew" } dd { (number(entries, "succeeded")) }
                 @if at(entries, "failed") != 0 { dt { "Cannot be read" } dd { b.act { (number(entries, "failed")) } } }
+                @for value in rows(keys.field("unreadable")) {
+                    dt { "Unreadable" } dd { code { (text_at(value, "mount")) (text_at(value, "path")) } " " span.soft { (text_at(value, "error")) } }
+                }
             }
         }
     }

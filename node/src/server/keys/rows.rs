@@ -127,7 +127,7 @@ impl Rows {
         };
         let applied = running
             .raft
-            .propose(command, Instant::now() + patience)
+            .propose_maintenance(command, Instant::now() + patience)
             .await;
         let applied = applied.map_err(|error| failed(wire::propose_error(error)))?;
         wire::committed(applied).map_err(failed)?;

@@ -117,6 +117,19 @@ impl Store for StorePort {
         self.propose(batch, propose).await
     }
 
+    async fn commit_maintenance(
+        &self,
+        batch: StoredBatch,
+        deadline: Instant,
+    ) -> Result<Committed, StoreError> {
+        let propose = async |command| self.raft.propose_maintenance(command, deadline).await;
+        self.propose(batch, propose).await
+    }
+
+    fn max_entry_size(&self) -> usize {
+        self.raft.max_entry_size()
+    }
+
     async fn commit_anywhere(
         &self,
         batch: StoredBatch,
@@ -384,6 +397,10 @@ impl SealWrap for SealWrapPort {
 
     fn is_partial(&self, stored: &[u8]) -> bool {
         wrap::is_partial(stored)
+    }
+
+    fn lacks_key_for(&self, stored: &[u8]) -> bool {
+        self.0.lacks_key_for(stored)
     }
 }
 

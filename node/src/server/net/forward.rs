@@ -38,7 +38,7 @@ use strongroom_api::{
 use strongroom_raft::{IncomingStream, PeerStream, Raft, Role};
 use tokio::sync::{mpsc, watch};
 
-use crate::server::process::chain;
+use crate::server::{net::member_call, process::chain};
 
 /// ALPN name of forwarded requests; the number is the version of what is spoken inside.
 pub(crate) const ALPN: &str = "strongroom-forward/1";
@@ -444,16 +444,28 @@ fn prepare(mut head: http::request::Parts) -> Result<http::request::Parts, Forwa
 }
 
 /// Serves forwarded requests as they come in from peers, until the sending side is dropped.
-pub(crate) async fn serve(mut streams: mpsc::Receiver<IncomingStream>, service: Service) {
+pub(crate) async fn serve(
+    mut streams: mpsc::Receiver<IncomingStream>,
+    service: Service,
+    calls: member_call::Handler,
+) {
     while let Some(incoming) = streams.recv().await {
-        let service = service.clone();
+        let (service, calls) = (service.clone(), Arc::clone(&calls));
         tokio::spawn(async move {
             let from = incoming.from;
             // The other node says with every request where it came from.
             let connection = Connection::new(Ipv4Addr::UNSPECIFIED.into(), None);
             let service = service_fn(move |request| {
                 let (service, connection) = (service.clone(), connection.clone());
-                async move { Ok::<_, Infallible>(service.answer(request, &connection).await) }
+                let call = member_call::name_of(&request).map(|name| (name, Arc::clone(&calls)));
+                async move {
+                    Ok::<_, Infallible>(match call {
+                        Some((name, calls)) => {
+                            member_call::respond(&calls, name, request.into_body()).await
+                        }
+                        None => service.answer(request, &connection).await,
+                    })
+                }
             });
             let serving = hyper::server::conn::http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())

@@ -4,4 +4,5 @@ pub(crate) mod any_client;
 pub(crate) mod cluster_tls;
 pub(crate) mod forward;
 pub(crate) mod listen;
+pub(crate) mod member_call;
 pub(crate) mod proxy;

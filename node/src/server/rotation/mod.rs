@@ -9,6 +9,11 @@
 
 pub(crate) mod cluster_ca;
 pub(crate) mod feature_level;
+mod found;
+pub(crate) mod inventory;
+pub(crate) mod key_agreement;
+pub(crate) mod key_report;
+pub(crate) mod key_status;
 pub(crate) mod recovery;
 pub(crate) mod seal_key;
 pub(crate) mod setback;
@@ -127,7 +132,7 @@ pub(crate) async fn change_keyring(
         ],
         ..Command::default()
     };
-    let applied = running.raft.propose(command, deadline).await;
+    let applied = running.raft.propose_maintenance(command, deadline).await;
     wire::committed(applied.map_err(wire::propose_error)?)?;
     fail_point("keyring-changed");
     Ok(())

@@ -158,7 +158,7 @@ pub(crate) async fn rotate_root_key(
             ..StoredBatch::default()
         });
         command.restores = stored.restores;
-        let applied = running.raft.propose(command, deadline).await;
+        let applied = running.raft.propose_maintenance(command, deadline).await;
         match wire::committed(applied.map_err(wire::propose_error)?) {
             // Somebody else has changed it, or an earlier copy of this request had to decide again.
             Err(StoreError::CheckFailed) if Instant::now() < deadline => id = id.again(),

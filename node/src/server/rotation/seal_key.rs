@@ -8,6 +8,8 @@
 //!    key and a new CA, so that the old HSM key and an old disk together tell nothing of what is written from now on, and make no node;
 //! 5. what the old key wraps is wrapped by the new one, in the background ([`rotation`]).
 //!
+//! Until step 4 the change can be cancelled or given up ([`key_agreement`](super::key_agreement)).
+//!
 //! A cluster gains, loses and changes seals by the same steps: the new key has a part in each seal that it is to have.
 //!
 //! Invariants
@@ -20,17 +22,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use serde::{Deserialize, Serialize};
-use strongroom_api::{
-    ports::{ClusterError, ClusterKeys, SealKeyStatus, StoreError},
-    request_id::RequestId,
-    storage::{Batch, Guard, Layer, Storage, StorageError},
-};
+use strongroom_api::{ports::ClusterError, request_id::RequestId};
 use strongroom_raft::fail_point;
 use strongroom_seal::{
-    config::{KeyOrigin, KeyState, SealConfig, SealKey},
+    config::{SealConfig, SealKey},
     hsm::HsmError,
     keyring::RootKey,
+    physical::{ConfiguredKey, enabled},
     wrap::is_partial,
 };
 
@@ -44,40 +42,21 @@ use crate::{
         net::cluster_tls,
         process::{chain, jittered},
         rotation,
-        rotation::setback::Setback,
+        rotation::{
+            found::{members_without, say_what_is_there, take_operators_key},
+            key_agreement::{Step, follow_configuration, give_up, is_abandoned, members_that_lost},
+            setback::Setback,
+        },
         shared::{Running, Served, Shared},
     },
 };
 
 /// How often the seal key's state is polled; a request for a new key ends the wait early.
 const POLL: Duration = Duration::from_secs(2);
-/// A key that this node's HSM does not have is looked for again so often: some modules show it in a new context only.
-const LOOK_AGAIN: Duration = Duration::from_secs(30);
 /// How long who has asked for a new key waits for it to take over.
 const WAITS: Duration = Duration::from_secs(10);
-/// How long new unseal keys are held back for members to store what they open.
-const STORED_WITHIN: Duration = Duration::from_secs(5);
-/// Where each member says which keys it has, by its Raft id.
-const FOUND: &str = "sys/seal-keys";
 /// After a rekey.
 const NEEDS_UNSEAL_KEYS: &str = "the new seal key takes over when every node has been given the current unseal keys (`operator unseal`, also if it is unsealed)";
-
-/// What a member says of the seal keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Found {
-    /// Version of the prepared key that it has found; 0: none.
-    prepared: u32,
-    /// Version of the key that wraps what it keeps to unseal itself.
-    active: u32,
-    /// How often a restore had replaced all data by then: what a snapshot says is of another time, or of another cluster.
-    restores: u64,
-    /// See [`SealConfig::rekeys`]: which unseal keys it would ask for.
-    #[serde(default)]
-    rekeys: u32,
-    /// The enabled seals of its configuration.
-    #[serde(default)]
-    seals: Vec<String>,
-}
 
 /// Takes part in the replacement of the seal key, and leads it while this node leads. Runs as long as the node.
 pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
@@ -117,91 +96,6 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     }
 }
 
-/// Tells the leader which keys this node has.
-async fn say_what_is_there(
-    shared: &Shared,
-    running: &Running,
-    served: &Served,
-    looked: &mut Instant,
-) -> Result<(), String> {
-    let bundle = running.bundle.load_full();
-    let config = bundle.config.clone();
-    let storage = served.core.storage();
-    let path = format!("{FOUND}/{}", running.raft_id);
-    let before = said(storage, &path).await;
-    // What it has said under an earlier configuration must not stand.
-    let has_spoken = before
-        .as_ref()
-        .is_ok_and(|before| *before != Found::default());
-    if config.is_first() && !shared.hsm.has_other_seals(&config) && !has_spoken {
-        return Ok(());
-    }
-    let prepared = config.prepared().map(|key| key.version);
-    // What operators' shares open is opened at once: no module has to be asked.
-    let by_hand = shared.config.seal.is_opened_by_hand();
-    if let Some(version) = prepared
-        && !shared.hsm.has_key(version)
-        && (by_hand || looked.elapsed() > LOOK_AGAIN)
-        && take_operators_key(shared, running).await?
-    {
-        *looked = Instant::now();
-        let _turn = running.keys_turn.lock().await;
-        // Newer ones may have been opened meanwhile.
-        let newest = running.bundle.load_full();
-        shared
-            .hsm
-            .look_again(&newest.config)
-            .await
-            .map_err(failed)?;
-    }
-    let found = Found {
-        prepared: prepared
-            .filter(|version| shared.hsm.has_key(*version))
-            .unwrap_or_default(),
-        active: config.active().map_or(0, |key| key.version),
-        restores: bundle.restores,
-        rekeys: config.rekeys(),
-        seals: shared.hsm.seals(),
-    };
-    if before.map_err(failed)? == found {
-        return Ok(());
-    }
-    let json = serde_json::to_vec(&found).map_err(failed)?;
-    let mut batch = Batch::default();
-    batch.put(path, json, Layer::Barrier);
-    // From any node.
-    let anywhere = storage.guarded(Arc::new(Guard::new(Vec::new())));
-    let deadline = Instant::now() + STEP;
-    let committed = anywhere.commit(batch, &RequestId::random(), deadline).await;
-    committed.map_err(failed)?;
-    Ok(())
-}
-
-async fn said(storage: &Storage, path: &str) -> Result<Found, StorageError> {
-    let stored = storage.get(path, Layer::Barrier).await?;
-    let said = stored.map(|stored| serde_json::from_slice(&stored.value));
-    // What an unknown version says is as good as nothing.
-    Ok(said.and_then(Result::ok).unwrap_or_default())
-}
-
-/// Names of the members that have not said what `is_enough`.
-async fn members_without(
-    running: &Running,
-    served: &Served,
-    is_enough: impl Fn(&Found) -> bool,
-) -> Result<Vec<String>, StorageError> {
-    let restores = running.bundle.load().restores;
-    let mut lacking = Vec::new();
-    for member in running.raft.status().members {
-        let path = format!("{FOUND}/{}", member.raft_id);
-        let said = said(served.core.storage(), &path).await?;
-        if said.restores != restores || !is_enough(&said) {
-            lacking.push(member.info.name.clone());
-        }
-    }
-    Ok(lacking)
-}
-
 /// Takes the next step, if there is one; `Some`: what it waits for. `inherits`: this process has not prepared a key yet.
 async fn advance(
     shared: &Shared,
@@ -219,40 +113,19 @@ async fn advance(
             && shared.hsm.has_break_glass_key(&config)
             && running.bundle.load().config == config
             && !shared.hsm.has_key(key.version);
-        if is_lost || (key.seals() != seals && unlike().await.map_err(failed)?.is_empty()) {
-            rows.put_config(running, &config.given_up()).await?;
-            tracing::info!(
-                version = key.version,
-                "a prepared seal key was given up: its seals are lost, or no node is configured for them any more"
-            );
-            return Ok(None);
+        if is_lost
+            || (key.seals() != seals && unlike().await.map_err(failed)?.is_empty())
+            || is_abandoned(shared, running, &config, key).await
+        {
+            return abandon(running, &rows, &config, key).await;
         }
-        let version = key.version;
-        let lacking = members_without(running, served, |found| found.prepared == version).await;
-        let lacking = lacking.map_err(failed)?;
-        if !lacking.is_empty() && shared.config.seal.is_opened_by_hand() && config.rekeys() > 0 {
-            return Ok(Some(format!(
-                "{NEEDS_UNSEAL_KEYS}; it waits for {}",
-                lacking.join(", ")
-            )));
-        }
-        if !lacking.is_empty() {
-            return Ok(Some(format!(
-                "the new key `{}` takes over when every node has found it in its HSM; it waits for {}",
-                key.label,
-                lacking.join(", ")
-            )));
-        }
-        // Who sees the commit before this returns must not take the waiting for the reason of a failure.
-        running.seal_key_trouble.store(None);
-        fail_point("seal-found");
-        take_over(shared, running, served, &rows, &config).await?;
-        return Ok(None);
+        return activate(shared, running, served, &rows, &config, key).await;
     }
-    if let Some(anew) = shared.hsm.kept_anew(&config).await.map_err(failed)? {
-        rows.put_config(running, &anew).await?;
-        tracing::info!("the seal key is kept by what the configuration names now");
-        return Ok(None);
+    let intent = rows.intent()?;
+    if let Some(intent) = &intent
+        && is_abandoned(shared, running, &config, intent).await
+    {
+        return abandon(running, &rows, &config, intent).await;
     }
     if shared.hsm.has_other_seals(&config) && !shared.hsm.moves(&config) {
         let unlike = unlike().await.map_err(failed)?;
@@ -264,20 +137,25 @@ async fn advance(
             )));
         }
     }
-    let intent = match rows.intent()? {
-        Some(intent) => intent,
-        None => match shared.hsm.plan_next(&config, false).await.map_err(failed)? {
-            Some(intent) => {
+    let Some(intent) = intent else {
+        let step = match shared.hsm.plan_next(&config, false).await.map_err(failed)? {
+            Some(intent) => Some(Step::Intent(Box::new(intent))),
+            None => follow_configuration(shared, running, &rows, &config).await?,
+        };
+        return match step {
+            Some(Step::Intent(intent)) => {
                 record(running, &rows, &intent, &RequestId::random(), STEP).await?;
                 // Its row has a log index now.
-                return Box::pin(advance(shared, running, served, inherits)).await;
+                Box::pin(advance(shared, running, served, inherits)).await
             }
-            None => {
-                return complete_keyring(shared, running, &rows)
-                    .await
-                    .map(|()| None);
-            }
-        },
+            Some(Step::Done) => Ok(None),
+            Some(Step::Waits(why)) => complete_keyring(shared, running, &rows)
+                .await
+                .map(|()| Some(why)),
+            None => complete_keyring(shared, running, &rows)
+                .await
+                .map(|()| None),
+        };
     };
     if !take_operators_key(shared, running).await? {
         return Ok(Some(format!(
@@ -290,6 +168,56 @@ async fn advance(
     *inherits = false;
     // This node finds it now, too.
     running.seal_key_wanted.notify_one();
+    Ok(None)
+}
+
+/// Gives up `key`, which is prepared or the intent.
+async fn abandon(
+    running: &Running,
+    rows: &Rows,
+    config: &SealConfig,
+    key: &SealKey,
+) -> Result<Option<String>, String> {
+    give_up(running, rows, config).await?;
+    tracing::info!(
+        version = key.version,
+        label = key.label,
+        "a new seal key was given up: its seals are lost, or no node is configured for it any more"
+    );
+    Ok(None)
+}
+
+/// Steps 3 and 4, for the prepared `key`; `Some`: what they wait for.
+async fn activate(
+    shared: &Shared,
+    running: &Running,
+    served: &Served,
+    rows: &Rows,
+    config: &SealConfig,
+    key: &SealKey,
+) -> Result<Option<String>, String> {
+    let lacking = members_without(running, served, |found| found.prepared == key.version).await;
+    let mut lacking = lacking.map_err(failed)?;
+    if !lacking.is_empty() && shared.config.seal.is_opened_by_hand() && config.rekeys() > 0 {
+        return Ok(Some(format!(
+            "{NEEDS_UNSEAL_KEYS}; it waits for {}",
+            lacking.join(", ")
+        )));
+    }
+    if lacking.is_empty() {
+        lacking = members_that_lost(shared, running, key).await;
+    }
+    if !lacking.is_empty() {
+        return Ok(Some(format!(
+            "the new key `{}` takes over when every node has found it in its HSM; it waits for {}",
+            key.label,
+            lacking.join(", ")
+        )));
+    }
+    // Who sees the commit before this returns must not take the waiting for the reason of a failure.
+    running.seal_key_trouble.store(None);
+    fail_point("seal-found");
+    take_over(shared, running, served, rows, config).await?;
     Ok(None)
 }
 
@@ -363,18 +291,6 @@ async fn prepare(
     outcome.and(committed)
 }
 
-/// Where operators open the seal from now on, they do it by the key that they have in shares already: the recovery key, which an unsealed
-/// node can read, unless it has come from a rekey of unseal keys. `false`: operators must give it to this node.
-async fn take_operators_key(shared: &Shared, running: &Running) -> Result<bool, String> {
-    if shared.config.seal.is_opened_by_hand() {
-        let rows = Rows::read(running)?;
-        let key = rows.part(RECOVERY_KEY)?;
-        let key = shared.hsm.unwrap_core(RECOVERY_KEY, key).await;
-        return Ok(shared.hsm.recall_shared_key(&key.map_err(failed)?));
-    }
-    Ok(true)
-}
-
 /// Whether an HSM that says so today may do what it is asked tomorrow.
 fn may_pass(error: &HsmError) -> bool {
     !matches!(
@@ -441,6 +357,17 @@ async fn take_over(
     Ok(())
 }
 
+/// Whether an enabled HSM seal names a label that is on record and not in use. A generated key would then be named after the wrong one.
+fn names_former_key(config: &SealConfig, configured: &[ConfiguredKey]) -> bool {
+    let mut in_hsm = enabled(configured).filter(|stanza| stanza.key.is_in_hsm());
+    in_hsm.any(|stanza| {
+        config.parts().any(|part| part.label == stanza.key.label)
+            && !config
+                .active_parts()
+                .any(|part| stanza.is_met_by(part, config))
+    })
+}
+
 /// Has the seal key replaced by a new one; `Some`: what that waits for. Once for each `request`, however often it comes.
 pub(crate) async fn replace(
     shared: &Shared,
@@ -452,6 +379,7 @@ pub(crate) async fn replace(
     if !running.raft.watch().borrow().is_ready_leader {
         return Err(ClusterError::NotLeader);
     }
+    let mut version = 0;
     let earlier = running.raft.outcome(request.bytes()).await;
     if earlier
         .map_err(|error| unavailable(chain(&error)))?
@@ -460,12 +388,15 @@ pub(crate) async fn replace(
         let rows = Rows::read(running).map_err(unavailable)?;
         let config = rows.config().map_err(unavailable)?;
         if config.prepared().is_some() || rows.intent().map_err(unavailable)?.is_some() {
-            let why =
-                "the seal key is being replaced already; sys/sealwrap/rewrap says how far that is";
+            let why = "the seal key is being replaced already; sys/sealwrap/rewrap says how far that is, and DELETE sys/rotate/seal cancels it";
             return Err(ClusterError::Refused(why.to_owned()));
         }
         if shared.hsm.has_other_seals(&config) {
             let why = "the leader's configuration names other seals than the cluster has; that change brings a new seal key";
+            return Err(ClusterError::Refused(why.to_owned()));
+        }
+        if names_former_key(&config, &shared.hsm.configured_keys()) {
+            let why = "the leader's configuration names a former seal key; configure the active one, or wait until the cluster has changed back";
             return Err(ClusterError::Refused(why.to_owned()));
         }
         let planned = shared.hsm.plan_next(&config, true).await;
@@ -478,23 +409,37 @@ pub(crate) async fn replace(
             }
         })?;
         if let Some(intent) = planned {
+            version = intent.version;
             record(running, &rows, &intent, request, STEP)
                 .await
                 .map_err(unavailable)?;
         }
     }
     let until = deadline.min(Instant::now() + WAITS);
+    let mut is_dropped = false;
     loop {
         running.seal_key_wanted.notify_one();
         tokio::time::sleep(Duration::from_millis(100)).await;
         let rows = Rows::read(running).map_err(unavailable)?;
-        let is_prepared = rows.config().map_err(unavailable)?.prepared().is_some();
+        let config = rows.config().map_err(unavailable)?;
+        let is_prepared = config.prepared().is_some();
         let trouble = running.seal_key_trouble.load_full();
         match (
             is_prepared || rows.intent().map_err(unavailable)?.is_some(),
             trouble,
         ) {
-            (false, None) => return Ok(None),
+            (false, _)
+                if version > 0 && config.active().is_some_and(|key| key.version >= version) =>
+            {
+                return Ok(None);
+            }
+            (false, None) if version == 0 => return Ok(None),
+            // The reason is stored right after the intent is dropped.
+            (false, None) if !std::mem::replace(&mut is_dropped, true) => {}
+            (false, None) => {
+                let why = "the change of the seal key was cancelled";
+                return Err(ClusterError::Refused(why.to_owned()));
+            }
             // The intent was given up.
             (false, Some(why)) => return Err(ClusterError::Refused(why.to_string())),
             (true, trouble) if Instant::now() >= until => {
@@ -507,81 +452,4 @@ pub(crate) async fn replace(
             (true, _) => {}
         }
     }
-}
-
-/// See [`strongroom_api::ports::Node::nodes_with_old_unseal_keys`].
-pub(crate) async fn with_old_unseal_keys(
-    shared: &Shared,
-    running: &Running,
-    deadline: Instant,
-) -> Vec<String> {
-    let members = running.raft.status().members.into_iter();
-    let mut behind: Vec<_> = members.map(|member| member.info.name).collect();
-    let patience = STORED_WITHIN.min(deadline.saturating_duration_since(Instant::now()) / 2);
-    let follow = async {
-        while !behind.is_empty() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            behind = keys(shared, running).await?.behind;
-        }
-        Ok::<(), StorageError>(())
-    };
-    // The new keys must go out in any case: who is not known to have them is named.
-    if let Ok(Err(error)) = tokio::time::timeout(patience, follow).await {
-        tracing::warn!(error = %chain(&error), "it is not known which nodes have the new unseal keys");
-    }
-    behind
-}
-
-/// As it is in the state, which this node may not have opened yet.
-fn stored_config(running: &Running) -> Result<SealConfig, StoreError> {
-    let config = Rows::read(running).and_then(|rows| rows.config());
-    config.map_err(StoreError::Fatal)
-}
-
-/// All keys of the cluster, for its operators.
-pub(crate) async fn keys(shared: &Shared, running: &Running) -> Result<ClusterKeys, StorageError> {
-    let Some(served) = running.served() else {
-        return Ok(ClusterKeys::default());
-    };
-    let config = running.bundle.load().config.clone();
-    let rekeys = stored_config(running)?.rekeys();
-    let active = config.active().map_or(0, |key| key.version);
-    let behind = if config.is_first() && rekeys == 0 {
-        Vec::new()
-    } else {
-        let is_current = |found: &Found| (found.active, found.rekeys) == (active, rekeys);
-        members_without(running, &served, is_current).await?
-    };
-    let seal = config.parts().map(|key| SealKeyStatus {
-        seal: key.seal_name().to_owned(),
-        version: key.version,
-        label: key.label.clone(),
-        id: key.cka_id.clone(),
-        state: match key.state {
-            KeyState::Intent => "intent",
-            KeyState::Prepared => "prepared",
-            KeyState::Active => "active",
-            KeyState::DecryptOnly => "decrypt-only",
-        },
-        is_generated: key.origin == KeyOrigin::Generated,
-    });
-    let terms = served.keys.barrier.terms();
-    let hsm = &shared.hsm;
-    let is_pending =
-        hsm.moves(&config) || hsm.has_other_seals(&config) || config.prepared().is_some();
-    let pending = "the new seal has not taken over yet; `strongroom status` of the leader says whether it needs shares";
-    Ok(ClusterKeys {
-        seal: seal.collect(),
-        barrier: terms
-            .iter()
-            .map(|term| (term.term, term.install_time_ms))
-            .collect(),
-        behind,
-        break_glass_used_ms: config.break_glass().and_then(|key| key.used_ms),
-        waits_for: running
-            .seal_key_trouble
-            .load_full()
-            .map(|why| why.to_string())
-            .or_else(|| is_pending.then(|| pending.to_owned())),
-    })
 }

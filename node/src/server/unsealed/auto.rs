@@ -28,7 +28,7 @@ use crate::{
     server::{
         process::{chain, files},
         shared::{Running, Shared},
-        unsealed::save::Snapshot,
+        unsealed::{retained, save::Snapshot},
     },
 };
 
@@ -109,6 +109,9 @@ async fn attempt(
 }
 
 async fn take(shared: &Shared, running: &Running, schedule: &Schedule) -> Result<PathBuf, String> {
+    let _writing = running
+        .retained
+        .begin_writing(running.raft.state().applied());
     let snapshot = Snapshot::take(shared, running)
         .await
         .map_err(|error| chain(&error))?;
@@ -121,6 +124,7 @@ async fn take(shared: &Shared, running: &Running, schedule: &Schedule) -> Result
             let room = strongroom_raft::room_above_reserve(&data, reserve)?;
             check_room(room, snapshot.meta().size)?;
         }
+        retained::remember(&data, &schedule)?;
         keep(&snapshot, &schedule, &runtime)
     });
     written
@@ -170,14 +174,14 @@ fn write(snapshot: &Snapshot, path: &Path, runtime: &Handle) -> io::Result<()> {
 }
 
 /// A snapshot of a schedule.
-struct Kept {
-    path: PathBuf,
-    at: u64,
+pub(super) struct Kept {
+    pub(super) path: PathBuf,
+    pub(super) at: u64,
     size: u64,
 }
 
 /// Files in `dir` that are named as this schedule's snapshots are.
-fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<Kept>> {
+pub(super) fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<Kept>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -185,12 +189,16 @@ fn listed(dir: &Path, prefix: &str) -> io::Result<Vec<Kept>> {
             .file_name()
             .to_str()
             .and_then(|name| taken_at(name, prefix, ENDING));
-        if let Some(at) = at {
-            found.push(Kept {
+        let Some(at) = at else { continue };
+        match entry.metadata() {
+            Ok(meta) => found.push(Kept {
                 path: entry.path(),
                 at,
-                size: entry.metadata()?.len(),
-            });
+                size: meta.len(),
+            }),
+            // Retention has just removed it, here or on a node that shares the directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(found)

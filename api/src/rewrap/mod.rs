@@ -10,15 +10,19 @@
 //!   readable proves that old keys protect nothing any more. That holds for what an earlier walk writes, too. Still the walk opens every
 //!   value, however young: a key that is forgotten too early is gone for good.
 //! - A value that not all seals have wrapped comes with a note, in the same command. A walk that began before the last note is followed by another.
-//! - What cannot be read is counted and left as it is; then no key is forgotten.
+//! - What cannot be read is counted, named and left as it is; then no key is forgotten. When that changes, another walk follows.
+
+pub(crate) mod unreadable;
 
 use std::{collections::BTreeMap, time::Instant};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::{Deserialize, Serialize};
+use strongroom_kit::feature::Feature;
 
+use self::unreadable::Unreadable;
 use crate::{
-    ports::{BarrierError, Expect, KeysInUse, StoreError},
+    ports::{Expect, KeysInUse, StoreError},
     request_id::RequestId,
     storage::{Batch, Layer, Looked, PARTLY_WRAPPED, Storage, StorageError},
 };
@@ -27,9 +31,8 @@ use crate::{
 const PATH: &str = "sys/rewrap";
 /// Keys that a step looks at.
 const LOOKED_AT: usize = 256;
-/// Values, and bytes of them, that a command writes.
+/// Values that a command writes.
 const TOGETHER: usize = 64;
-const BYTES: usize = 256 << 10;
 /// Keys after which the place is written down though nothing had to be written.
 const NOTED_EVERY: u64 = 16 * LOOKED_AT as u64;
 /// How often values that others have just written may thwart a command, before each has one of its own.
@@ -64,6 +67,9 @@ pub struct Progress {
     pub failed: u64,
     /// How many values each version of the HSM key wraps, of those that were looked at.
     pub wrapped: BTreeMap<u32, u64>,
+    /// Those of `failed` that `wrapped` takes into account. Needs [`Feature::SealKeyTracking`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failed_counted: Option<u64>,
 }
 
 impl Progress {
@@ -110,6 +116,28 @@ impl Progress {
         }
     }
 
+    /// Counts and names the value under `key`, unless `error` may pass.
+    async fn count_failure(
+        &mut self,
+        storage: &Storage,
+        key: &[u8],
+        error: StorageError,
+        deadline: Instant,
+    ) -> Result<(), StorageError> {
+        let Some(value) = Unreadable::diagnose(storage, key, error).await? else {
+            return Ok(());
+        };
+        if let Some(version) = value.seal_key {
+            *self.wrapped.entry(version).or_default() += 1;
+        }
+        value.record(storage, self, deadline).await?;
+        self.failed += 1;
+        if storage.feature_level() >= Feature::SealKeyTracking.level() {
+            *self.failed_counted.get_or_insert(0) += 1;
+        }
+        Ok(())
+    }
+
     fn put(&self, expect: Expect, batch: &mut Batch) -> Result<(), StorageError> {
         let json = serde_json::to_vec(self).map_err(|_| StorageError::Malformed("rewrap"))?;
         batch.check(PATH, expect).put(PATH, json, Layer::Barrier);
@@ -154,6 +182,51 @@ pub async fn status(storage: &Storage) -> Result<Status, StorageError> {
     })
 }
 
+/// How many stored values each version of the seal key wraps.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ValueCounts {
+    /// The keys that were in use when the counts were read. They are void once another seal key is, or after a restore.
+    pub keys: KeysInUse,
+    /// Log index from which on the counts of older versions hold.
+    pub since: u64,
+    /// Values that the last walk could not re-encrypt, if it is over.
+    pub unreadable: u64,
+    by_version: Option<BTreeMap<u32, u64>>,
+}
+
+impl ValueCounts {
+    /// `None`: unknown. The count of an older version never grows; that of the active one is as of the last walk.
+    #[must_use]
+    pub fn of_version(&self, version: u32) -> Option<u64> {
+        // Prepared, or cancelled before it was ever active.
+        if version > self.keys.seal_key {
+            return Some(0);
+        }
+        let counts = self.by_version.as_ref()?;
+        Some(counts.get(&version).copied().unwrap_or_default())
+    }
+}
+
+/// The counts of the last walk, if it is over and was made for the keys and data that there are now.
+///
+/// # Errors
+/// As any read.
+pub async fn value_counts(storage: &Storage) -> Result<ValueCounts, StorageError> {
+    let keys = storage.barrier().keys_in_use();
+    let (progress, _) = Progress::load(storage).await?;
+    let since = storage.mod_index(&storage.stored_key(PATH)?).await?;
+    let finished = progress.filter(|progress| progress.done && progress.is_for(&keys));
+    let unreadable = finished.as_ref().map_or(0, |progress| progress.failed);
+    let exact = finished.filter(|progress| progress.failed_counted.unwrap_or(0) == progress.failed);
+    Ok(ValueCounts {
+        keys,
+        since: since.unwrap_or_default(),
+        unreadable,
+        by_version: exact.map(|progress| progress.wrapped),
+    })
+}
+
 /// Log index of the last write that not all seals have wrapped; 0: none.
 async fn last_partial(storage: &Storage) -> Result<u64, StorageError> {
     let index = storage
@@ -183,8 +256,12 @@ pub(crate) async fn begin(storage: &Storage, now_ms: u64) -> Result<Option<Batch
 /// # Errors
 /// The next step goes on, whoever leads then.
 pub async fn step(storage: &Storage, now_ms: u64, deadline: Instant) -> Result<bool, StorageError> {
-    if !status(storage).await?.is_running {
-        return Ok(false);
+    let status = status(storage).await?;
+    if !status.is_running {
+        let last = status.progress.unwrap_or_default();
+        if !unreadable::is_worth_retrying(storage, &last).await? {
+            return Ok(false);
+        }
     }
     let mut thwarted = 0;
     loop {
@@ -213,13 +290,13 @@ async fn one_step(
     // Written in this very command.
     let own = storage.stored_key(PATH)?;
     let (mut batch, mut bytes, mut values) = (Batch::default(), 0, 0);
-    let from = progress.processed;
+    let (from, max_bytes) = (progress.processed, storage.batch_bytes());
     // A slow HSM must leave time to write down how far the step has come.
     let (began, budget) = (
         Instant::now(),
         deadline.saturating_duration_since(Instant::now()) / 2,
     );
-    'step: while values < TOGETHER && bytes < BYTES && progress.processed - from < NOTED_EVERY {
+    'step: while values < TOGETHER && progress.processed - from < NOTED_EVERY {
         let after = BASE64.decode(&progress.after);
         let after = after.map_err(|_| StorageError::Malformed("rewrap"))?;
         let after = Some(after.as_slice()).filter(|after| !after.is_empty());
@@ -235,7 +312,7 @@ async fn one_step(
                 continue;
             }
             let looked = match storage.renew(&key, &keys).await {
-                Ok(Some(looked)) if apart || looked.is_large() => {
+                Ok(Some(looked)) if apart || looked.size() > max_bytes / 2 => {
                     renew_alone(storage, &key, &keys, looked, deadline).await
                 }
                 looked => looked,
@@ -245,25 +322,28 @@ async fn one_step(
             match looked {
                 Ok(Some(looked)) => {
                     progress.count(&looked);
+                    bytes += looked.size();
                     if let Some(renewed) = looked.renewed {
                         values += 1;
-                        bytes += renewed.value.len();
                         batch.put_renewed(renewed);
                     }
                 }
                 // Deleted a moment ago.
                 Ok(None) => {}
-                Err(error) if is_for_good(&error) => progress.failed += 1,
-                Err(error) => return Err(error),
+                Err(error) => {
+                    progress
+                        .count_failure(storage, &key, error, deadline)
+                        .await?
+                }
             }
-            if values >= TOGETHER || bytes >= BYTES || began.elapsed() > budget {
+            if values >= TOGETHER || bytes > max_bytes || began.elapsed() > budget {
                 break 'step;
             }
         }
     }
     progress.put(expect, &mut batch)?;
     storage
-        .commit(batch, &RequestId::random(), deadline)
+        .commit_maintenance(batch, &RequestId::random(), deadline)
         .await?;
     if progress.done {
         tracing::info!(
@@ -290,7 +370,10 @@ async fn renew_alone(
         };
         let mut batch = Batch::default();
         batch.put_renewed(renewed);
-        match storage.commit(batch, &RequestId::random(), deadline).await {
+        match storage
+            .commit_maintenance(batch, &RequestId::random(), deadline)
+            .await
+        {
             Ok(_) => {
                 looked.is_written = true;
                 return Ok(Some(looked));
@@ -304,13 +387,4 @@ async fn renew_alone(
         }
     }
     Err(StoreError::CheckFailed.into())
-}
-
-/// Whether it will be so at the next attempt, too.
-fn is_for_good(error: &StorageError) -> bool {
-    matches!(
-        error,
-        StorageError::Barrier(BarrierError::Damaged | BarrierError::UnknownTerm(_))
-            | StorageError::Store(StoreError::TooLarge { .. })
-    )
 }

@@ -1,0 +1,228 @@
+//! The scheduled snapshots on this node's disks, and the seal keys that each needs.
+//!
+//! In: the schedules, and the directories that this node has written to. Out: one result for each file.
+//!
+//! Invariants
+//! - A directory is on record before a snapshot is written there, so its files count after the schedule is changed or deleted.
+//! - The needs are read from the file itself, once for each version of it.
+//! - At most one thread reads, however often it is asked and however long a disk hangs.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    fs::File,
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use serde::{Deserialize, Serialize};
+use strongroom_api::snapshot_auto::Schedule;
+use strongroom_seal::physical::KeyName;
+use tokio::sync::Mutex;
+
+use crate::{
+    server::{
+        process::{chain, files},
+        unsealed::auto::listed,
+    },
+    snapshot::{archive, needs::Collector},
+};
+
+/// In the data directory.
+const LOCATIONS: &str = "snapshot-locations.json";
+/// A file that could not be read is tried again after this time.
+const RETRY: Duration = Duration::from_secs(30);
+
+/// Where a schedule writes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Location {
+    path_prefix: String,
+    file_prefix: String,
+}
+
+/// One snapshot file.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RetainedSnapshot {
+    pub(crate) path: String,
+    pub(crate) keys: Vec<KeyName>,
+    /// Why `keys` is unknown.
+    pub(crate) error: Option<String>,
+}
+
+/// See the module's description.
+#[derive(Default)]
+pub(crate) struct Retained {
+    /// The applied index when the snapshot that is being written was started; 0: none is.
+    writing_since: AtomicU64,
+    scanned: Arc<Mutex<HashMap<PathBuf, Scanned>>>,
+}
+
+struct Scanned {
+    /// Inode, length and time of the last change.
+    stamp: (u64, u64, i64, i64),
+    at: Instant,
+    keys: Result<Vec<KeyName>, String>,
+}
+
+/// Exists while a scheduled snapshot is being written.
+pub(crate) struct Writing<'r>(&'r AtomicU64);
+
+impl Drop for Writing<'_> {
+    fn drop(&mut self) {
+        self.0.store(0, Ordering::SeqCst);
+    }
+}
+
+impl Retained {
+    /// To be called before the checkpoint is taken, and dropped after the file has its name.
+    pub(crate) fn begin_writing(&self, applied: u64) -> Writing<'_> {
+        self.writing_since.store(applied.max(1), Ordering::SeqCst);
+        Writing(&self.writing_since)
+    }
+
+    /// The snapshot that is being written holds at least this log index. To be read before [`Retained::list`].
+    pub(crate) fn writing_since(&self) -> Option<u64> {
+        Some(self.writing_since.load(Ordering::SeqCst)).filter(|index| *index != 0)
+    }
+
+    /// All files of `schedules` and of earlier ones. After `deadline`, reading goes on for the next call.
+    pub(crate) async fn list(
+        &self,
+        data_dir: &Path,
+        schedules: &[Schedule],
+        deadline: Instant,
+    ) -> Result<Vec<RetainedSnapshot>, String> {
+        let data_dir = data_dir.to_owned();
+        let current: Vec<_> = schedules.iter().map(Location::of).collect();
+        let list = async {
+            let mut scanned = Arc::clone(&self.scanned).lock_owned().await;
+            let read = move || {
+                let mut locations = load(&data_dir)?;
+                locations.extend(current);
+                scan(&locations, &mut scanned)
+            };
+            tokio::task::spawn_blocking(read).await
+        };
+        match tokio::time::timeout_at(deadline.into(), list).await {
+            Ok(Ok(found)) => found.map_err(|error| error.to_string()),
+            Ok(Err(error)) => Err(chain(&error)),
+            Err(_elapsed) => Err("they are still being read; try again".to_owned()),
+        }
+    }
+}
+
+impl Location {
+    fn of(schedule: &Schedule) -> Self {
+        Self {
+            path_prefix: schedule.path_prefix.clone(),
+            file_prefix: schedule.file_prefix.clone(),
+        }
+    }
+
+    /// The oldest first.
+    fn files(&self) -> io::Result<Vec<PathBuf>> {
+        let dir = Path::new(&self.path_prefix);
+        let mut found = match listed(dir, &self.file_prefix) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.exists() => Vec::new(),
+            found => found.map_err(|error| about(&self.path_prefix, &error))?,
+        };
+        found.sort_by_key(|file| file.at);
+        Ok(found.into_iter().map(|file| file.path).collect())
+    }
+}
+
+/// Records that this node writes the snapshots of `schedule`, and forgets locations that hold none any more. Blocks.
+pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
+    let mut locations = load(data_dir).unwrap_or_else(|error| {
+        tracing::warn!(%error, "the directories of earlier snapshot schedules are forgotten");
+        BTreeSet::new()
+    });
+    let location = Location::of(schedule);
+    if locations.contains(&location) {
+        return Ok(());
+    }
+    locations.retain(|known| !known.files().is_ok_and(|files| files.is_empty()));
+    locations.insert(location);
+    files::write_atomically(data_dir, LOCATIONS, &serde_json::to_vec_pretty(&locations)?)
+}
+
+fn load(data_dir: &Path) -> io::Result<BTreeSet<Location>> {
+    let name = data_dir.join(LOCATIONS).display().to_string();
+    match files::read_if_there(data_dir, LOCATIONS) {
+        Ok(None) => Ok(BTreeSet::new()),
+        Ok(Some(json)) => serde_json::from_slice(&json).map_err(|error| about(&name, &error)),
+        Err(error) => Err(about(&name, &error)),
+    }
+}
+
+fn about(path: &str, error: &dyn std::error::Error) -> io::Error {
+    io::Error::other(format!("{path}: {error}"))
+}
+
+fn scan(
+    locations: &BTreeSet<Location>,
+    scanned: &mut HashMap<PathBuf, Scanned>,
+) -> io::Result<Vec<RetainedSnapshot>> {
+    let mut paths = Vec::new();
+    for location in locations {
+        paths.extend(location.files()?);
+    }
+    let mut earlier = std::mem::take(scanned);
+    let mut snapshots = Vec::new();
+    for path in paths {
+        let keys = match scan_file(&path, earlier.remove(&path)) {
+            Ok(file) => scanned.entry(path.clone()).or_insert(file).keys.clone(),
+            // Retention has just removed it.
+            Err(_) if path.symlink_metadata().is_err() => continue,
+            Err(error) => Err(error.to_string()),
+        };
+        snapshots.push(RetainedSnapshot {
+            path: path.display().to_string(),
+            error: keys.as_ref().err().cloned(),
+            keys: keys.unwrap_or_default(),
+        });
+    }
+    Ok(snapshots)
+}
+
+fn scan_file(path: &Path, earlier: Option<Scanned>) -> io::Result<Scanned> {
+    let meta = path.metadata()?;
+    if !meta.is_file() {
+        return Err(io::Error::other("it is not a regular file"));
+    }
+    let stamp = (meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec());
+    let is_valid = |known: &Scanned| {
+        known.stamp == stamp && (known.keys.is_ok() || known.at.elapsed() < RETRY)
+    };
+    match earlier.filter(is_valid) {
+        Some(known) => Ok(known),
+        None => Ok(Scanned {
+            stamp,
+            keys: needed_keys(File::open(path)?),
+            at: Instant::now(),
+        }),
+    }
+}
+
+/// Every key that takes part, also where one of several seals would be enough.
+fn needed_keys(file: File) -> Result<Vec<KeyName>, String> {
+    let mut collector = Collector::new();
+    let whole = archive::read(file, |_, row| {
+        collector.add(&row.key, &row.value);
+        Ok(())
+    });
+    // A restore without `-force` opens the sealed checksums too.
+    collector.add(&[], &whole.map_err(|error| chain(&error))?.sealed);
+    let found = collector.finish()?;
+    let wrappings = found.needs.wrappings().into_iter();
+    let versions: BTreeSet<_> = wrappings.map(|wrapping| wrapping.version).collect();
+    let each = versions.into_iter();
+    Ok(each
+        .flat_map(|version| found.config.keys_of_version(version))
+        .collect())
+}

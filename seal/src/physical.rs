@@ -1,0 +1,269 @@
+//! Physical keys: what an operator creates and destroys, as opposed to the versions of the seal key that use them.
+//!
+//! In: a seal configuration, and the seals of a node's configuration file. Out: names of HSM, static, transit and unseal keys.
+//!
+//! Invariants
+//! - Two names that may be the same key count as the same key: a seal's name says nothing about the device behind it.
+//! - A key that a node plans from its configuration is [wanted](SealConfig::is_wanted) by that configuration.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    config::{KeptBy, KeptKey, KeyOrigin, KeyState, SealConfig, SealKey, kind_name},
+    wrap::wrapped_by,
+};
+
+/// The label of unseal keys.
+pub(crate) const UNSEAL_KEY: &str = "unseal-key";
+const PKCS11: &str = "pkcs11";
+const SHAMIR: &str = "shamir";
+
+/// Names a physical key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct KeyName {
+    /// Name of the seal that uses it.
+    pub seal: String,
+    /// `pkcs11`, `static`, `transit` or `shamir`.
+    pub seal_type: String,
+    /// `CKA_LABEL`, the ID of a static key, or the path of a transit key.
+    pub label: String,
+    /// `CKA_ID` in hex; for unseal keys, the number of rekeys before them; otherwise empty.
+    pub id: String,
+    /// Whether it is the HMAC key that goes with an HSM key.
+    pub is_hmac: bool,
+}
+
+impl KeyName {
+    fn new(seal: &str, seal_type: &str, label: &str, id: &str) -> Self {
+        Self {
+            seal: seal.to_owned(),
+            seal_type: seal_type.to_owned(),
+            label: label.to_owned(),
+            id: id.to_owned(),
+            is_hmac: false,
+        }
+    }
+
+    fn unseal_keys(rekeys: u32) -> Self {
+        Self::new(SHAMIR, SHAMIR, UNSEAL_KEY, &rekeys.to_string())
+    }
+
+    /// Whether destroying one may destroy the other.
+    #[must_use]
+    pub fn is_same_key(&self, other: &Self) -> bool {
+        self.has_label_of(other) && self.id == other.id
+    }
+
+    /// Whether both have the same label, and are both in an HSM or both outside.
+    #[must_use]
+    pub fn has_label_of(&self, other: &Self) -> bool {
+        self.label == other.label && self.is_in_hsm() == other.is_in_hsm()
+    }
+
+    /// Whether it is an object in an HSM.
+    #[must_use]
+    pub fn is_in_hsm(&self) -> bool {
+        self.seal_type == PKCS11
+    }
+
+    /// Whether operators hold it in shares.
+    #[must_use]
+    pub fn is_shared(&self) -> bool {
+        self.seal_type == SHAMIR
+    }
+}
+
+/// What one `seal` stanza names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConfiguredKey {
+    /// The current key. Its ID is empty unless the stanza has `key_id`.
+    pub key: KeyName,
+    /// The HMAC key of an HSM, or the `previous_key` of a static seal.
+    pub secondary: Vec<KeyName>,
+    /// Whether the stanza is disabled.
+    pub disabled: bool,
+}
+
+impl ConfiguredKey {
+    pub(crate) fn new(seal: &str, kept_by: Option<KeptBy>, label: &str, id: &str) -> Self {
+        Self {
+            key: KeyName::new(seal, kind_name(kept_by), label, id),
+            secondary: Vec::new(),
+            disabled: false,
+        }
+    }
+
+    pub(crate) fn add_secondary(&mut self, label: &str) {
+        self.secondary.push(KeyName {
+            is_hmac: self.key.is_in_hsm(),
+            ..KeyName::new(&self.key.seal, &self.key.seal_type, label, "")
+        });
+    }
+
+    /// Whether the stanza selects `key`, if that is in its seal.
+    #[must_use]
+    pub fn selects(&self, key: &KeyName) -> bool {
+        let own = &self.key;
+        own.has_label_of(key) && (own.id.is_empty() || own.id == key.id)
+    }
+
+    /// Whether `part` is the key of this stanza, or one that the server generated to replace it.
+    #[must_use]
+    pub fn is_met_by(&self, part: &SealKey, config: &SealConfig) -> bool {
+        if self.key.seal != part.seal_name() {
+            return false;
+        }
+        let is_successor = |key: &SealKey| {
+            key.origin == KeyOrigin::Generated
+                && key.label == part.label
+                && key.label == format!("{}-{}", self.key.label, key.version)
+        };
+        let name = name_of(part, config.rekeys());
+        self.selects(&name)
+            || (self.key.is_in_hsm()
+                && name.is_in_hsm()
+                && config.parts().chain([part]).any(is_successor))
+    }
+}
+
+/// The stanzas that take part in new seal keys.
+pub fn enabled(configured: &[ConfiguredKey]) -> impl Iterator<Item = &ConfiguredKey> {
+    configured.iter().filter(|stanza| !stanza.disabled)
+}
+
+/// Whether two nodes have the same enabled seals, with the same current keys.
+#[must_use]
+pub fn are_alike(one: &[ConfiguredKey], other: &[ConfiguredKey]) -> bool {
+    let is_in_other = |own: &ConfiguredKey| {
+        enabled(other).any(|stanza| {
+            stanza.key.seal == own.key.seal
+                && (stanza.selects(&own.key) || own.selects(&stanza.key))
+        })
+    };
+    enabled(one).count() == enabled(other).count() && enabled(one).all(is_in_other)
+}
+
+/// The key that `part` is, or is encrypted by. For a key that another seal key keeps: the one it was created with.
+fn name_of(part: &SealKey, rekeys: u32) -> KeyName {
+    // The intent for a key outside an HSM has no `kept` yet, and unlike an HSM's it has no ID.
+    let is_kept_intent = part.state == KeyState::Intent
+        && part.origin == KeyOrigin::Generated
+        && part.cka_id.is_empty();
+    match &part.kept {
+        None if !is_kept_intent => {
+            KeyName::new(part.seal_name(), PKCS11, &part.label, &part.cka_id)
+        }
+        Some(kept) if matches!(kept.by, KeptBy::Static | KeptBy::Remote) => {
+            KeyName::new(part.seal_name(), kind_name(Some(kept.by)), &kept.id, "")
+        }
+        Some(_) | None => original_name(part, rekeys),
+    }
+}
+
+/// The key that `part`, which is in no HSM, was created with. Only its label is on record.
+fn original_name(part: &SealKey, rekeys: u32) -> KeyName {
+    let kept_by = match part.label.as_str() {
+        UNSEAL_KEY => return KeyName::unseal_keys(rekeys),
+        label if label.contains("/keys/") => KeptBy::Remote,
+        _ => KeptBy::Static,
+    };
+    let seal_type = kind_name(Some(kept_by));
+    let seal = Some(part.seal.as_str()).filter(|name| !name.is_empty());
+    KeyName::new(seal.unwrap_or(seal_type), seal_type, &part.label, "")
+}
+
+impl SealConfig {
+    /// The physical key of one part, followed by its HMAC key if it has one.
+    #[must_use]
+    pub fn physical_keys(&self, part: &SealKey) -> Vec<KeyName> {
+        let hmac = part.hmac_label.as_ref().map(|label| KeyName {
+            is_hmac: true,
+            ..KeyName::new(
+                part.seal_name(),
+                PKCS11,
+                label,
+                part.hmac_id.as_deref().unwrap_or_default(),
+            )
+        });
+        let own = name_of(part, self.rekeys());
+        std::iter::once(own).chain(hmac).collect()
+    }
+
+    /// Keys that encrypted `part` before the present one did, as far as that is on record.
+    #[must_use]
+    pub fn former_keys(&self, part: &SealKey) -> Vec<KeyName> {
+        /// Bounds the list: the count comes from stored data.
+        const MAX_REKEYS: u32 = 64;
+        if part.kept.is_none() {
+            return Vec::new();
+        }
+        let (original, rekeys) = (original_name(part, self.rekeys()), self.rekeys());
+        if original.is_shared() {
+            let earlier = rekeys.saturating_sub(MAX_REKEYS)..rekeys;
+            return earlier.map(KeyName::unseal_keys).collect();
+        }
+        vec![original]
+    }
+
+    /// Every physical key that takes part in opening a value of this version of the seal key.
+    #[must_use]
+    pub fn keys_of_version(&self, version: u32) -> Vec<KeyName> {
+        let (mut keys, mut seen, mut pending) = (Vec::new(), vec![version], vec![version]);
+        while let Some(version) = pending.pop() {
+            for part in self.key(version).into_iter().flat_map(SealKey::parts) {
+                if part.kept_by() != Some(KeptBy::SealKey) {
+                    keys.extend(self.physical_keys(part));
+                    continue;
+                }
+                let blob = part.kept.as_ref().and_then(KeptKey::by_seal_key);
+                let keeper = blob.and_then(|blob| wrapped_by(&blob));
+                if let Some(keeper) = keeper.filter(|keeper| !seen.contains(keeper)) {
+                    seen.push(keeper);
+                    pending.push(keeper);
+                }
+            }
+        }
+        keys
+    }
+
+    /// The physical keys by which a node with this configuration unseals.
+    #[must_use]
+    pub fn active_keys(&self) -> Vec<KeyName> {
+        let parts = self.active_parts();
+        parts.flat_map(|part| self.physical_keys(part)).collect()
+    }
+
+    /// Whether the active key has exactly the seals and keys that a node has `configured`.
+    #[must_use]
+    pub fn is_as_configured(&self, configured: &[ConfiguredKey]) -> bool {
+        let fits = |stanza: &ConfiguredKey, part: &SealKey| stanza.is_met_by(part, self);
+        self.active()
+            .is_some_and(|key| pairs_up(key, configured, fits))
+    }
+
+    /// Whether `next`, a prepared key or an intent, has a node's seals, each with the configured key or the one in use.
+    #[must_use]
+    pub fn is_wanted(&self, next: &SealKey, configured: &[ConfiguredKey]) -> bool {
+        let active = self.active_keys();
+        pairs_up(next, configured, |stanza, part| {
+            let name = name_of(part, self.rekeys());
+            let is_in_use = |key: &KeyName| key.seal == stanza.key.seal && key.is_same_key(&name);
+            stanza.is_met_by(part, self) || active.iter().any(is_in_use)
+        })
+    }
+}
+
+/// Whether `key` has one part for each enabled stanza, and each `fits`.
+fn pairs_up(
+    key: &SealKey,
+    configured: &[ConfiguredKey],
+    fits: impl Fn(&ConfiguredKey, &SealKey) -> bool,
+) -> bool {
+    let has_part = |stanza: &ConfiguredKey| {
+        key.parts()
+            .any(|part| part.seal_name() == stanza.key.seal && fits(stanza, part))
+    };
+    enabled(configured).count() == key.parts().count() && enabled(configured).all(has_part)
+}
