@@ -20,7 +20,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::{
     disk::{
         identity::Identity,
-        keys::{CF_KV, CF_KV_B, CF_META, META_FORMAT},
+        keys::{CF_KV, CF_KV_B, CF_META, DAMAGED_FILE, META_FORMAT},
         manifest,
     },
     process::SIMULATED,
@@ -47,11 +47,20 @@ fn options() -> Options {
 }
 
 fn descriptors(blocks: &Cache) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
+    descriptors_with(blocks, !SIMULATED)
+}
+
+fn descriptors_with(
+    blocks: &Cache,
+    compacts: bool,
+) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::Error> {
     let descriptor = |name: &&str| {
         // The blocks of a file leave the cache with it. Or listings, which look into every new file, fill it with those of deleted ones.
         // The crate has no setter for it.
         let mut options =
             Options::default().get_options_from_string("uncache_aggressiveness=10000")?;
+        // Or the end of a digest's snapshot has files rewritten, unthrottled, only to clear their sequence numbers.
+        options = options.get_options_from_string("bottommost_file_compaction_delay=4294967295")?;
         // All are flushed when one is full: remembered answers should not be what fills the first.
         let buffer = if *name == CF_META { 8 << 20 } else { 32 << 20 };
         options.set_write_buffer_size(buffer);
@@ -59,7 +68,7 @@ fn descriptors(blocks: &Cache) -> Result<Vec<ColumnFamilyDescriptor>, rocksdb::E
         options.set_level_zero_slowdown_writes_trigger(3 * FLUSHED_FILES);
         options.set_level_zero_stop_writes_trigger(5 * FLUSHED_FILES);
         options.set_block_based_table_factory(&table(name, blocks));
-        options.set_disable_auto_compactions(SIMULATED);
+        options.set_disable_auto_compactions(!compacts);
         Ok(ColumnFamilyDescriptor::new(*name, options))
     };
     FAMILIES.iter().map(descriptor).collect()
@@ -121,9 +130,18 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
     }
     options.create_if_missing(true);
     options.create_missing_column_families(true);
-    descriptors(&BLOCKS)
+    // See `stop_compacting`.
+    descriptors_with(&BLOCKS, !SIMULATED && !path.join(DAMAGED_FILE).exists())
         .and_then(|families| DB::open_cf_descriptors(&options, path, families))
         .map_err(|error| open_error(path, error))
+}
+
+/// For a damaged database: a compaction that reads the damage would make every later write fail.
+pub(crate) fn stop_compacting(db: &DB) -> io::Result<()> {
+    FAMILIES.iter().try_for_each(|name| {
+        db.set_options_cf(cf(db, name)?, &[("disable_auto_compactions", "true")])
+            .map_err(io::Error::other)
+    })
 }
 
 /// Whether files beside `path` can be written past the page cache. Not every file system can; the answer is only about speed.
@@ -141,6 +159,47 @@ pub(crate) fn open_read_only(path: &Path) -> Result<DB, OpenError> {
     descriptors(&blocks)
         .and_then(|families| DB::open_cf_descriptors_read_only(&options(), path, families, false))
         .map_err(|error| open_error(path, error))
+}
+
+/// Opens a database read-only and reads all blocks of its table files from the disk, which verifies their checksums. `meter` is told the
+/// size of each row.
+pub(crate) fn read_every_block(
+    path: &Path,
+    meter: &mut dyn FnMut(usize) -> io::Result<()>,
+) -> io::Result<DB> {
+    manifest::check(path, false).map_err(io::Error::other)?;
+    let mut options = options();
+    options.set_use_direct_reads(has_direct_io(path));
+    options.enable_statistics();
+    let blocks = Cache::new_lru_cache(BLOCK_CACHE);
+    let db = descriptors(&blocks)
+        .and_then(|families| DB::open_cf_descriptors_read_only(&options, path, families, false))
+        .map_err(|error| io::Error::other(open_error(path, error)))?;
+    for name in FAMILIES {
+        let mut read = once();
+        read.set_readahead_size(256 << 10);
+        #[expect(
+            deprecated,
+            reason = "blocks under a range deletion are skipped otherwise"
+        )]
+        read.set_ignore_range_deletions(true);
+        let mut rows = db.raw_iterator_cf_opt(cf(&db, name)?, read);
+        rows.seek_to_first();
+        while let Some((key, value)) = rows.item() {
+            meter(key.len() + value.len())?;
+            rows.next();
+        }
+        rows.status().map_err(io::Error::other)?;
+    }
+    // RocksDB does without a filter that fails its checksum, and only counts that.
+    let statistics = options.get_statistics().unwrap_or_default();
+    let mut lines = statistics.lines();
+    let count = lines.find_map(|line| line.strip_prefix("rocksdb.block.checksum.mismatch.count "));
+    if count.is_some_and(|count| count != "COUNT : 0") {
+        let why = format!("a table file in {} has a damaged filter", path.display());
+        return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+    }
+    Ok(db)
 }
 
 fn open_error(path: &Path, source: rocksdb::Error) -> OpenError {

@@ -188,7 +188,10 @@ impl Task {
         if looked {
             self.look_at = now + staggered(self.options.interval);
         }
-        if now >= self.not_before && self.facts().due(&self.options, looked) {
+        if now >= self.not_before
+            && self.state.may_snapshot()
+            && self.facts().due(&self.options, looked)
+        {
             self.take().await;
         }
         self.purge().await;
@@ -206,6 +209,7 @@ impl Task {
     async fn release_memory(&mut self) {
         let (state, before) = (Arc::clone(&self.state), self.measured.1);
         let flushed = snapshot::blocking(move || {
+            state.observe_background_errors();
             let memory = state.size().memory;
             if has_ended(before, memory) {
                 state.begin_flush()?;

@@ -28,6 +28,7 @@ impl From<Health> for HealthReply {
             min_level: health.min_level,
             max_level: health.max_level,
             recorded_level: health.recorded_level,
+            damaged: health.damaged,
         }
     }
 }
@@ -42,6 +43,7 @@ impl From<HealthReply> for Health {
             min_level: reply.min_level,
             max_level: reply.max_level,
             recorded_level: reply.recorded_level,
+            damaged: reply.damaged,
         }
     }
 }

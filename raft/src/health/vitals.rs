@@ -96,6 +96,7 @@ pub(crate) struct Vitals {
     /// Age of the sync that runs, microseconds; 0: none does.
     running_us: AtomicU64,
     stopping: AtomicBool,
+    damaged: AtomicBool,
     recorded_level: AtomicU32,
 }
 
@@ -134,6 +135,10 @@ impl Vitals {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_damaged(&self, damaged: bool) {
+        self.damaged.store(damaged, Ordering::Relaxed);
+    }
+
     pub(crate) fn set_recorded_level(&self, level: u32) {
         self.recorded_level.store(level, Ordering::Relaxed);
     }
@@ -144,6 +149,7 @@ impl Vitals {
             sync_us: Some(self.sync_us.load(Ordering::Relaxed)).filter(|time| *time != 0),
             running_us: self.running_us.load(Ordering::Relaxed),
             stopping: self.stopping.load(Ordering::Relaxed),
+            damaged: self.damaged.load(Ordering::Relaxed),
             min_level: *FEATURE_LEVELS.start(),
             max_level: *FEATURE_LEVELS.end(),
             recorded_level: self.recorded_level.load(Ordering::Relaxed),
@@ -161,6 +167,8 @@ pub(crate) struct Health {
     pub(crate) running_us: u64,
     /// It is about to shut down, and must not become the leader.
     pub(crate) stopping: bool,
+    /// It has found damage in its data, and should not lead until that is repaired.
+    pub(crate) damaged: bool,
     /// The feature levels that it supports, and the one on record in its data directory; 0: not reported.
     pub(crate) min_level: u32,
     pub(crate) max_level: u32,
@@ -188,6 +196,8 @@ impl Health {
 /// Why a leader would rather not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unfit {
+    /// See [`Health::damaged`].
+    Damaged,
     /// See [`Room`].
     NoRoom,
     /// One sync does not end.
@@ -198,6 +208,9 @@ pub(crate) enum Unfit {
 
 /// Whether a leader in this state should look for another one.
 pub(crate) fn unfit(own: Health, heartbeat: Duration) -> Option<Unfit> {
+    if own.damaged {
+        return Some(Unfit::Damaged);
+    }
     if own.room != Room::Plenty {
         return Some(Unfit::NoRoom);
     }
@@ -222,7 +235,10 @@ pub(crate) struct Candidate {
 /// Who should lead instead of a node that is `why` unfit. `candidates` have answered the leader lately.
 pub(crate) fn successor(why: Unfit, own: Health, candidates: &[Candidate]) -> Option<u64> {
     let fits = |candidate: &&Candidate| match (why, candidate.health) {
-        (_, Some(health)) if health.stopping => false,
+        (_, Some(health)) if health.stopping || health.damaged => false,
+        (Unfit::Damaged, health) => {
+            candidate.lag <= MAX_LAG && health.is_some_and(|health| health.room == Room::Plenty)
+        }
         (Unfit::NoRoom, health) => health.is_none_or(|health| health.room == Room::Plenty),
         (Unfit::Hangs | Unfit::Slow, None) => false,
         (Unfit::Hangs | Unfit::Slow, Some(health)) => {

@@ -33,7 +33,7 @@ const LOOKS: u32 = 5;
 /// A node that has given leadership away, or has found nobody to take it, waits this long before it tries again.
 fn patience(why: Unfit) -> Duration {
     Duration::from_secs(match why {
-        Unfit::NoRoom | Unfit::Hangs => 5,
+        Unfit::Damaged | Unfit::NoRoom | Unfit::Hangs => 5,
         Unfit::Slow => 60,
     })
 }
@@ -84,7 +84,10 @@ impl Watchdog {
     fn look_at_backlog(&self) {
         let last = self.log.last().map_or(0, |id| id.index);
         let waiting = last.saturating_sub(self.state.applied());
-        self.vitals.set_backlog(waiting);
+        // A halted state would apply no proposal, so none is taken.
+        let is_halted = self.state.is_halted();
+        self.vitals
+            .set_backlog(if is_halted { u64::MAX } else { waiting });
     }
 
     fn sample_contact(&self) {

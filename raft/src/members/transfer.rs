@@ -5,7 +5,7 @@
 //! Invariants
 //! - While leadership is on offer this node takes no writes, and openraft never withdraws an offer. So one that is not
 //!   taken up is made again, to the next best node if any will do; in the worst case the voters elect by time-out.
-//! - A node that reports that it is stopping gets no offer.
+//! - A node that reports that it is stopping or damaged gets no offer.
 
 use tokio::{sync::watch, time::timeout_at};
 
@@ -46,9 +46,13 @@ pub(crate) async fn transfer(
             members.cluster.timing.heartbeat * 2,
         )
         .await;
-        if health.is_some_and(|health| health.stopping) {
+        if let Some(health) = health.filter(|health| health.stopping || health.damaged) {
             if let Successor::Named(name) = wanted {
-                return Err(TransferError::Stopping(name.clone()));
+                return Err(if health.stopping {
+                    TransferError::Stopping(name.clone())
+                } else {
+                    TransferError::Damaged(name.clone())
+                });
             }
             stopping.push(target);
             continue;

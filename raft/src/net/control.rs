@@ -143,7 +143,7 @@ impl Running {
                 let opening = self.dialer.open(self.id, self.purpose);
                 dial_leader(self.role.clone(), self.id, opening).await
             }
-            Purpose::Append | Purpose::Control | Purpose::Snapshot => {
+            Purpose::Append | Purpose::Control | Purpose::Snapshot | Purpose::Repair => {
                 self.dialer.open(self.id, self.purpose).await
             }
         };

@@ -33,6 +33,7 @@ impl Host for Answers {
             members,
             read_index,
             writes,
+            integrity,
             ..
         } = &*self.node;
         match call {
@@ -46,6 +47,8 @@ impl Host for Answers {
                 Reply::Done(true)
             }
             Call::Propose(call) => Reply::Proposed(writes.answer_propose(call).await),
+            Call::StartCheck(call) => integrity.start_check(&call),
+            Call::PollCheck(call) => integrity.poll_check(call),
             Call::Append(_) | Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) => {
                 Reply::Failed("the cluster port answers Raft's own calls".to_owned())
             }

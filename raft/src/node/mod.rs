@@ -9,6 +9,7 @@
 
 mod answers;
 mod follow;
+mod integrity;
 mod restore;
 pub(crate) mod start;
 pub(crate) mod survey;
@@ -39,6 +40,7 @@ use crate::{
         state::{SnapshotStats, State},
     },
     health::{compaction::SnapshotOptions, vitals::Room},
+    integrity::Integrity,
     members::{
         Members,
         autopilot::AutopilotStatus,
@@ -162,7 +164,8 @@ struct Inner {
     dialer: Option<Arc<Dialer>>,
     role: watch::Receiver<Role>,
     leader_since_ms: Arc<AtomicU64>,
-    writes: Writes,
+    writes: Arc<Writes>,
+    integrity: Arc<Integrity>,
     tasks: Tasks,
     /// openraft's part of the stores' users.
     users: TaskTracker,
@@ -208,6 +211,26 @@ impl Raft {
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
         self.0.writes.propose(command, deadline.into()).await
+    }
+
+    /// As [`Raft::propose`], up to the largest entry that any node accepts: for the server's own work, which a low
+    /// [`Options::max_entry_size`] must not stop.
+    ///
+    /// # Errors
+    /// As [`Raft::propose`].
+    pub async fn propose_maintenance(
+        &self,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Applied, ProposeError> {
+        let writes = &self.0.writes;
+        writes.propose_maintenance(command, deadline.into()).await
+    }
+
+    /// The largest command that [`Raft::propose`] takes, bytes.
+    #[must_use]
+    pub fn max_entry_size(&self) -> usize {
+        self.0.options.max_entry_size
     }
 
     /// As [`Raft::propose`], on any node: one that does not lead has the leader do it.
@@ -572,7 +595,7 @@ impl Raft {
         }
     }
 
-    /// Resolves, with the reason, when this node cannot go on: a failed sync, damaged data, a stopped core, a task that has
+    /// Resolves, with the reason, when this node cannot go on: a failed sync, a damaged log entry to apply, a stopped core, a task that has
     /// panicked. The process should end. Never resolves because of [`Raft::shutdown`].
     pub async fn fatal(&self) -> String {
         let mut metrics = self.0.cluster.core.metrics();

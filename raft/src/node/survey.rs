@@ -17,7 +17,7 @@ pub struct MemberReport {
     pub levels: RangeInclusive<u32>,
     /// The feature level on record in its data directory.
     pub recorded_level: u32,
-    /// Whether a quorum can count on it: it is not shutting down, and has disk space for log entries.
+    /// Whether a quorum can count on it: it is neither shutting down nor damaged, and has disk space for log entries.
     pub is_available: bool,
 }
 
@@ -27,7 +27,7 @@ impl From<Health> for MemberReport {
         Self {
             levels: health.min_level.max(1)..=health.max_level.max(1),
             recorded_level: health.recorded_level.max(1),
-            is_available: health.may_campaign(),
+            is_available: health.may_campaign() && !health.damaged,
         }
     }
 }

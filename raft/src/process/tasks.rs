@@ -49,6 +49,13 @@ impl Tasks {
             .spawn(async move { closing.run_until_cancelled(seeded(task)).await });
     }
 
+    /// Ends the node, as the panic of a critical task would.
+    pub(crate) fn fail(&self, why: String) {
+        if !self.closing.is_cancelled() {
+            self.died.send_replace(Some(why));
+        }
+    }
+
     /// What has become of a critical task, now and later.
     pub(crate) fn died(&self) -> watch::Receiver<Option<String>> {
         self.died.subscribe()

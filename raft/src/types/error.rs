@@ -246,6 +246,9 @@ pub enum TransferError {
     /// The named node is about to shut down.
     #[error("node `{0}` is stopping, so it cannot lead")]
     Stopping(String),
+    /// The named node has found damage in its data.
+    #[error("node `{0}` has damaged storage, so it cannot lead until it has repaired itself")]
+    Damaged(String),
     /// The named node lacks too much.
     #[error("node `{name}` is {lag} entries behind, too far to take over")]
     Behind {

@@ -117,6 +117,8 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     /// For nodes that are started from now on.
     pub(crate) snapshots: SnapshotOptions,
+    /// Nodes that are started again open their stores as the server does.
+    pub(crate) repairs_at_start: bool,
     multiplier: u32,
     root: PathBuf,
     /// Removes `root`, if it is the test's own.
@@ -231,6 +233,7 @@ impl Cluster {
             nodes: Vec::new(),
             cuts: Cuts::default(),
             snapshots,
+            repairs_at_start: false,
             multiplier: 1,
             root: root.to_owned(),
             _temporary: None,
@@ -293,7 +296,11 @@ impl Cluster {
         let dir = self.root.join(identity.raft_id.to_string());
         std::fs::create_dir_all(&dir).unwrap();
         identity.save(&dir).unwrap();
-        let stores = Stores::open(&dir, &identity).unwrap();
+        let stores = if self.repairs_at_start && dir.join("state").exists() {
+            Stores::reopen_or_repair(&dir, &identity).unwrap()
+        } else {
+            Stores::open(&dir, &identity).unwrap()
+        };
         let (server_tls, client_tls) = self.ca.tls(&CLUSTER, identity.raft_id);
         let mut client_tls = ClientConfig::clone(&client_tls);
         // A session that is resumed is not verified again, and so not cut.

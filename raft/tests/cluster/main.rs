@@ -11,6 +11,7 @@ mod ca;
 mod crash;
 mod faults;
 mod harness;
+mod integrity;
 mod leadership;
 mod members;
 mod partitions;

@@ -71,6 +71,7 @@ fn transfer_error(error: TransferError) -> ClusterError {
         | TransferError::Ineligible(_)
         | TransferError::Silent(_)
         | TransferError::Stopping(_)
+        | TransferError::Damaged(_)
         | TransferError::Behind { .. }) => ClusterError::Refused(error.to_string()),
         error @ (TransferError::TimedOut | TransferError::Another { .. }) => {
             ClusterError::Unavailable(error.to_string())

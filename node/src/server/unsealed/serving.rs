@@ -1,7 +1,7 @@
 //! Keeps a [`Core`] whose keys match the data in the state.
 //!
 //! In: the keys the node was unsealed with, the state's count of restores. Out: the core that the API works on, replaced
-//! whenever a restore has replaced the data.
+//! whenever a restore, or the repair of a diverged state, has replaced the data.
 //!
 //! Invariants
 //! - A core is used only with data of the restore count it was made for; what it writes is refused by apply otherwise.
@@ -9,14 +9,12 @@
 //! - `seal.json` follows the keys in the state.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 use strongroom_api::core::Core;
+use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
 
 use crate::server::{
@@ -25,6 +23,7 @@ use crate::server::{
         bundle::SealBundle,
         key_use::KeyUse,
         kms,
+        rows::failed,
         wire::{BarrierPort, SealWrapPort, StorePort},
     },
     process::{chain, jittered, options::cluster_identity},
@@ -42,22 +41,6 @@ const NOTHING_CAME: Duration = Duration::from_secs(10);
 const NOTHING_SENT: &str = "joined, but no data have come: the leader does not reach this node's cluster_addr, or it was removed \
     from the cluster since (`operator raft list-peers` on another node tells). If it was, start it with an empty data directory";
 
-/// Holds requests back while keys are looked at that may not be the cluster's; they are served again when it is dropped.
-pub(crate) struct Pause<'r>(&'r AtomicBool);
-
-impl<'r> Pause<'r> {
-    pub(crate) fn of(running: &'r Running) -> Self {
-        running.paused.store(true, Ordering::Release);
-        Self(&running.paused)
-    }
-}
-
-impl Drop for Pause<'_> {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Release);
-    }
-}
-
 /// Serves by `keyring` as soon as the state is where it belongs, and by others when a restore brings them. Runs as long
 /// as the node.
 pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Keyring) {
@@ -74,10 +57,12 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
                 }
                 bundle = Arc::new(newer);
                 running.bundle.store(Arc::clone(&bundle));
+                running.keys_are_old.store(false, Ordering::Relaxed);
                 opened
             }
         };
         if caught_up(&running, bundle.restores).await {
+            let mismatches = running.raft.integrity_stats().digest_mismatches;
             let served = make_core(&shared, &running, opened, &bundle);
             let keys = Arc::clone(&served.keys);
             running.core.store(Some(Arc::new(served)));
@@ -88,12 +73,25 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
             tokio::select! {
                 _ = state.restored(bundle.restores) => {}
                 () = keyring::follow(&shared, &running, &keys) => {}
+                () = divergence_repaired(&running.raft, mismatches) => {
+                    // Its caches may hold rows of the replaced state under a current log index.
+                    running.between.store(true, Ordering::Release);
+                    running.core.store(None);
+                    continue;
+                }
             }
         }
         running.raft.state().restored(bundle.restores).await;
         running.between.store(true, Ordering::Release);
         running.core.store(None);
         tracing::info!("a restore has replaced the data; opening their keys");
+    }
+}
+
+/// Resolves when the state has diverged more often than `known` times, and has been replaced.
+async fn divergence_repaired(raft: &Raft, known: u64) {
+    while raft.integrity_stats().digest_mismatches == known || raft.state().is_withheld() {
+        tokio::time::sleep(LOOK).await;
     }
 }
 
@@ -109,6 +107,8 @@ async fn caught_up(running: &Running, restores: u64) -> bool {
             Ok(Some(found)) if found.restores == restores => Some(true),
             Ok(Some(found)) if found.restores > restores => Some(false),
             Ok(_) => None,
+            // Raft has reported it, and repairs it.
+            Err(_) if state.damage().is_some() => None,
             Err(error) => {
                 tracing::error!(error = %chain(&error), "reading the seal data failed");
                 None
@@ -138,12 +138,12 @@ async fn open_newest(shared: &Shared, running: &Running) -> (SealBundle, Keyring
     let mut pause = FIRST_PAUSE;
     loop {
         let why = match SealBundle::from_state(&state) {
-            Ok(Some(bundle)) => match bundle.open(&shared.hsm).await {
+            Ok(Some(bundle)) => match open_restored(shared, running, &bundle).await {
                 Ok(keyring) => {
                     running.trouble.store(None);
                     return (bundle, keyring);
                 }
-                Err(error) => chain(&error),
+                Err(why) => why,
             },
             Ok(None) => "the restored data hold no keys".to_owned(),
             Err(error) => chain(&error),
@@ -159,6 +159,21 @@ async fn open_newest(shared: &Shared, running: &Running) -> (SealBundle, Keyring
         tokio::time::sleep(jittered(pause)).await;
         pause = (pause * 2).min(LONGEST_PAUSE);
     }
+}
+
+/// Opens the keys that a restore has brought, and takes over their CAs: this node may have missed a step of a CA rotation before it.
+async fn open_restored(
+    shared: &Shared,
+    running: &Running,
+    bundle: &SealBundle,
+) -> Result<Keyring, String> {
+    let _turn = running.keys_turn.lock().await;
+    let opened = shared.hsm.open_restored(&bundle.config).await;
+    opened.map_err(failed)?;
+    let keyring = bundle.open(&shared.hsm).await.map_err(failed)?;
+    running.identity.renew(&keyring).map_err(failed)?;
+    shared.restorer.unseal_keys.cancel();
+    Ok(keyring)
 }
 
 fn make_core(shared: &Shared, running: &Running, keyring: Keyring, bundle: &SealBundle) -> Served {

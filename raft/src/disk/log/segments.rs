@@ -66,6 +66,8 @@ pub(super) struct Files {
     pub(super) spare: VecDeque<(u64, Instant)>,
     /// Bytes used up by other things than entries since it was last taken.
     pub(super) overhead: u64,
+    /// The newest segment that was found damaged, and why; see `scrub.rs`.
+    pub(super) damaged: Option<(u64, String)>,
 }
 
 /// A log's directory.
@@ -192,8 +194,10 @@ impl Appender {
         let mut record = Record::new(&self.last, entries, after)?;
         let head = &mut record.head;
         let mut overhead = head.size() as u64 - u64::from(head.length);
+        let damaged = lock(&self.segments.files).damaged.as_ref().map(|it| it.0);
+        let fits = head.end() <= SEGMENT && damaged != Some(head.segment);
         let file = match self.file.take() {
-            Some(file) if head.first == self.last.next && head.end() <= SEGMENT => file,
+            Some(file) if head.first == self.last.next && fits => file,
             full => {
                 overhead += full.map_or(0, |_| SEGMENT.saturating_sub(head.offset));
                 (head.segment, head.offset) = (head.segment + 1, 0);

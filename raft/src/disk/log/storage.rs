@@ -60,8 +60,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(self.vote())
     }
 
+    /// For replication. An error would stop the node; without entries openraft sends a heartbeat and asks again, until the damaged
+    /// segment is purged or another node leads.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start, end, CHUNK_BYTES).await
+        match self.read(start, end, CHUNK_BYTES).await {
+            Err(error) if self.observe_at(start, &error) => Ok(Vec::new()),
+            read => read,
+        }
     }
 
     /// At a start. openraft's own search would hand each of a hundred reads to another thread, and wait for its turn each time.

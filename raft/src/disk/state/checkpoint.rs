@@ -6,13 +6,17 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use rocksdb::{DB, IteratorMode, checkpoint};
 
 use super::{
     State,
+    condition::Condition,
     stored::{Position, live_family, read_position, split_value},
 };
 use crate::{
@@ -28,10 +32,12 @@ pub type CheckpointRow = (Box<[u8]>, u64, Vec<u8>);
 
 /// See the module's description. Its files go when it is dropped.
 pub struct Checkpoint {
-    dir: PathBuf,
-    /// `None` only while it is made or dropped.
-    db: Option<DB>,
+    /// Closed before its files go.
+    db: DB,
+    _dir: HeldDir,
     position: Position,
+    /// Of the generation whose files it shares.
+    condition: Arc<Condition>,
 }
 
 impl std::fmt::Debug for Checkpoint {
@@ -75,24 +81,45 @@ impl Checkpoint {
     /// # Errors
     /// When the data cannot be read; each row for itself when it is damaged.
     pub fn rows(&self) -> io::Result<impl Iterator<Item = io::Result<CheckpointRow>> + '_> {
-        let db = self
-            .db
-            .as_ref()
-            .ok_or_else(|| io::Error::other("the checkpoint is gone"))?;
+        let db = &self.db;
         let family = cf(db, live_family(db)?)?;
         let items = db.iterator_cf_opt(family, rocks::once(), IteratorMode::Start);
         Ok(items.map(|item| {
-            let (key, stored) = item.map_err(io::Error::other)?;
+            let (key, stored) = item.map_err(io::Error::other).inspect_err(|error| {
+                self.condition.observe(error);
+            })?;
             let (mod_index, value) = split_value(&stored)?;
             Ok((key, mod_index, value.to_vec()))
         }))
     }
 }
 
-impl Drop for Checkpoint {
+/// The files of a checkpoint, which go when this is dropped.
+pub(super) struct HeldDir(PathBuf);
+
+impl HeldDir {
+    /// Blocks for a flush.
+    pub(super) fn of(state: &State, db: &DB) -> io::Result<Self> {
+        static NUMBER: AtomicU64 = AtomicU64::new(0);
+        let root = state.dir.with_file_name(SNAPSHOT_DIR);
+        fs::create_dir_all(&root)?;
+        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
+        let dir = root.join(format!("{PREFIX}{number}"));
+        // 0: flush first, whatever the size. The WAL is off, so only what is in table files exists.
+        checkpoint::Checkpoint::new(db)
+            .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(&dir, 0))
+            .map_err(io::Error::other)?;
+        Ok(Self(dir))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for HeldDir {
     fn drop(&mut self) {
-        drop(self.db.take());
-        if let Err(error) = fs::remove_dir_all(&self.dir) {
+        if let Err(error) = fs::remove_dir_all(&self.0) {
             tracing::warn!(%error, "a held checkpoint's files stay until the next start");
         }
     }
@@ -104,25 +131,18 @@ impl State {
     /// # Errors
     /// `Closed` during shutdown; `Read` when the disk or the data fails.
     pub fn checkpoint(&self) -> Result<Checkpoint, StateError> {
-        static NUMBER: AtomicU64 = AtomicU64::new(0);
-        let root = self.dir.with_file_name(SNAPSHOT_DIR);
-        fs::create_dir_all(&root)?;
-        let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-        let dir = root.join(format!("{PREFIX}{number}"));
-        // 0: flush first, whatever the size. The WAL is off, so only what is in table files exists.
-        checkpoint::Checkpoint::new(&*self.db()?)
-            .and_then(|checkpoint| checkpoint.create_checkpoint_with_log_size(&dir, 0))
-            .map_err(io::Error::other)?;
-        // From here on the files go with this, also after an error.
-        let mut held = Checkpoint {
-            dir,
-            db: None,
-            position: Position::default(),
-        };
-        let db = rocks::open_read_only(&held.dir).map_err(io::Error::other)?;
-        held.position = read_position(&db)?;
-        held.db = Some(db);
-        Ok(held)
+        let generation = self.generation()?;
+        let checkpoint = generation.watched(|| {
+            let dir = HeldDir::of(self, &generation.db)?;
+            let db = rocks::open_read_only(dir.path()).map_err(io::Error::other)?;
+            Ok(Checkpoint {
+                position: read_position(&db)?,
+                db,
+                _dir: dir,
+                condition: Arc::clone(&generation.condition),
+            })
+        });
+        Ok(checkpoint?)
     }
 }
 

@@ -16,6 +16,7 @@ use rocksdb::{DB, IteratorMode};
 
 use super::{
     apply::Changes,
+    condition::Condition,
     outcomes::{self, Outcomes},
     rows::{Look, Row, Rows, Ticket},
     stored::{Position, index_of, split_value, stored},
@@ -40,6 +41,7 @@ pub(super) struct Generation {
     pub(super) leftovers: AtomicBool,
     outcomes: Mutex<Outcomes>,
     pub(super) rows: Rows,
+    pub(super) condition: Arc<Condition>,
 }
 
 impl Generation {
@@ -50,11 +52,20 @@ impl Generation {
         let outcomes = Outcomes::open(&db, index_of(position))?;
         Ok(Self {
             number,
+            condition: Arc::new(Condition::recorded(db.path())),
             db,
             restores: position.restored.0.into(),
             leftovers: leftovers.into(),
             outcomes: Mutex::new(outcomes),
             rows: Rows::default(),
+        })
+    }
+
+    /// Runs `read` unless the generation is withheld, and takes note of damage that it meets.
+    pub(super) fn watched<T>(&self, read: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.condition.check_readable()?;
+        read().inspect_err(|error| {
+            self.condition.observe(error);
         })
     }
 

@@ -7,8 +7,13 @@
 //! - A reply is sent after the batch is visible.
 //! - Nothing follows a restore's commit in its batch: the next entries may empty the family that was live, and readers are told
 //!   of the restore only after the batch is written.
+//! - A state that waits for a repair is detached (`replace.rs`): its entries stay in the log, and their proposers get no outcome.
 
-use std::{io, panic::AssertUnwindSafe, sync::Arc};
+use std::{
+    io,
+    panic::AssertUnwindSafe,
+    sync::{Arc, mpsc},
+};
 
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::{
@@ -19,13 +24,16 @@ use openraft::{
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{
-    State,
+    DigestPoint, State,
     apply::{Changes, View as _},
     commit::DbView,
     snapshot::{self, Builder, Meta, Snapshot, SnapshotDir},
 };
 use crate::{
-    disk::{keys, log::LogStore},
+    disk::{
+        keys,
+        log::{CHUNK_BYTES, LogStore},
+    },
     process::{
         metrics::{count, instruments, seconds},
         runtime::Instant,
@@ -46,6 +54,8 @@ type Responder = openraft::storage::ApplyResponder<TypeConfig>;
 pub(crate) struct Machine {
     state: Arc<State>,
     log: LogStore,
+    /// Damage halts the state instead of failing the call, which would stop the node.
+    tolerates_damage: bool,
     /// Tells, by being dropped, that openraft will not use the stores any more.
     _in_use: Option<TaskTrackerToken>,
 }
@@ -55,6 +65,7 @@ impl Machine {
         Self {
             state,
             log,
+            tolerates_damage: false,
             _in_use: None,
         }
     }
@@ -63,6 +74,49 @@ impl Machine {
     pub(crate) fn tracked(mut self, users: &TaskTracker) -> Self {
         self._in_use = Some(users.token());
         self
+    }
+
+    /// For a node that can repair its state.
+    pub(crate) fn tolerating_damage(mut self) -> Self {
+        self.tolerates_damage = true;
+        self
+    }
+
+    /// Applies the entries that a detached state lacks, and attaches it again. Does nothing while it is paused or halted.
+    pub(crate) async fn catch_up(&self) -> io::Result<()> {
+        loop {
+            let mut detached = self.state.feed.detached.lock().await;
+            let Some(last) = detached.filter(|_| self.state.takes_entries()) else {
+                return Ok(());
+            };
+            let applied = self.state.position.borrow().applied;
+            let next = applied.map_or(0, |id| id.index + 1);
+            if next > last {
+                *detached = None;
+                return Ok(());
+            }
+            let entries = match self.log.read(next, last + 1, CHUNK_BYTES).await {
+                Ok(entries) if entries.first().is_some_and(|it| it.log_id.index == next) => entries,
+                Ok(_) => return Err(io::Error::other(format!("log entry {next} is missing"))),
+                // Only another node's state can get this one past a damaged entry.
+                Err(error) => return self.halt(error),
+            };
+            let batch = entries.into_iter().map(|entry| (entry, None));
+            self.apply_entries(batch.collect()).await?;
+            drop(detached);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Halts the state if `error` is damage; any other error is returned.
+    fn halt(&self, error: io::Error) -> io::Result<()> {
+        let generation = self.state.generation().map_err(io::Error::other)?;
+        if !self.tolerates_damage || !generation.condition.observe(&error) {
+            return Err(error);
+        }
+        generation.condition.halt();
+        tracing::error!(%error, "no log entries are applied until the state is repaired");
+        Ok(())
     }
 
     async fn apply_all<S>(&self, mut entries: S) -> io::Result<()>
@@ -87,28 +141,56 @@ impl Machine {
         let Some((last, _)) = batch.last() else {
             return Ok(());
         };
-        self.log.wait_durable(last.log_id.index).await?;
-        let mut entries = batch.into_iter().peekable();
-        while entries.peek().is_some() {
-            self.apply_some(&mut entries)?;
+        let last = last.log_id.index;
+        self.log.wait_durable(last).await?;
+        let mut detached = self.state.feed.detached.lock().await;
+        let follows = detached.is_none() && self.state.takes_entries();
+        if !follows || !self.apply_entries(batch).await? {
+            *detached = Some(last);
         }
         Ok(())
     }
 
-    /// Applies `entries` up to a restore's commit, all at once.
+    /// Returns `false` if the state has halted before the last of them.
+    async fn apply_entries(&self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<bool> {
+        let mut entries = batch.into_iter().peekable();
+        while entries.peek().is_some() {
+            match self.apply_some(&mut entries) {
+                Ok(Some(digest)) => self.state.offer_digest(digest).await,
+                Ok(None) => {}
+                Err(error) => return self.halt(error).map(|()| false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Who waits for a digest of the state after this entry.
+    fn digest_request(&self, payload: &crate::types::Payload) -> Option<mpsc::Sender<DigestPoint>> {
+        let EntryPayload::Normal(encoded) = payload else {
+            return None;
+        };
+        let request = Command::decode(encoded).ok()?.request_id;
+        self.state.digests.take(&request)
+    }
+
+    /// Applies `entries` all at once, up to a restore's commit or an entry at which a digest is requested. Returns who has requested it.
     fn apply_some(
         &self,
         entries: &mut impl ExactSizeIterator<Item = EntryResponder<TypeConfig>>,
-    ) -> io::Result<()> {
+    ) -> io::Result<Option<mpsc::Sender<DigestPoint>>> {
+        let (mut digest, wants_digest) = (None, !self.state.digests.is_empty());
         let (began, mut applied_entries) = (Instant::now(), 0);
         let view = DbView(self.state.generation().map_err(io::Error::other)?);
         let mut changes = Changes::for_entries(entries.len(), keys::live(view.restores()));
         let mut replies: Vec<(Responder, Applied)> = Vec::new();
         for (entry, responder) in entries {
+            if wants_digest {
+                digest = self.digest_request(&entry.payload);
+            }
             let applied = apply_entry(&view, &mut changes, entry.log_id, entry.payload)?;
             replies.extend(responder.map(|responder| (responder, applied)));
             applied_entries += 1;
-            if changes.restored() {
+            if changes.restored() || digest.is_some() {
                 break;
             }
         }
@@ -118,7 +200,7 @@ impl Machine {
         for (responder, applied) in replies {
             responder.send(applied);
         }
-        Ok(())
+        Ok(digest)
     }
 }
 
@@ -197,7 +279,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: SnapshotDir) -> io::Result<()> {
-        snapshot::install(&self.state, &self.log, meta, snapshot).await
+        let mut detached = self.state.feed.detached.lock().await;
+        snapshot::install(&self.state, &self.log, meta, snapshot).await?;
+        *detached = None;
+        Ok(())
     }
 
     /// Never one that lies before what the log has purged: who got that could not be caught up by log afterwards.

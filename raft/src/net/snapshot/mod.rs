@@ -6,7 +6,7 @@
 //!                                  ◄─────── Have: files it has of that name and size, each with its digest
 //! Take: those of them that are the same ──►
 //! per file: data …, FileEnd(crc32c) ──────►  written, checked, synced
-//! Done ───────────────────────────────────►  linked, opened, claimed, installed
+//! Done ───────────────────────────────────►  verified, linked, opened, claimed, installed
 //!                                  ◄─────── Answer: its vote
 //! ```
 //! Either side says `Working` while the other waits for it; the receiver may end it with `Refused` or `Busy` at any time.
@@ -15,10 +15,12 @@
 //! - Nothing that a peer says becomes a path unless it is a name that RocksDB itself gives to files.
 //! - There is a limit on silence, none on the whole: the transfer may take as long as it makes progress.
 //! - Memory is bounded by a few chunks, whatever the size of the snapshot.
+//! - Both sides verify every block checksum: the sender before `Take`, since an older receiver does not, and the receiver before it installs.
 //! - Names say nothing: the table files of two nodes have the same names. A file is reused only if its SHA-256 is the
 //!   sender's.
 
 mod receive;
+mod repair;
 mod send;
 
 use std::{
@@ -39,7 +41,7 @@ use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 pub(crate) use self::{
-    receive::{Incoming, Receiver},
+    receive::Receiver,
     send::{SendError, send},
 };
 use super::{

@@ -41,7 +41,7 @@ use crate::{
         peer::Connection,
     },
     process::{fail, lock, runtime::spawn_file_io},
-    types::Vote,
+    types::{Vote, damage::damage_in},
 };
 
 /// Room that must stay when everything is here, bytes.
@@ -67,7 +67,10 @@ impl Default for Incoming {
 
 impl Incoming {
     /// The right to receive, and what ends it; `None` while a newer leader's snapshot is received.
-    async fn enter(&self, vote: Vote) -> Option<(Arc<OwnedSemaphorePermit>, CancellationToken)> {
+    pub(super) async fn enter(
+        &self,
+        vote: Vote,
+    ) -> Option<(Arc<OwnedSemaphorePermit>, CancellationToken)> {
         let token = CancellationToken::new();
         {
             let mut current = lock(&self.current);
@@ -86,7 +89,7 @@ impl Incoming {
 }
 
 /// Why a snapshot was not received.
-enum Failure {
+pub(super) enum Failure {
     /// The other side is gone, or says what makes no sense.
     Peer(io::Error),
     /// This side cannot; the other side is told why.
@@ -104,10 +107,11 @@ fn here(error: &io::Error) -> Failure {
 }
 
 /// Takes snapshots from a leader.
+#[derive(Clone)]
 pub(crate) struct Receiver {
     pub(crate) cluster: Cluster,
     pub(crate) state: Arc<State>,
-    pub(crate) incoming: Incoming,
+    pub(crate) incoming: Arc<Incoming>,
 }
 
 impl Receiver {
@@ -188,9 +192,29 @@ impl Receiver {
         offer: Offer,
         permit: Arc<OwnedSemaphorePermit>,
     ) -> Result<Vote, Failure> {
+        let received = self.fetch(talk, &offer, permit).await?;
+        let snapshot = Snapshot {
+            meta: offer.meta,
+            snapshot: SnapshotDir::Received(Box::new(received)),
+        };
+        let core = &self.cluster.core;
+        let installing = core.install_full_snapshot(offer.vote, snapshot);
+        match talk.working(working, installing).await? {
+            Ok(response) => Ok(response.vote),
+            Err(fatal) => Err(Failure::Here(fatal.to_string())),
+        }
+    }
+
+    /// Receives and verifies the files of `offer`, and makes a generation of them.
+    pub(super) async fn fetch(
+        &self,
+        talk: &mut Talk,
+        offer: &Offer,
+        permit: Arc<OwnedSemaphorePermit>,
+    ) -> Result<Received, Failure> {
         fail::point("receive-begin");
         let dir = self.state.beside(RECEIVE_DIR);
-        let reuse = self.agree(talk, &offer, &dir).await?;
+        let reuse = self.agree(talk, offer, &dir).await?;
         let expected = expected(&offer.files, &reuse);
         let (chunks, written) = write_files(
             dir.clone(),
@@ -208,16 +232,10 @@ impl Receiver {
             Ok(Received::new(dir, prepared, permit))
         });
         let received = talk.working(working, preparing).await?;
-        let snapshot = Snapshot {
-            meta: offer.meta,
-            snapshot: SnapshotDir::Received(Box::new(received.map_err(|error| here(&error))?)),
-        };
-        let core = &self.cluster.core;
-        let installing = core.install_full_snapshot(offer.vote, snapshot);
-        match talk.working(working, installing).await? {
-            Ok(response) => Ok(response.vote),
-            Err(fatal) => Err(Failure::Here(fatal.to_string())),
-        }
+        received.map_err(|error| match damage_in(&error) {
+            Some(reason) => Failure::Here(format!("the snapshot is damaged: {reason}")),
+            None => here(&error),
+        })
     }
 
     /// Finds out with the sender which files are here already, and clears the directory of everything else.
@@ -296,7 +314,7 @@ fn working() -> Frame {
     answer_frame(Answer::Working(true))
 }
 
-fn push_of(frame: Frame) -> io::Result<Option<Push>> {
+pub(super) fn push_of(frame: Frame) -> io::Result<Option<Push>> {
     if frame.kind != Kind::Snapshot {
         return Err(io::Error::other(PeerError::Expected(
             "a part of a snapshot",
@@ -355,10 +373,13 @@ fn candidates(
                 continue;
             }
         }
-        found.push(HaveFile {
-            position,
-            digest: digest(&path)?,
-        });
+        if let Ok(digest) = digest(&path) {
+            found.push(HaveFile { position, digest });
+        } else {
+            // An unreadable file may be what the snapshot is to replace.
+            lock(whole).remove(&file.name);
+            fs::remove_file(&path)?;
+        }
     }
     Ok(found)
 }

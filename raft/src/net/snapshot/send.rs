@@ -4,6 +4,7 @@ use std::{io, path::Path, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use tokio::{sync::mpsc, time::timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Answer, CHUNK, CHUNKS_AHEAD, File, Have, Offer, PATIENCE, Push, Take, Talk, answer_of,
@@ -13,7 +14,7 @@ use crate::{
     disk::state::snapshot::{Counters, Kept, add, blocking},
     net::{control::chain, error::PeerError, peer::Dialer, wire::Purpose},
     process::runtime::spawn_file_io,
-    types::Vote,
+    types::{Vote, damage::is_guarded},
 };
 
 /// Why a snapshot was not sent.
@@ -35,9 +36,39 @@ pub(crate) async fn send(
     kept: Arc<Kept>,
     counters: &Counters,
 ) -> Result<Vote, SendError> {
+    refuse_damaged(&kept)?;
     let opened = dialer.open(id, Purpose::Snapshot).await;
     let connection = opened.map_err(|error| SendError::Unreachable(chain(&error)))?;
-    let mut talk = Talk(connection);
+    send_on(Talk(connection), vote, kept, counters).await
+}
+
+fn refuse_damaged(kept: &Kept) -> Result<(), SendError> {
+    let damage = kept.damage();
+    damage.map_or(Ok(()), |it| Err(SendError::Unreachable(it.to_string())))
+}
+
+/// Verifies `kept`, and marks it if it is damaged.
+async fn verify(kept: Arc<Kept>) -> io::Result<()> {
+    let cancelled = CancellationToken::new();
+    let _cancel = cancelled.clone().drop_guard();
+    blocking(move || {
+        kept.scrub(&mut |_| {
+            if cancelled.is_cancelled() {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
+            Ok(())
+        })
+    })
+    .await
+}
+
+/// As [`send`], on an open connection.
+pub(super) async fn send_on(
+    mut talk: Talk,
+    vote: Vote,
+    kept: Arc<Kept>,
+    counters: &Counters,
+) -> Result<Vote, SendError> {
     let path = kept.path.clone();
     let files = blocking(move || files_of(&path)).await?;
     let offer = Offer {
@@ -50,6 +81,14 @@ pub(crate) async fn send(
     let Answer::Have(have) = answer else {
         return outcome(answer);
     };
+    if is_guarded() {
+        let verifying = verify(Arc::clone(&kept));
+        let verified = talk
+            .working(|| push_frame(Push::Working(true)), verifying)
+            .await?;
+        refuse_damaged(&kept)?;
+        verified?;
+    }
     let comparing = same_files(Arc::clone(&kept), offer.files.clone(), have);
     let reuse = talk
         .working(|| push_frame(Push::Working(true)), comparing)

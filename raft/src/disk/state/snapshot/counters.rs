@@ -52,9 +52,15 @@ pub(crate) struct Counters {
     pub(crate) receive_failures: AtomicU64,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) last_install_us: AtomicU64,
+    /// Times the state was rebuilt from the node's own snapshot and log.
+    pub(crate) rebuilt: AtomicU64,
 }
 
 impl Counters {
+    pub(crate) fn rebuilt(&self) -> u64 {
+        self.rebuilt.load(Relaxed)
+    }
+
     pub(crate) fn stats(&self, last_index: u64, purged: u64) -> SnapshotStats {
         let duration = |us: &AtomicU64| Duration::from_micros(us.load(Relaxed));
         SnapshotStats {

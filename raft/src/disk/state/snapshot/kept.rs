@@ -11,7 +11,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -20,7 +20,10 @@ use super::{Meta, meta, remove_dir, sweep, sync_dir};
 use crate::{
     disk::identity::Identity,
     process::{fail, lock},
-    types::LogId,
+    types::{
+        LogId,
+        damage::{Damage, DamageKind},
+    },
 };
 
 /// Snapshots kept, besides those that are in use. Each may hold on to a whole state's worth of files that the live one has
@@ -35,6 +38,8 @@ pub(crate) struct Kept {
     bytes: u64,
     /// Replaced by newer ones: the directory goes with the last user.
     outdated: AtomicBool,
+    /// Why it must not be sent.
+    damage: OnceLock<String>,
 }
 
 impl Kept {
@@ -45,12 +50,23 @@ impl Kept {
             bytes: size_of_dir(&path).unwrap_or(0),
             path,
             outdated: AtomicBool::new(false),
+            damage: OnceLock::new(),
         }
     }
 
     /// Log index that it covers; 0 for an empty state.
     pub(crate) fn index(&self) -> u64 {
         self.meta.last_log_id.map_or(0, |id| id.index)
+    }
+
+    /// Marks it damaged.
+    pub(crate) fn mark(&self, reason: String) {
+        self.damage.get_or_init(|| reason);
+    }
+
+    pub(crate) fn damage(&self) -> Option<Damage> {
+        let reason = self.damage.get()?;
+        Some(Damage::new(DamageKind::Snapshot, reason))
     }
 
     /// Bytes of its files.
@@ -129,6 +145,12 @@ impl Snapshots {
     /// All of them.
     pub(crate) fn all(&self) -> Vec<Arc<Kept>> {
         lock(&self.kept).clone()
+    }
+
+    /// Removes all of them. Only while nothing uses one.
+    pub(crate) fn clear(&self) -> io::Result<()> {
+        let kept = std::mem::take(&mut *lock(&self.kept));
+        kept.iter().try_for_each(|kept| remove_dir(&kept.path))
     }
 
     /// Where something can be prepared under a name that the next start sweeps.

@@ -10,7 +10,7 @@
 //!   that the snapshot is this node's own newest, so that the next start can finish, and the log has made durable
 //!   everything that was written to it, so that no entry that contradicts the snapshot comes back.
 //! - All that takes time (linking, opening, claiming) is done before openraft is told; applying waits for a few syncs.
-//! - Cost does not grow with the data: files are linked, not copied.
+//! - Files are linked, not copied. No snapshot becomes the state before all its block checksums are verified.
 
 mod counters;
 mod kept;
@@ -37,7 +37,8 @@ use super::{
     State,
     generation::{Generation, generation_dir, generations, set_current},
     helpers::Helpers,
-    stored::{Position, flush, read_position, without_wal},
+    scrub::verify_snapshot,
+    stored::{Position, claim, flush, read_position, without_wal},
 };
 use crate::{
     disk::{
@@ -51,7 +52,7 @@ use crate::{
         SIMULATED, fail, lock,
         runtime::{Instant, spawn_blocking},
     },
-    types::{LogId, TypeConfig, proto::LogIdProto},
+    types::{LogId, TypeConfig, damage::is_guarded, proto::LogIdProto},
 };
 
 /// Name of the threads that remove files.
@@ -186,11 +187,13 @@ pub(crate) fn build(state: &State) -> io::Result<Arc<Kept>> {
     }
     let aside = state.snapshots.aside("building")?;
     fail::point("snapshot-begin");
-    let db = state.db().map_err(io::Error::other)?;
-    link_live_files(&db, &aside)?;
-    drop(db);
-    fail::point("snapshot-linked");
-    let position = position_of(&aside)?;
+    let generation = state.generation().map_err(io::Error::other)?;
+    let position = generation.watched(|| {
+        link_live_files(&generation.db, &aside)?;
+        fail::point("snapshot-linked");
+        position_of(&aside)
+    })?;
+    drop(generation);
     let meta = Meta {
         last_log_id: position.applied,
         last_membership: position.membership,
@@ -222,10 +225,13 @@ fn position_of(path: &Path) -> io::Result<Position> {
 /// Makes a new generation from the snapshot in `from`, ready to become the live one. Blocks.
 ///
 /// # Errors
-/// When it is not what `meta` says, is of another cluster, or the disk fails: nothing has changed then.
+/// When it is damaged, is not what `meta` says, is of another cluster, or the disk fails: nothing has changed then.
 pub(crate) fn prepare(state: &State, meta: &Meta, from: &Path) -> io::Result<Prepared> {
-    let newest = generations(&state.dir)?.into_iter().max();
-    let number = newest.unwrap_or(keys::FIRST_GENERATION) + 1;
+    if is_guarded() {
+        let mut is_open = |_| state.generation().map(drop).map_err(io::Error::other);
+        verify_snapshot(from, meta, &mut is_open)?;
+    }
+    let number = next_generation(state)?;
     let path = generation_dir(&state.dir, number);
     let prepared = link_dir(from, &path).and_then(|()| {
         fail::point("install-linked");
@@ -244,6 +250,28 @@ pub(crate) fn prepare(state: &State, meta: &Meta, from: &Path) -> io::Result<Pre
             Err(error)
         }
     }
+}
+
+fn next_generation(state: &State) -> io::Result<u64> {
+    let newest = generations(&state.dir)?.into_iter().max();
+    Ok(newest.unwrap_or(0).max(keys::FIRST_GENERATION) + 1)
+}
+
+/// Replaces the state and its snapshots by an empty state. Only before Raft starts. Blocks.
+pub(super) fn install_empty(state: &State) -> io::Result<()> {
+    let number = next_generation(state)?;
+    let (path, position) = (generation_dir(&state.dir, number), Position::default());
+    let db = rocks::open(&path).map_err(io::Error::other)?;
+    claim(&db, &state.identity)?;
+    let prepared = Prepared {
+        generation: Some(Generation::new(number, Arc::new(db), &position)?),
+        path,
+        position,
+        helpers: Arc::clone(&state.helpers),
+    };
+    // Or a start would install it, as it is ahead of the state.
+    state.snapshots.clear()?;
+    make_live(state, prepared)
 }
 
 fn open_prepared(

@@ -1,0 +1,158 @@
+//! What is known to be wrong with one generation of the state.
+//!
+//! Invariants
+//! - Damage belongs to a generation: it is never cleared, and ends when the generation is replaced.
+//! - It is recorded in the generation's own directory, so the record and the data are replaced in one step.
+//! - A state that may hold wrong rows is *withheld*: it is neither read nor written. A failed checksum cannot yield a wrong row, so such
+//!   a state serves what it can read.
+
+use std::{
+    fs, io,
+    path::Path,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use super::{State, generation::generation_dir, stored::without_wal};
+use crate::{
+    disk::{
+        identity::write_atomically,
+        keys::{DAMAGED_FILE, DIVERGED_FILE},
+        rocks,
+    },
+    process::lock,
+    types::damage::{Damage, DamageKind, damage_in, is_guarded},
+};
+
+/// The damage of one generation.
+#[derive(Debug, Default)]
+pub(crate) struct Condition {
+    damage: Mutex<Option<Damage>>,
+    withheld: AtomicBool,
+    /// No log entry is applied to it any more.
+    halted: AtomicBool,
+}
+
+impl Condition {
+    /// The damage on record in generation directory `dir`.
+    pub(super) fn recorded(dir: &Path) -> Self {
+        let condition = Self::default();
+        // The name of the file is the record; its text is only the reason.
+        let reason = |name| {
+            let path = dir.join(name);
+            let text = || fs::read_to_string(&path).unwrap_or_default();
+            (path.exists() && is_guarded()).then(text)
+        };
+        if let Some(reason) = reason(DIVERGED_FILE) {
+            condition.withhold(Damage::new(DamageKind::Diverged, reason));
+        } else if let Some(reason) = reason(DAMAGED_FILE) {
+            condition.mark(reason);
+        }
+        condition
+    }
+
+    pub(super) fn damage(&self) -> Option<Damage> {
+        lock(&self.damage).clone()
+    }
+
+    /// Marks the generation damaged if `error` says that it is, and returns whether it does.
+    pub(super) fn observe(&self, error: &io::Error) -> bool {
+        damage_in(error).map(|reason| self.mark(reason)).is_some()
+    }
+
+    fn mark(&self, reason: String) {
+        lock(&self.damage).get_or_insert_with(|| Damage::new(DamageKind::State, reason));
+    }
+
+    /// Stops applying log entries to the generation.
+    pub(super) fn halt(&self) {
+        self.halted.store(true, Ordering::SeqCst);
+    }
+
+    /// Stops reading from and applying to the generation.
+    pub(crate) fn withhold(&self, damage: Damage) {
+        *lock(&self.damage) = Some(damage);
+        self.withheld.store(true, Ordering::SeqCst);
+        self.halt();
+    }
+
+    /// Fails if the generation must not be read.
+    pub(super) fn check_readable(&self) -> io::Result<()> {
+        if !self.withheld.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        Err(io::Error::other(
+            "this node's state is damaged and waits to be repaired from another node",
+        ))
+    }
+}
+
+impl State {
+    /// Damage to the state or the kept snapshot that is not repaired yet. Cheap.
+    #[must_use]
+    pub fn damage(&self) -> Option<Damage> {
+        let live = self.condition(Condition::damage).flatten();
+        live.or_else(|| self.snapshots.newest()?.damage())
+    }
+
+    /// Whether every read fails until a repair: the state has diverged, or did not open.
+    #[must_use]
+    pub fn is_withheld(&self) -> bool {
+        self.condition(|condition| condition.check_readable().is_err()) == Some(true)
+    }
+
+    /// Whether log entries are not applied until a repair.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.condition(|condition| condition.halted.load(Ordering::SeqCst)) == Some(true)
+    }
+
+    /// Whether a new snapshot may replace the kept one. An intact snapshot and the log behind it are a second copy of a damaged state.
+    pub(crate) fn may_snapshot(&self) -> bool {
+        let is_intact = self.condition(Condition::damage).flatten().is_none();
+        let kept = self.snapshots.newest();
+        is_intact || (!self.is_halted() && kept.is_some_and(|kept| kept.damage().is_some()))
+    }
+
+    /// Finds out whether a flush or a compaction has met damage. RocksDB reports that to the next write only. Blocks.
+    pub(crate) fn observe_background_errors(&self) {
+        let Ok(generation) = self.generation() else {
+            return;
+        };
+        let errors = generation
+            .db
+            .property_int_value("rocksdb.background-errors");
+        if matches!(errors, Ok(Some(1..)))
+            && let Err(error) = generation
+                .db
+                .write_opt(rocksdb::WriteBatch::default(), &without_wal())
+        {
+            generation.condition.observe(&io::Error::other(error));
+        }
+    }
+
+    /// Contains the damage of the live generation, and records it for the next start. Blocks.
+    pub(crate) fn record_damage(&self) -> io::Result<()> {
+        let generation = self.generation().map_err(io::Error::other)?;
+        let Some(damage) = generation.condition.damage() else {
+            return Ok(());
+        };
+        let name = if damage.kind == DamageKind::Diverged {
+            if let Some(kept) = self.snapshots.newest() {
+                kept.mark("it was taken from a state that has diverged".to_owned());
+            }
+            DIVERGED_FILE
+        } else {
+            DAMAGED_FILE
+        };
+        let stopped = rocks::stop_compacting(&generation.db);
+        let path = generation_dir(&self.dir, generation.number).join(name);
+        write_atomically(&path, damage.reason.as_bytes()).and(stopped)
+    }
+
+    fn condition<T>(&self, read: impl FnOnce(&Condition) -> T) -> Option<T> {
+        let live = self.live.load();
+        live.as_ref().map(|live| read(&live.condition))
+    }
+}

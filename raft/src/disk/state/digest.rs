@@ -1,0 +1,130 @@
+//! A digest of the state at one log index, which is the same on every node whose copy is intact.
+//!
+//! In: the request id of a command that is yet to be proposed. Out: SHA-256 of the live rows directly after that command.
+//!
+//! Invariants
+//! - Apply waits only until another thread has taken a RocksDB snapshot; that thread reads the rows.
+//! - Only the live rows and the count of restores go in. Remembered outcomes are grouped and removed differently on each node, and the
+//!   other key family is emptied at each node's own time.
+
+use std::{
+    io,
+    sync::{Arc, Mutex, atomic::Ordering, mpsc},
+    time::Duration,
+};
+
+use sha2::{Digest, Sha256};
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{State, condition::Condition, generation::Generation, scrub::Meter};
+use crate::{
+    disk::{
+        keys,
+        rocks::{self, cf},
+    },
+    process::lock,
+};
+
+/// Longest time that apply waits for the snapshot to be taken.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// Who waits for the state after which command, by request id.
+#[derive(Debug, Default)]
+pub(crate) struct DigestRequests(Mutex<Vec<([u8; 16], mpsc::Sender<DigestPoint>)>>);
+
+impl DigestRequests {
+    /// The receiver gets the state after the command with this request id.
+    pub(crate) fn register(&self, request: [u8; 16]) -> mpsc::Receiver<DigestPoint> {
+        let (sender, receiver) = mpsc::channel();
+        lock(&self.0).push((request, sender));
+        receiver
+    }
+
+    /// Ends the wait for `request`, unless its command is being applied.
+    pub(crate) fn take(&self, request: &[u8; 16]) -> Option<mpsc::Sender<DigestPoint>> {
+        let mut waiting = lock(&self.0);
+        let at = waiting.iter().position(|(id, _)| id == request)?;
+        Some(waiting.swap_remove(at).1)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        lock(&self.0).is_empty()
+    }
+}
+
+/// The state while apply waits.
+pub(crate) struct DigestPoint {
+    generation: Arc<Generation>,
+    index: u64,
+    resume: oneshot::Sender<()>,
+}
+
+/// See the module's description.
+#[derive(Clone, Debug)]
+pub(crate) struct StateDigest {
+    pub(crate) index: u64,
+    pub(crate) sha256: [u8; 32],
+    /// Of the generation that was read, which may have been replaced since.
+    pub(crate) condition: Arc<Condition>,
+}
+
+impl State {
+    /// Called by apply between two batches.
+    pub(super) async fn offer_digest(&self, to: mpsc::Sender<DigestPoint>) {
+        let Ok(generation) = self.generation() else {
+            return;
+        };
+        let (resume, resumed) = oneshot::channel();
+        let point = DigestPoint {
+            generation,
+            index: self.applied(),
+            resume,
+        };
+        if to.send(point).is_ok() {
+            // After a timeout the other side finds the channel closed, and computes no digest.
+            drop(timeout(SNAPSHOT_TIMEOUT, resumed).await);
+        }
+    }
+
+    /// Computes the digest, and marks the state if it is damaged. Blocks.
+    pub(crate) fn digest(&self, point: DigestPoint, meter: Meter<'_>) -> io::Result<StateDigest> {
+        let generation = point.generation;
+        let snapshot = generation.db.snapshot();
+        let restores = generation.restores.load(Ordering::Acquire);
+        if point.resume.send(()).is_err() {
+            return Err(io::Error::other("the node was too busy to hold the index"));
+        }
+        // A restore deletes the files of the replaced family, whatever snapshots there are.
+        let check_current = || {
+            let live = self.live.load();
+            let is_live = |live: &Arc<Generation>| Arc::ptr_eq(live, &generation);
+            if live.as_ref().is_some_and(is_live) && self.restores() == restores {
+                return Ok(());
+            }
+            Err(io::Error::other("the state was replaced meanwhile"))
+        };
+        let family = cf(&generation.db, keys::live(restores))?;
+        let mut rows = snapshot.raw_iterator_cf_opt(family, rocks::once());
+        let mut hash = Sha256::new_with_prefix(restores.to_be_bytes());
+        rows.seek_to_first();
+        while let Some((key, stored)) = rows.item() {
+            for part in [key, stored] {
+                hash.update((part.len() as u64).to_be_bytes());
+                hash.update(part);
+            }
+            meter(key.len() + stored.len())?;
+            check_current()?;
+            rows.next();
+        }
+        check_current()?;
+        if let Err(error) = rows.status().map_err(io::Error::other) {
+            generation.condition.observe(&error);
+            return Err(error);
+        }
+        Ok(StateDigest {
+            index: point.index,
+            sha256: hash.finalize().into(),
+            condition: Arc::clone(&generation.condition),
+        })
+    }
+}

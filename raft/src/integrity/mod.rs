@@ -1,0 +1,182 @@
+//! Detects, contains and repairs damage to this node's copy of the data.
+//!
+//! In: damage that any reader of the disk has marked (`disk/state/condition.rs`), periodic scrubs, comparisons of digests with the
+//! other members. Out: the node's health, and a state, snapshot and log that are intact again.
+//!
+//! Invariants
+//! - A damaged node keeps its log and its vote.
+//! - Nothing is discarded before its replacement is verified, so a needless repair loses nothing.
+
+mod check;
+mod compare;
+mod repair;
+mod report;
+mod scrub;
+mod throttle;
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tokio::{sync::watch, time::sleep};
+use tokio_util::sync::CancellationToken;
+
+use self::check::Checks;
+pub use self::{
+    report::{IntegrityStats, MemberVerification, Verification, VerifyStatus},
+    scrub::{ScrubOptions, VerifySpeed},
+};
+use crate::{
+    disk::state::{State, snapshot::blocking},
+    health::vitals::Vitals,
+    net::{Receiver, cluster::Cluster},
+    process::{SIMULATED, lock, runtime::Instant, tasks::Tasks},
+    types::{
+        command::{Applied, Command},
+        damage::{Damage, is_guarded},
+        error::ProposeError,
+    },
+    writes::Writes,
+};
+
+/// Election timeouts for which an empty command is retried: enough for a leader change.
+const PROPOSE_TIMEOUT: u32 = 10;
+
+/// See the module's description.
+pub(crate) struct Integrity {
+    cluster: Cluster,
+    state: Arc<State>,
+    vitals: Arc<Vitals>,
+    writes: Arc<Writes>,
+    snapshots: Receiver,
+    tasks: Tasks,
+    /// Ends the work on blocking threads.
+    stop: CancellationToken,
+    options: watch::Sender<ScrubOptions>,
+    stats: Mutex<IntegrityStats>,
+    checks: Checks,
+    /// When this node last took part in a comparison.
+    compared: Mutex<Option<Instant>>,
+    /// The majority that last overruled this node's digest.
+    majority: Mutex<Vec<u64>>,
+    /// The damage that has been contained, and may now be repaired.
+    contained: watch::Sender<Option<Damage>>,
+}
+
+impl Integrity {
+    /// Starts the background tasks.
+    pub(crate) fn start(
+        snapshots: Receiver,
+        vitals: Arc<Vitals>,
+        writes: Arc<Writes>,
+        tasks: &Tasks,
+    ) -> Arc<Self> {
+        let rebuilt = snapshots.state.counters.rebuilt();
+        let integrity = Arc::new(Self {
+            cluster: snapshots.cluster.clone(),
+            state: Arc::clone(&snapshots.state),
+            vitals,
+            writes,
+            snapshots,
+            tasks: tasks.clone(),
+            stop: tasks.closing.child_token(),
+            options: watch::Sender::default(),
+            stats: Mutex::new(IntegrityStats {
+                damage_found: rebuilt,
+                repairs: rebuilt,
+                ..IntegrityStats::default()
+            }),
+            checks: Checks::default(),
+            compared: Mutex::default(),
+            majority: Mutex::default(),
+            contained: watch::Sender::default(),
+        });
+        if !is_guarded() {
+            return integrity;
+        }
+        tasks.spawn_critical("damage monitor", Arc::clone(&integrity).monitor());
+        tasks.spawn_critical("repair", Arc::clone(&integrity).keep_repaired());
+        // They sleep on blocking threads, which the simulation does not have.
+        if !SIMULATED {
+            tasks.spawn_critical("scrub", Arc::clone(&integrity).scrub_periodically());
+            let compare = Arc::clone(&integrity).compare_periodically();
+            tasks.spawn_critical("digest comparison", compare);
+        }
+        integrity
+    }
+
+    pub(crate) fn damage(&self) -> Option<Damage> {
+        self.state.damage().or_else(|| self.cluster.log.damage())
+    }
+
+    pub(crate) fn set_options(&self, options: ScrubOptions) {
+        self.options.send_replace(options);
+    }
+
+    pub(crate) fn stats(&self) -> IntegrityStats {
+        *lock(&self.stats)
+    }
+
+    /// Publishes damage to the leadership rules, the log and the disk.
+    async fn monitor(self: Arc<Self>) {
+        // A runtime that is dropped without a shutdown waits for its blocking threads.
+        let _stop = self.stop.clone().drop_guard();
+        loop {
+            let damage = self.damage();
+            self.vitals.set_damaged(damage.is_some());
+            let known = self.contained.borrow().clone();
+            if damage != known {
+                if let Some(damage) = &damage {
+                    lock(&self.stats).damage_found += u64::from(known.is_none());
+                    self.contain(damage).await;
+                } else {
+                    lock(&self.stats).repairs += 1;
+                    tracing::info!("the damage is repaired");
+                }
+                self.contained.send_replace(damage);
+            }
+            sleep(self.cluster.timing.heartbeat).await;
+        }
+    }
+
+    async fn contain(&self, damage: &Damage) {
+        tracing::error!(
+            kind = damage.kind.as_str(),
+            "{damage}. This node is unhealthy until it has repaired itself; check its disk"
+        );
+        let state = Arc::clone(&self.state);
+        if let Err(error) = blocking(move || state.record_damage()).await {
+            tracing::warn!(%error, "the damage was not recorded; after a restart it must be found again");
+        }
+    }
+
+    /// Appends a command that changes nothing, and that every version understands.
+    async fn propose_empty(&self, request_id: [u8; 16]) -> Result<Applied, ProposeError> {
+        let timing = self.cluster.timing;
+        let deadline = Instant::now() + timing.election_max * PROPOSE_TIMEOUT;
+        let committed = self.cluster.metrics(|metrics| metrics.local_committed);
+        let command = Command {
+            request_id,
+            seen_at: committed.map_or(0, |id| id.index),
+            restores: self.state.restores(),
+            ..Command::default()
+        };
+        loop {
+            match self
+                .writes
+                .propose_anywhere(command.clone(), deadline)
+                .await
+            {
+                Err(_) if Instant::now() + timing.heartbeat < deadline => {
+                    sleep(timing.heartbeat).await;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    fn election_timeouts(&self, count: u32) -> Duration {
+        self.cluster.timing.election_max * count
+    }
+}

@@ -1,0 +1,193 @@
+//! What verification reports, and the verdict on a set of digests as a pure function.
+
+use std::collections::BTreeMap;
+
+/// The result of [`Raft::verify`](crate::Raft::verify).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Verification {
+    /// Log index at which the digests were computed. `None`: there was no quorum, so the members only scrubbed.
+    pub index: Option<u64>,
+    /// Every member, by Raft id.
+    pub members: Vec<MemberVerification>,
+}
+
+impl Verification {
+    /// Whether every member is [`VerifyStatus::Healthy`].
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        let is_healthy = |member: &MemberVerification| member.status == VerifyStatus::Healthy;
+        !self.members.is_empty() && self.members.iter().all(is_healthy)
+    }
+}
+
+/// One member's result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberVerification {
+    /// Its Raft id.
+    pub raft_id: u64,
+    /// Its `node_id`.
+    pub name: String,
+    /// Whether its digest counts towards the majority.
+    pub voter: bool,
+    /// The outcome.
+    pub status: VerifyStatus,
+    /// The reason for the outcome; empty if it is healthy.
+    pub detail: String,
+    /// SHA-256 of its state at [`Verification::index`].
+    pub digest: Option<[u8; 32]>,
+    /// Bytes of state, snapshot and log that it has verified.
+    pub scrubbed_bytes: u64,
+}
+
+/// The outcome of verification for one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum VerifyStatus {
+    /// Its checksums are valid, and its digest is that of a majority of voters.
+    Healthy,
+    /// Some of its data are unreadable. It repairs itself if an intact copy exists.
+    Damaged,
+    /// Its digest differs from that of a majority of voters. It replaces its state.
+    Diverged,
+    /// Digests differ and none has a majority. Nothing is discarded.
+    Undecided,
+    /// Its version cannot verify.
+    Unsupported,
+    /// It was unreachable, did not finish, or could not be compared.
+    Incomplete,
+}
+
+impl VerifyStatus {
+    /// The name for API responses and logs.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Damaged => "damaged",
+            Self::Diverged => "diverged",
+            Self::Undecided => "undecided",
+            Self::Unsupported => "unsupported",
+            Self::Incomplete => "incomplete",
+        }
+    }
+}
+
+/// Scrubs, comparisons and repairs of one node since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct IntegrityStats {
+    /// Scrubs that ran to their end.
+    pub scrubs: u64,
+    /// Bytes that scrubs have verified.
+    pub scrubbed_bytes: u64,
+    /// Estimated progress of the running scrub, from 0 to 1.
+    pub scrub_progress: Option<f64>,
+    /// When the last scrub ended, in milliseconds since the Unix epoch; 0: none has.
+    pub last_scrub_ms: u64,
+    /// When this node's digest was last compared with a majority's, likewise.
+    pub last_comparison_ms: u64,
+    /// Times the node became damaged.
+    pub damage_found: u64,
+    /// Times its digest differed from the majority's.
+    pub digest_mismatches: u64,
+    /// Digests differed without a majority, and no later comparison has found one.
+    pub digests_undecided: bool,
+    /// Times the node became intact again.
+    pub repairs: u64,
+    /// Repair attempts that failed.
+    pub repair_failures: u64,
+}
+
+/// What a set of digests shows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// This is the right digest, and these voters have it.
+    Majority([u8; 32], Vec<u64>),
+    /// They differ, and nothing shows which is right.
+    Undecided,
+    /// They agree, but are too few.
+    TooFew,
+}
+
+impl Verdict {
+    pub(super) fn of(members: &[MemberVerification]) -> Self {
+        let mut groups: BTreeMap<[u8; 32], Vec<u64>> = BTreeMap::new();
+        for member in members {
+            if let Some(digest) = member.digest {
+                let voters = groups.entry(digest).or_default();
+                voters.extend(member.voter.then_some(member.raft_id));
+            }
+        }
+        let voters = members.iter().filter(|member| member.voter).count();
+        let differ = groups.len() > 1;
+        // A single voter is a majority, but one copy is no evidence against another.
+        let needed = (voters / 2 + 1).max(if differ { 2 } else { 1 });
+        match groups.into_iter().find(|(_, group)| group.len() >= needed) {
+            Some((digest, group)) => Self::Majority(digest, group),
+            None if differ => Self::Undecided,
+            None => Self::TooFew,
+        }
+    }
+
+    /// Adds the verdict to the result of a member's own scrub.
+    pub(super) fn apply_to(&self, member: &mut MemberVerification) {
+        let Some(own) = member.digest else {
+            return;
+        };
+        let (status, detail) = match self {
+            Self::Majority(digest, _) if *digest == own => return,
+            Self::Majority(..) => (
+                VerifyStatus::Diverged,
+                "its state differs from that of a majority of voters",
+            ),
+            _ if member.status != VerifyStatus::Healthy => return,
+            Self::Undecided => (
+                VerifyStatus::Undecided,
+                "the members' states differ, and no majority of voters agrees",
+            ),
+            Self::TooFew => (
+                VerifyStatus::Incomplete,
+                "no damage was found, but too few voters computed a digest for a comparison",
+            ),
+        };
+        (member.status, member.detail) = (status, detail.to_owned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_majority_of_all_voters_overrules_a_member() {
+        let majority = |digest, voters: &[u64]| Verdict::Majority([digest; 32], voters.to_vec());
+        // Digests of voters and of learners; 0: none.
+        for (voters, learners, want) in [
+            (&[7][..], &[][..], majority(7, &[1])),
+            (&[7], &[8], Verdict::Undecided),
+            (&[7, 8], &[], Verdict::Undecided),
+            (&[8, 7, 7], &[8, 8], majority(7, &[2, 3])),
+            (&[7, 7, 0], &[], majority(7, &[1, 2])),
+            (&[7, 8, 0], &[7], Verdict::Undecided),
+            (&[7, 0, 0], &[7], Verdict::TooFew),
+            (&[7, 7, 8, 0, 0], &[], Verdict::Undecided),
+        ] {
+            let member = |(raft_id, digest): (u64, &u8)| MemberVerification {
+                raft_id,
+                name: String::new(),
+                voter: raft_id <= voters.len() as u64,
+                status: VerifyStatus::Healthy,
+                detail: String::new(),
+                digest: (*digest != 0).then_some([*digest; 32]),
+                scrubbed_bytes: 0,
+            };
+            let members: Vec<_> = (1..)
+                .zip(voters.iter().chain(learners))
+                .map(member)
+                .collect();
+            assert_eq!(Verdict::of(&members), want, "{voters:?} {learners:?}");
+        }
+    }
+}

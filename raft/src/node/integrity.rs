@@ -1,0 +1,36 @@
+//! The handle's side of `integrity/`.
+
+use std::time::Instant;
+
+use super::Raft;
+use crate::{
+    integrity::{IntegrityStats, ScrubOptions, Verification, VerifySpeed},
+    types::damage::Damage,
+};
+
+impl Raft {
+    /// Damage to this node's state, snapshot or log that is not repaired yet. Cheap and never waits.
+    #[must_use]
+    pub fn damage(&self) -> Option<Damage> {
+        self.0.integrity.damage()
+    }
+
+    /// Sets how often and how fast this node verifies its data; [`ScrubOptions::DEFAULT`] until then. A running scrub keeps its rate.
+    pub fn set_scrub_options(&self, options: ScrubOptions) {
+        self.0.integrity.set_options(options);
+    }
+
+    /// Scrubs, comparisons and repairs since this node started. Cheap and never waits.
+    #[must_use]
+    pub fn integrity_stats(&self) -> IntegrityStats {
+        self.0.integrity.stats()
+    }
+
+    /// Has every member scrub its data and compute a digest of its state at one log index, and compares the digests. Works on any node.
+    /// A member that is found damaged begins to repair itself; this does not wait for that.
+    ///
+    /// Returns at most a few election timeouts after `deadline`; members that have not finished by then are reported as incomplete.
+    pub async fn verify(&self, speed: VerifySpeed, deadline: Instant) -> Verification {
+        Box::pin(self.0.integrity.verify(true, speed, deadline.into())).await
+    }
+}

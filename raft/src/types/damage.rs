@@ -1,0 +1,102 @@
+//! Damage to a node's own copy of the data, and how it is told apart from other I/O errors.
+
+use std::{fmt, io};
+
+use crate::{process::fail::is_safeguard_disabled, types::error::OpenError};
+
+/// Which part of a node's data is damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum DamageKind {
+    /// A file of the state is unreadable or fails a checksum.
+    State,
+    /// The state has valid checksums and differs from that of a majority of voters.
+    Diverged,
+    /// The Raft snapshot that the node keeps for other members.
+    Snapshot,
+    /// A segment of the log.
+    Log,
+}
+
+impl DamageKind {
+    /// The name for API responses and logs.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::State => "state",
+            Self::Diverged => "diverged",
+            Self::Snapshot => "snapshot",
+            Self::Log => "log",
+        }
+    }
+}
+
+/// Damage that a node has found in its own data and not yet repaired.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// What is damaged.
+    pub kind: DamageKind,
+    /// How it was found. May name files, never a secret.
+    pub reason: String,
+}
+
+impl Damage {
+    pub(crate) fn new(kind: DamageKind, reason: impl Into<String>) -> Self {
+        Self {
+            kind,
+            reason: reason.into(),
+        }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = match self.kind {
+            DamageKind::State => "the state is damaged",
+            DamageKind::Diverged => "the state has diverged",
+            DamageKind::Snapshot => "the Raft snapshot is damaged",
+            DamageKind::Log => "the Raft log is damaged",
+        };
+        write!(f, "{what}: {}", self.reason)
+    }
+}
+
+/// Whether damage is looked for and acted on. Only a test build can switch that off.
+pub(crate) fn is_guarded() -> bool {
+    !is_safeguard_disabled("corruption")
+}
+
+/// The cause, if `error` means that stored data are lost. A full disk or a missing permission is not damage.
+pub(crate) fn damage_in(error: &io::Error) -> Option<String> {
+    if let Some(open) = error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        return damage_at_open(open);
+    }
+    let text = error.to_string();
+    let is_damage = error.kind() == io::ErrorKind::InvalidData || names_damage(&text);
+    (is_damage && is_guarded()).then_some(text)
+}
+
+/// As [`damage_in`], for a database that did not open.
+pub(crate) fn damage_at_open(error: &OpenError) -> Option<String> {
+    let reason = match error {
+        OpenError::Damaged { path, why } => Some(format!("{}: {why}", path.display())),
+        OpenError::Database { source, .. } => {
+            Some(source.to_string()).filter(|text| names_damage(text))
+        }
+        OpenError::Read { source, .. } => damage_in(source),
+        OpenError::Locked { .. }
+        | OpenError::Foreign { .. }
+        | OpenError::UnknownFormat { .. }
+        | OpenError::Format0 { .. }
+        | OpenError::Newer { .. } => None,
+    };
+    reason.filter(|_| is_guarded())
+}
+
+/// RocksDB's errors carry their kind in their text only.
+fn names_damage(text: &str) -> bool {
+    let files = [".sst", "MANIFEST-", "OPTIONS-"];
+    let is_missing = text.contains("No such file") && files.iter().any(|name| text.contains(name));
+    is_missing || text.contains("Corruption:") || text.contains("Input/output error")
+}
