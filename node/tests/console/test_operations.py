@@ -98,7 +98,8 @@ def test_rotate_the_hsm_key_and_watch(admin, server):
         server.heal()
     admin.shows("The newest keys protect everything.")
     new, _cancelled, old = admin.texts("#seal-keys tbody tr")
-    assert "Active" in new and "Decrypts only\t0" in old
+    assert "Active" in new and old.endswith("Decrypts only\t0")
+    admin.shows("May be destroyed")
     assert admin.fact("Encrypted anew") != "0"
 
 

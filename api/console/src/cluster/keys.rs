@@ -158,10 +158,10 @@ fn seal_keys(keys: &Said, seals: &Said) -> Markup {
             h2 { "Seal keys" }
             table {
                 caption.unseen { "Seal keys, the newest first" }
-                thead { tr { th scope="col" { "Version" } th scope="col" { "Seal and label" } th scope="col" { "State" } th.num scope="col" { "Values" } th scope="col" { "May be destroyed" } } }
+                thead { tr { th scope="col" { "Version" } th scope="col" { "Seal and label" } th scope="col" { "State" } th.num scope="col" { "Values" } } }
                 tbody { @for key in rows(keys.field("seal_keys")).rev() { tr {
                     td { (at(key, "version")) }
-                    td.path { (text_at(key, "seal")) " " span.soft { (text_at(key, "label")) } }
+                    td.path { (text_at(key, "seal")) " " span.soft { (text_at(key, "label")) } (verdict(key)) }
                     td { @match text_at(key, "state") {
                         _ if is_away(text_at(key, "seal")) => b.look { "Away" },
                         "active" => b.sound { "Active" },
@@ -169,10 +169,9 @@ fn seal_keys(keys: &Said, seals: &Said) -> Markup {
                         _ => "Decrypts only",
                     } }
                     td.num { @if at(key, "values").is_null() { span.soft { "not counted" } } @else { (number(key, "values")) } }
-                    td { (verdict(key)) }
                 } } }
             }
-            p.soft { (page::words("Snapshots that were saved manually are not checked: `strongroom operator raft snapshot inspect` lists the keys that one needs. `strongroom operator seal keys` also lists HMAC keys.")) }
+            p.soft { (page::words("Snapshots that were saved manually are not checked: `snapshot inspect` lists the keys that one needs. `operator seal keys` also lists HMAC keys.")) }
         }
     }
 }
@@ -182,13 +181,11 @@ fn verdict(key: &Value) -> Markup {
     let configured_on = texts(at(key, "configured_on"));
     html! {
         @if at(key, "may_destroy") == true {
-            b.sound { "Yes" }
+            div { b.sound { "May be destroyed" } }
             @if !configured_on.is_empty() { div.soft { "First remove it from the configuration of " (configured_on.join(", ")) "." } }
-        } @else {
-            "No"
-            @if at(key, "state") != "active" {
-                @for reason in rows(at(key, "reasons")) { div.soft { (page::words(text_at(reason, "message"))) } }
-            }
+        } @else if at(key, "state") != "active" {
+            div { b.look { "Must be kept" } }
+            @for reason in rows(at(key, "reasons")) { div.soft { (page::words(text_at(reason, "message"))) } }
         }
     }
 }
@@ -206,7 +203,7 @@ fn rewrap(keys: &Said) -> Markup {
                 dt { "Encrypted anew" } dd { (number(entries, "succeeded")) }
                 @if at(entries, "failed") != 0 { dt { "Cannot be read" } dd { b.act { (number(entries, "failed")) } } }
                 @for value in rows(keys.field("unreadable")) {
-                    dt { "Unreadable" } dd { code { (text_at(value, "mount")) (text_at(value, "path")) } " " span.soft { (text_at(value, "error")) } }
+                    dt { "Unreadable" } dd { span.path { (text_at(value, "mount")) (text_at(value, "path")) } " " span.soft { (text_at(value, "error")) } }
                 }
             }
         }
