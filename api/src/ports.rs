@@ -176,6 +176,20 @@ pub trait Store: Send + Sync + 'static {
     /// Replicates and applies `batch`, unless its request id shows that this was done before. Only the leader can.
     async fn commit(&self, batch: StoredBatch, deadline: Instant) -> Result<Committed, StoreError>;
 
+    /// As [`Store::commit`], whatever [`Store::max_entry_size`] is: for the server's own work, which must not stall.
+    async fn commit_maintenance(
+        &self,
+        batch: StoredBatch,
+        deadline: Instant,
+    ) -> Result<Committed, StoreError> {
+        self.commit(batch, deadline).await
+    }
+
+    /// The largest encoded batch that [`Store::commit`] takes, bytes.
+    fn max_entry_size(&self) -> usize {
+        usize::MAX
+    }
+
     /// What came of the batch with this request id, as far as this node has applied; `None`: it knows of none. On a leader that means
     /// that there is none, or that it is in flight on this very node.
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<Remembered>, StoreError>;
@@ -240,7 +254,7 @@ pub struct ClusterKeys {
     pub behind: Vec<String>,
     /// When the break-glass key last got the cluster a new seal key, milliseconds since the Unix epoch.
     pub break_glass_used_ms: Option<u64>,
-    /// Why a new key of the HSM's has not taken over yet.
+    /// Why a new seal key has not taken over yet, or why it is not known that every member is configured for the active one.
     pub waits_for: Option<String>,
 }
 
@@ -369,6 +383,10 @@ pub trait SealWrap: Send + Sync + 'static {
     fn wrapped_by(&self, stored: &[u8]) -> Option<u32>;
     /// Whether `stored` was wrapped while one of several seals was away. Does not ask the HSM.
     fn is_partial(&self, _stored: &[u8]) -> bool {
+        false
+    }
+    /// Whether this node has no key that opens `stored`, as opposed to an HSM that is unavailable. Does not ask the HSM.
+    fn lacks_key_for(&self, _stored: &[u8]) -> bool {
         false
     }
 }
@@ -974,6 +992,19 @@ pub trait Node: Send + Sync + 'static {
     ) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels())
     }
+    /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
+    fn storage_damage(&self) -> Option<String> {
+        None
+    }
+    /// Has every member scrub its storage, and compares the digests of their states.
+    async fn verify_storage(
+        &self,
+        _throttle: bool,
+        _deadline: Instant,
+    ) -> Result<crate::integrity::Verification, ClusterError> {
+        let why = "this node cannot verify its storage";
+        Err(ClusterError::Refused(why.to_owned()))
+    }
     /// Whether this node is new and the cluster, until a pending promotion, cannot lose a voter.
     async fn awaits_promotion(&self) -> bool {
         false
@@ -1056,6 +1087,19 @@ pub trait Node: Send + Sync + 'static {
     ) -> Result<(), StorageError>;
     /// Every key of the cluster.
     async fn keys(&self) -> Result<ClusterKeys, StorageError>;
+    /// Every physical seal key, and whether it may be destroyed. `counts` were read after a linearization.
+    async fn physical_keys(
+        &self,
+        counts: &crate::rewrap::ValueCounts,
+        _deadline: Instant,
+    ) -> Result<Vec<crate::seal_keys::PhysicalKey>, StorageError> {
+        Ok(crate::seal_keys::unchecked(self.keys().await?, counts))
+    }
+    /// Cancels a change of the seal key that has not taken over, and returns warnings. Only the leader can.
+    async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
+        let why = "this node cannot cancel a change of the seal key";
+        Err(ClusterError::Refused(why.to_owned()))
+    }
     /// `sys/storage/raft/join` on the joining node. `true`: joined.
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError>;
     /// Leader's side of a join, step one.
@@ -1077,6 +1121,15 @@ pub trait Node: Send + Sync + 'static {
     async fn snapshot(&self) -> Result<Stream, SnapshotError>;
     /// Replaces all data by those of a snapshot file. Only the leader can.
     async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError>;
+    /// Runs the checks of [`Node::restore`], or of [`Node::create_cluster`] on an empty node, and changes nothing.
+    async fn verify_snapshot(
+        &self,
+        _file: Stream,
+        _force: bool,
+    ) -> Result<crate::restore::SnapshotReport, SnapshotError> {
+        let why = "this node cannot verify snapshots";
+        Err(SnapshotError::Unavailable(why.to_owned()))
+    }
     /// Whether this node belongs to no cluster yet, so that one can be made of a snapshot here.
     fn is_empty(&self) -> bool {
         !self.seal_status().initialized

@@ -20,6 +20,7 @@ mod quotas;
 mod remount;
 mod rotate;
 mod seal;
+mod seal_keys;
 pub(crate) mod second_factor;
 pub(crate) mod shares;
 pub mod snapshot_auto;
@@ -28,6 +29,7 @@ mod streamed;
 mod system;
 mod tools;
 mod usage;
+mod verify;
 pub(crate) mod versions;
 pub(crate) mod web;
 pub(crate) mod wrapping;
@@ -69,6 +71,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         status::endpoints(),
         cluster::endpoints(),
         feature_level::endpoints(),
+        verify::endpoints(),
         nodes::endpoints(),
         shares::generate_root::endpoints(),
         shares::rekey::endpoints(),
@@ -80,6 +83,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         versions::endpoints(),
         seal::endpoints(),
         rotate::endpoints(),
+        seal_keys::endpoints(),
         web::endpoints(),
         streamed::endpoints(),
         quotas::endpoints(),

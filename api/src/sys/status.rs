@@ -61,7 +61,7 @@ struct Backends {
     #[serde(skip_serializing_if = "Option::is_none")]
     unhealthy_since: Option<String>,
     backends: Vec<Backend>,
-    /// Whether every seal opens everything that is stored, as far as this node knows.
+    /// Whether every seal opens everything that is stored, and every node has confirmed that it is configured for the active keys.
     fully_wrapped: bool,
     /// Whether this node, if it were started anew, would unseal itself; `null`: it has not tried yet.
     could_unseal: Option<bool>,
@@ -124,13 +124,13 @@ async fn backend_status(cx: At<'_>, (): ()) -> Result<Plain<Backends>, Failure> 
     // What cannot be read now is not known to be so; the rest of the answer matters most then.
     let fully_wrapped = match node.core() {
         Some(core) => {
-            rewrap::status(core.storage())
+            // In this order: a key that takes over in between starts another walk.
+            node.keys()
                 .await
-                .is_ok_and(|walk| walk.is_complete)
-                && node
-                    .keys()
+                .is_ok_and(|keys| keys.behind.is_empty() && keys.waits_for.is_none())
+                && rewrap::status(core.storage())
                     .await
-                    .is_ok_and(|keys| keys.behind.is_empty() && keys.waits_for.is_none())
+                    .is_ok_and(|walk| walk.is_complete)
         }
         None => false,
     };
@@ -201,7 +201,12 @@ async fn unseal(cx: At<'_>, given: Unseal) -> Result<Plain<SealStatus>, Failure>
         }
         let is_wanted = !status.recovery_seal || given.migrate;
         let share = if is_wanted {
-            decode(text, status.t as usize)?
+            // An unsealed node may wait for a snapshot's unseal keys, whose threshold can differ.
+            let other = if status.t > 1 { 1 } else { 2 };
+            match decode(text, status.t as usize) {
+                Err(error) if !status.sealed => decode(text, other).or(Err(error))?,
+                decoded => decoded?,
+            }
         } else {
             Zeroizing::default()
         };
@@ -391,6 +396,8 @@ fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<()
 #[serde(default)]
 struct Codes {
     activecode: String,
+    /// For a node whose storage is damaged. Defaults to the code of a sealed node.
+    damagedcode: String,
     drsecondarycode: String,
     haunhealthycode: String,
     performancestandbycode: String,
@@ -424,6 +431,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     // All are read, so that a mistake in any of them shows at once.
     let uninitialized = code(&wanted.uninitcode, 501)?;
     let sealed = code(&wanted.sealedcode, 503)?;
+    let damaged = code(&wanted.damagedcode, sealed)?;
     let standby_code = code(&wanted.standbycode, 429)?;
     let active = code(&wanted.activecode, 200)?;
     let removed = code(&wanted.removedcode, 530)?;
@@ -441,6 +449,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     let standby_ok = standby_ok.is_some_and(|value| request::boolean(value) != Some(false));
     let is_cut_off = status.initialized && !status.sealed && !node.has_leader();
     let awaits_promotion = !status.sealed && !is_cut_off && node.awaits_promotion().await;
+    let is_damaged = node.storage_damage().is_some();
     let code = match (status.initialized, status.sealed) {
         (false, _) => uninitialized,
         (true, _) if status.removed_from_cluster => removed,
@@ -449,6 +458,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         (true, false) if node.is_leaving() => sealed,
         // The same: a load balancer would send it requests that it can only hold and then refuse.
         (true, false) if is_cut_off => cut_off,
+        (true, false) if is_damaged => damaged,
         // An orchestrator would stop the next old node, and with it the cluster.
         (true, false) if awaits_promotion => cut_off,
         (true, false) => match could_not_unseal {
@@ -481,6 +491,9 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     }
     if is_cut_off {
         body.insert("ha_connection_healthy".to_owned(), false.into());
+    }
+    if is_damaged {
+        body.insert("storage_damaged".to_owned(), true.into());
     }
     if awaits_promotion {
         body.insert("awaiting_promotion".to_owned(), true.into());

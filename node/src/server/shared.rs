@@ -33,7 +33,8 @@ use crate::{
         cluster::{candidate::Candidate, gate::JoinGate, staging::Restorer},
         keys::{Keys, attempt::Unsealing, bundle::SealBundle},
         net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
-        unsealed::readiness::Readiness,
+        rotation::key_report::BriefSurveys,
+        unsealed::{readiness::Readiness, retained::Retained},
     },
 };
 
@@ -110,19 +111,21 @@ pub(crate) struct Running {
     /// Somebody waits for a new seal key, and what that waits for.
     pub(crate) seal_key_wanted: Notify,
     pub(crate) seal_key_trouble: ArcSwapOption<String>,
+    /// Asks the members which seal keys they are configured for.
+    pub(crate) key_surveys: BriefSurveys,
+    /// The scheduled snapshots on this node's disks.
+    pub(crate) retained: Retained,
     /// There are newer keys than those in use, and they do not open: reads are better answered by others.
     pub(crate) keys_are_old: AtomicBool,
     pub(crate) forwarder: SharedForwarder,
     pub(crate) gate: JoinGate,
-    /// Held for reading while a node is admitted, and for writing while the feature level is raised.
+    /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.
     pub(crate) admissions: RwLock<()>,
     pub(crate) readiness: Readiness,
     /// Set while this node's state holds data that its keys open.
     pub(crate) core: ArcSwapOption<Served>,
     /// The data have just been replaced by a restore: there will be another core in a moment.
     pub(crate) between: AtomicBool,
-    /// Requests wait while a restore tries other keys.
-    pub(crate) paused: AtomicBool,
     /// Why the keys of restored data do not open.
     pub(crate) trouble: ArcSwapOption<String>,
     /// What came of the last trial to open the keys again.
@@ -175,17 +178,13 @@ impl Running {
 
     /// The same with the keys that it works by.
     pub(crate) fn served(&self) -> Option<Arc<Served>> {
-        if self.paused.load(Ordering::Acquire) {
-            return None;
-        }
         let served = self.core.load_full()?;
         served.is_on(&self.raft.state()).then_some(served)
     }
 
     /// Whether [`Running::core`] will be there again in a moment.
     fn is_between(&self) -> bool {
-        self.paused.load(Ordering::Acquire)
-            || self.between.load(Ordering::Acquire)
+        self.between.load(Ordering::Acquire)
             // A restore has replaced the state, and the core has not been rebuilt yet.
             || self.core.load().is_some()
     }
@@ -371,6 +370,11 @@ impl Shared {
             .any(|named| !named.disabled && matches!(named.seal, Seal::Static(_)))
         {
             warnings.push(NO_HSM.to_owned());
+        }
+        if let Some((given, needed)) = self.restorer.unseal_keys.progress() {
+            warnings.push(format!(
+                "a restore waits for the snapshot's unseal keys (`operator unseal`): {given} of {needed} were given"
+            ));
         }
         if self.config.disable_sealwrap {
             warnings.push(

@@ -19,12 +19,14 @@
 //! (`keeper`). Both are behind the same handle, and need none of this.
 //!
 //! A node may have several seals (`backend`); a seal key then has a part in each. The handle's methods are in `open` (finding keys, health),
-//! `wrapping` (using them), `change` (new ones), `reload` (other seals) and `break_glass`.
+//! `wrapping` (using them), `change` (new ones), `reload` (other seals), `cold` (a snapshot's keys) and `break_glass`.
 
 mod backend;
 mod blob;
 mod break_glass;
 mod change;
+mod configured;
+mod cold;
 mod conn;
 mod connector;
 mod crypto;
@@ -50,6 +52,7 @@ mod soft;
 mod tests;
 mod token;
 mod trial;
+mod view;
 mod worker;
 mod wrapping;
 
@@ -63,6 +66,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
+pub use cold::KeyFailure;
 pub use error::{Health, HsmError};
 pub use keeper::{RemoteKey, StaticKey};
 pub use mechanism::{Mechanism, MechanismError, OaepHash};
@@ -77,7 +81,10 @@ use self::{
     open::Opened,
     soft::SoftKeys,
 };
-use crate::{config::KeptBy, secret::SecretString};
+use crate::{
+    config::KeptBy,
+    secret::{SecretBytes, SecretString},
+};
 
 /// More worker threads than this make no HSM faster.
 const MAX_THREADS: usize = 64;
@@ -212,6 +219,10 @@ struct Keys {
     given: watch::Sender<()>,
     /// See [`Hsm::allow_move`].
     may_move: AtomicBool,
+    /// Seals whose HSM has shown a snapshot's key only in a new context.
+    stale: std::sync::Mutex<Vec<String>>,
+    /// See [`Hsm::take_snapshot_key`].
+    snapshot_key: std::sync::Mutex<Option<Arc<SecretBytes>>>,
 }
 
 /// One of the cluster's keys.
@@ -296,6 +307,8 @@ impl Hsm {
             break_glass: RwLock::default(),
             given: watch::Sender::default(),
             may_move: AtomicBool::new(false),
+            stale: std::sync::Mutex::default(),
+            snapshot_key: std::sync::Mutex::default(),
         }))
     }
 

@@ -1,6 +1,8 @@
 //! The node as the API sees it: its phase, the leader, and passing init and join to the lifecycle.
 
 mod gather;
+mod integrity;
+pub(crate) mod member_calls;
 pub(crate) mod unseal;
 mod vitals;
 
@@ -16,6 +18,7 @@ use serde_json::{Map, Value};
 use strongroom_api::{
     autopilot::AutopilotConfig,
     core::Core,
+    integrity::Verification,
     ports::{
         AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
@@ -24,6 +27,8 @@ use strongroom_api::{
         UnsealTrial, Vitals,
     },
     request_id::RequestId,
+    rewrap::ValueCounts,
+    seal_keys::PhysicalKey,
     storage::StorageError,
     upgrade::FeatureLevels,
 };
@@ -38,7 +43,9 @@ use crate::{
         keys::rows::Rows,
         process::{BUILD_DATE, VERSION, chain, hostname, options::cluster_uuid},
         rotation,
-        rotation::{cluster_ca, feature_level, recovery, seal_key},
+        rotation::{
+            cluster_ca, feature_level, inventory, key_agreement, key_status, recovery, seal_key,
+        },
         shared,
         shared::{Order, Phase, REMOVED, Running, Shared},
         unsealed::{autopilot, restore, save::Snapshot, stop, unseal_trial},
@@ -233,6 +240,19 @@ impl Node for NodePort {
         raised.map_err(|error| ClusterError::Failed(chain(&error)))?
     }
 
+    fn storage_damage(&self) -> Option<String> {
+        Some(self.0.running()?.raft.damage()?.to_string())
+    }
+
+    async fn verify_storage(
+        &self,
+        throttle: bool,
+        deadline: Instant,
+    ) -> Result<Verification, ClusterError> {
+        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        Ok(integrity::verify(&running.raft, throttle, deadline).await)
+    }
+
     async fn awaits_promotion(&self) -> bool {
         match self.0.running() {
             Some(running) => !running.readiness.check(&running.raft).await,
@@ -320,7 +340,7 @@ impl Node for NodePort {
     async fn nodes_with_old_unseal_keys(&self, deadline: Instant) -> Vec<String> {
         match self.0.running() {
             Some(running) if self.0.config.seal.is_opened_by_hand() => {
-                seal_key::with_old_unseal_keys(&self.0, &running, deadline).await
+                key_status::with_old_unseal_keys(&running, deadline).await
             }
             Some(_) | None => Vec::new(),
         }
@@ -336,7 +356,7 @@ impl Node for NodePort {
     }
 
     fn lacks_unseal_keys(&self) -> bool {
-        unseal::lacks_keys(&self.0)
+        unseal::lacks_keys(&self.0) || self.0.restorer.unseal_keys.progress().is_some()
     }
 
     async fn unseal(&self, step: UnsealStep) -> Result<(), UnsealError> {
@@ -372,9 +392,23 @@ impl Node for NodePort {
 
     async fn keys(&self) -> Result<ClusterKeys, StorageError> {
         match self.0.running() {
-            Some(running) => seal_key::keys(&self.0, &running).await,
-            None => Ok(ClusterKeys::default()),
+            Some(running) => key_status::keys(&self.0, &running).await,
+            None => Err(StoreError::Superseded.into()),
         }
+    }
+
+    async fn physical_keys(
+        &self,
+        counts: &ValueCounts,
+        deadline: Instant,
+    ) -> Result<Vec<PhysicalKey>, StorageError> {
+        let running = self.0.running().ok_or(StoreError::Superseded)?;
+        inventory::physical_keys(&self.0, &running, counts, deadline).await
+    }
+
+    async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
+        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        key_agreement::cancel(&self.0, &running).await
     }
 
     async fn join(&self, request: JoinRequest) -> Result<bool, JoinError> {
@@ -413,7 +447,9 @@ impl Node for NodePort {
         join::check_name(&request.server_id)?;
         let proved = running.gate.verify(running.raft.role().term, &request)?;
         let _admitting = running.admissions.try_read().map_err(|_| {
-            JoinError::Unavailable("the feature level is being raised; try again".to_owned())
+            JoinError::Unavailable(
+                "the feature level is being raised, or a snapshot restored; try again".to_owned(),
+            )
         })?;
         // The joiner supports the level of its challenge, and perhaps no higher one.
         let check_level = || match Rows::read(&running).and_then(|rows| rows.config()) {
@@ -482,6 +518,22 @@ impl Node for NodePort {
         };
         // In a task of its own: a client that goes away must not stop it half way.
         work.await.unwrap_or(Err(SnapshotError::Unknown))
+    }
+
+    async fn verify_snapshot(
+        &self,
+        file: Stream,
+        force: bool,
+    ) -> Result<strongroom_api::restore::SnapshotReport, SnapshotError> {
+        let running = self.0.running();
+        if running.is_none() && !self.is_empty() {
+            return Err(sealed());
+        }
+        // In a task of its own: it holds the turn until it has stopped reading the file.
+        let shared = Arc::clone(&self.0);
+        let work = async move { restore::verify(&shared, running.as_deref(), file, force).await };
+        let failed = |error: tokio::task::JoinError| SnapshotError::Unavailable(chain(&error));
+        tokio::spawn(work).await.map_err(failed)?
     }
 
     fn is_empty(&self) -> bool {

@@ -3,9 +3,13 @@
 pub(crate) mod auto;
 pub(crate) mod autopilot;
 pub(crate) mod feature_level;
+pub(crate) mod key_proof;
 pub(crate) mod keyring;
+pub(crate) mod member_proofs;
 pub(crate) mod readiness;
 pub(crate) mod restore;
+pub(crate) mod restore_checks;
+pub(crate) mod retained;
 pub(crate) mod save;
 pub(crate) mod serving;
 pub(crate) mod stop;
