@@ -142,3 +142,23 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot revoke the secrets of ended leases"
           description: "Those credentials still work. `sys/leases?type=irrevocable` says why."
+      - alert: StrongroomStorageDamaged
+        expr: strongroom_storage_damaged == 1
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "The storage of {{ $labels.instance }} is damaged and has not been repaired"
+          description: "Keep its data directory: it may be the last copy. Run `strongroom operator raft verify` and see docs/integrity.md."
+      - alert: StrongroomStorageRepaired
+        # Damage that is found at a start may be repaired before the first scrape.
+        expr: increase(strongroom_storage_repairs_total[1h]) > 0 or (strongroom_storage_repairs_total > 0 and time() - process_start_time_seconds < 3600)
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged storage"
+          description: "Its log names the damage. Check its disk and memory, and who had access to its data directory."
+      - alert: StrongroomStatesDiffer
+        expr: strongroom_storage_digests_undecided == 1
+        labels: { severity: page }
+        annotations:
+          summary: "The nodes' states differ, and no majority agrees on one"
+          description: "Nothing is repaired automatically. Run `strongroom operator raft verify` and see docs/integrity.md."

@@ -65,3 +65,22 @@ tests:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 12m
         exp_samples: [{ labels: '{instance="a"}', value: 6 }]
+  - name: a stays damaged, b is repaired, c is repaired at its start, d is healthy
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_storage_damaged{instance="a"}', values: "1x15" }
+      - { series: 'strongroom_storage_damaged{instance="b"}', values: "0 1 0x13" }
+      - { series: 'strongroom_storage_repairs_total{instance="b"}', values: "0 0 1x13" }
+      - { series: 'strongroom_storage_repairs_total{instance="c"}', values: "1x15" }
+      - { series: 'process_start_time_seconds{instance="c"}', values: "0x15" }
+      - { series: 'strongroom_storage_repairs_total{instance="d"}', values: "0x15" }
+      - { series: 'strongroom_storage_digests_undecided{instance="a"}', values: "1x15" }
+      - { series: 'strongroom_storage_digests_undecided{instance="d"}', values: "0x15" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{alertname="StrongroomStorageDamaged",instance="a"}', value: 1 }
+          - { labels: '{alertname="StrongroomStorageRepaired",instance="b"}', value: 1 }
+          - { labels: '{alertname="StrongroomStorageRepaired",instance="c"}', value: 1 }
+          - { labels: '{alertname="StrongroomStatesDiffer",instance="a"}', value: 1 }

@@ -20,10 +20,8 @@ pub const MAX_LEVEL: u32 = 2;
 pub enum Feature {
     /// The level is recorded in the seal configuration and in every `node.json`, which keeps older versions out.
     DowngradeProtection,
-    /// Members record which seal keys their configuration names, and a key change can be cancelled.
+    /// A rewrap records which unreadable values its counts for each seal key include.
     SealKeyTracking,
-    /// Members compare digests of their state at one log index.
-    StateDigest,
 }
 
 impl Feature {
@@ -31,7 +29,7 @@ impl Feature {
     #[must_use]
     pub const fn level(self) -> u32 {
         match self {
-            Self::DowngradeProtection | Self::SealKeyTracking | Self::StateDigest => 2,
+            Self::DowngradeProtection | Self::SealKeyTracking => 2,
         }
     }
 
@@ -40,7 +38,6 @@ impl Feature {
         match self {
             Self::DowngradeProtection => "downgrade protection",
             Self::SealKeyTracking => "seal key tracking",
-            Self::StateDigest => "comparing state digests",
         }
     }
 

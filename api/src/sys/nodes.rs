@@ -50,7 +50,13 @@ struct All {
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum Said {
-    Own(Box<Vitals>),
+    Own {
+        #[serde(flatten)]
+        vitals: Box<Vitals>,
+        /// The damage that the node has found in its storage and not repaired yet.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        storage_damage: Option<String>,
+    },
     Other(Value),
     Nothing {
         /// Why nothing is known.
@@ -58,10 +64,19 @@ enum Said {
     },
 }
 
+impl Said {
+    fn own(cx: At<'_>, vitals: Vitals) -> Self {
+        Self::Own {
+            vitals: Box::new(vitals),
+            storage_damage: cx.engine.node.storage_damage(),
+        }
+    }
+}
+
 async fn one(cx: At<'_>, which: Which) -> Result<Data<Said>, Failure> {
     let vitals = cx.engine.node.vitals();
     if vitals.name == which.name {
-        return Ok(Data(Said::Own(Box::new(vitals))));
+        return Ok(Data(Said::own(cx, vitals)));
     }
     let (members, _) = cx.engine.node.members();
     if !members.iter().any(|member| member.name == which.name) {
@@ -84,7 +99,7 @@ async fn all(cx: At<'_>, (): ()) -> Result<Data<All>, Failure> {
         (name, said)
     });
     let mut nodes: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
-    nodes.insert(own.name.clone(), Said::Own(Box::new(own)));
+    nodes.insert(own.name.clone(), Said::own(cx, own));
     Ok(Data(All { nodes }))
 }
 
@@ -114,6 +129,9 @@ async fn trial(cx: At<'_>, name: &str) -> Result<Trial, String> {
     }
     if node.is_leaving() {
         return Err("it is stopping".to_owned());
+    }
+    if node.storage_damage().is_some() {
+        return Err("its storage is damaged".to_owned());
     }
     let obstacle = if node.seal_status().recovery_seal {
         node.try_unseal().await

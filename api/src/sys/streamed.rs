@@ -11,7 +11,8 @@ pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
         read ("metrics",                     elsewhere, "Metrics of this node, for Prometheus or as JSON"),
         read ("storage/raft/snapshot",       elsewhere, "All data, encrypted, as a file"),
         write("storage/raft/snapshot",       elsewhere, "Replaces all data by those of a file"),
-        write("storage/raft/snapshot-force", elsewhere, "The same, whatever seal key the file was made with"),
+        write("storage/raft/snapshot-force", elsewhere, "Restores a snapshot without verifying its sealed checksums, and without the proof of members that cannot be asked"),
+        write("storage/raft/snapshot-verify", elsewhere, "Runs all checks of a restore and changes nothing; with `?force=true`, those of a forced restore"),
     ]
 }
 

@@ -11,6 +11,7 @@ use super::{
     output::{Format, key_values, plain, table},
     secret,
     snapshot::Snapshot,
+    verify::Verify,
 };
 
 /// `operator raft …`.
@@ -44,6 +45,12 @@ pub(crate) enum Raft {
     /// Save, restore and inspect snapshots of all data.
     #[command(subcommand)]
     Snapshot(Snapshot),
+    /// Verify the stored data of every node.
+    ///
+    /// Each node verifies all its checksums, and the digests of their states are compared at one log index. A damaged node then repairs
+    /// itself from a healthy one. The exit code is 0 if every node is healthy, and 2 otherwise.
+    #[command(after_help = "Example:\n  $ strongroom operator raft verify")]
+    Verify(OnServer<WithFormat<Verify>>),
 }
 
 impl Run for Raft {
@@ -56,6 +63,7 @@ impl Run for Raft {
             Self::Promote(command) => command.run(cx),
             Self::RemovePeer(command) => command.run(cx),
             Self::Snapshot(command) => command.run(cx),
+            Self::Verify(command) => command.run(cx),
         }
     }
 }

@@ -42,7 +42,7 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use ipnet::IpNet;
 use strongroom_api::{ForwardedFor, MetricsAccess, SharesSuffice, mounts::LeaseLimits};
-use strongroom_raft::SnapshotOptions;
+use strongroom_raft::{ScrubOptions, SnapshotOptions};
 use strongroom_seal::hsm::{StaticKey, TokenFilter};
 use zeroize::Zeroizing;
 
@@ -241,6 +241,8 @@ pub(crate) struct RaftStorage {
     pub(crate) disk_reserve: Option<u64>,
     /// When to take snapshots, and how much log to keep.
     pub(crate) snapshots: SnapshotOptions,
+    /// How often and how fast all data is verified.
+    pub(crate) scrub: ScrubOptions,
     /// Nodes to join, tried until one takes this node in.
     pub(crate) retry_join: Vec<RetryJoin>,
     /// Join without a vote.

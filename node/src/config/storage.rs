@@ -2,11 +2,12 @@
 //! `storage "inmem"` for one that is only tried out.
 
 use std::{
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use strongroom_raft::SnapshotOptions;
+use strongroom_raft::{ScrubOptions, SnapshotOptions};
 use zeroize::Zeroizing;
 
 use super::{
@@ -57,6 +58,10 @@ settings! {
     /// entries kept in the log behind a snapshot. A node that was away for longer gets the snapshot instead. By default at most 128 MiB
     /// are kept; a number given here is kept whatever it weighs
     TRAILING_LOGS: u64 = Setting::new("trailing_logs", SnapshotOptions::DEFAULT.trailing_logs);
+    /// how often the node verifies all its data and has the state digests compared ([integrity.md](integrity.md)); 1s to 8760h, or 0 for never. Our own
+    SCRUB_INTERVAL = Setting::described("scrub_interval", "24h");
+    /// bytes per second that a periodic scrub may read; at least 65536, or 0 for no limit. Our own
+    SCRUB_RATE: u64 = Setting::new("scrub_rate", ScrubOptions::DEFAULT.bytes_per_second);
 }
 
 settings! {
@@ -94,6 +99,9 @@ const SHORTEST_INTERVAL: Duration = Duration::from_millis(5);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Autopilot that looks less often looks at nothing.
 const LONGEST_LOOK: Duration = Duration::from_secs(3600);
+const SCRUB_INTERVALS: RangeInclusive<Duration> =
+    Duration::from_secs(1)..=Duration::from_secs(8760 * 3600);
+const SLOWEST_SCRUB: u64 = 64 << 10;
 /// Peers refuse larger frames.
 const LARGEST_ENTRY: u64 = 4 << 20;
 
@@ -180,6 +188,7 @@ fn raft(top: &Section, block: Labelled, report: &mut Report) -> Option<RaftStora
         .filter(|multiplier| *multiplier != 0)
         .unwrap_or(PERFORMANCE_MULTIPLIER.default);
     let snapshots = snapshots(&mut section, report);
+    let scrub = scrub(&mut section, report);
     let max_entry_size = section
         .take_number(MAX_ENTRY_SIZE, 0..=LARGEST_ENTRY, report)
         .filter(|size| *size != 0)
@@ -210,6 +219,7 @@ fn raft(top: &Section, block: Labelled, report: &mut Report) -> Option<RaftStora
         max_entry_size: usize::try_from(max_entry_size).unwrap_or(usize::MAX),
         disk_reserve,
         snapshots,
+        scrub,
         retry_join,
         retry_join_as_non_voter: non_voter,
         leader_ineligible,
@@ -241,6 +251,28 @@ fn snapshots(section: &mut Section, report: &mut Report) -> SnapshotOptions {
         } else {
             let what = "snapshot_interval must be from 5ms to 24h";
             report.problem(&interval.at, format!("{}: {what}", section.title));
+        }
+    }
+    options
+}
+
+fn scrub(section: &mut Section, report: &mut Report) -> ScrubOptions {
+    let mut options = ScrubOptions::DEFAULT;
+    if let Some(interval) = section.take_duration(SCRUB_INTERVAL, report) {
+        options.interval = Some(interval.value).filter(|interval| !interval.is_zero());
+        if options
+            .interval
+            .is_some_and(|it| !SCRUB_INTERVALS.contains(&it))
+        {
+            let what = "scrub_interval must be from 1s to 8760h, or 0";
+            report.problem(&interval.at, format!("{}: {what}", section.title));
+        }
+    }
+    if let Some(rate) = section.take_number(SCRUB_RATE, 0..=u64::MAX, report) {
+        options.bytes_per_second = rate;
+        if (1..SLOWEST_SCRUB).contains(&rate) {
+            let what = "scrub_rate is in bytes per second, and must be at least 65536, or 0";
+            report.problem(&section.at, format!("{}: {what}", section.title));
         }
     }
     options

@@ -1,4 +1,5 @@
 //! The snapshot file that operators keep: written by a node, read by a node or by the command line.
 
 pub(crate) mod archive;
+pub(crate) mod needs;
 pub(crate) mod rows;

@@ -293,7 +293,7 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
         status["raft_applied_index"].as_u64().unwrap()
     };
     let before = applied(leader);
-    let restoring = restore_beside(&cluster, follower, &file);
+    let restoring = restore_beside(&cluster, follower, &["restore", text(&file)]);
     wait_for("the restore to begin", PATIENCE, || {
         cluster
             .log_text(leader)
@@ -337,8 +337,8 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
     cluster.assert_no_panics();
 }
 
-/// Five nodes: one is sent a snapshot while the restore goes on, one has no HSM when its keys change. Both come right by
-/// themselves, and nobody gives anything that is neither the restored data nor newer.
+/// Five nodes: one is sent a snapshot while a forced restore goes on, one misses the proof and has no HSM when its keys change. Both
+/// come right by themselves, and nobody gives anything that is neither the restored data nor newer.
 #[test]
 fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     let mut cluster = Cluster::prepare(&Options {
@@ -395,9 +395,16 @@ fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     );
     cluster.token(without_hsm).take_away();
 
-    let restoring = restore_beside(&cluster, asked, &file);
+    let forced = ["restore", "-force", text(&file)];
+    let refused = cluster.strongroom(asked, &words(&forced)).expect(2).stderr;
+    let lacks = format!("node node-{without_hsm} cannot open key `{KEY_LABEL}`");
+    assert!(refused.contains(&lacks), "{refused}");
+
+    cluster.freeze(without_hsm);
+    let restoring = restore_beside(&cluster, asked, &forced);
     cluster.start_node(behind);
     let outcome = restoring.join().unwrap();
+    cluster.resume(without_hsm);
     assert_eq!(outcome.code, 0, "{}", outcome.all());
     let want = [
         ("wrapped/app", Some("before")),
@@ -429,11 +436,11 @@ fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     cluster.assert_no_panics();
 }
 
-/// `operator raft snapshot restore FILE` on a thread of its own.
-fn restore_beside(cluster: &Cluster, node: usize, file: &Path) -> JoinHandle<cli::Output> {
+/// `operator raft snapshot` with `arguments`, on a thread of its own.
+fn restore_beside(cluster: &Cluster, node: usize, arguments: &[&str]) -> JoinHandle<cli::Output> {
     let mut command = cli::clean(cluster.binary());
     command
-        .args(words(&["restore", text(file)]))
+        .args(words(arguments))
         .env("STRONGROOM_ADDR", cluster.url(node))
         .env("STRONGROOM_TOKEN", cluster.root_token().unwrap())
         .env("STRONGROOM_CACERT", &cluster.tls().ca_file);

@@ -396,7 +396,8 @@ impl Connector {
             return Ok(());
         }
         // A key that does not outlast the context it was made in would take the cluster with it at the first restart.
-        if self.shared.first_key_made.load(Ordering::Relaxed) {
+        let is_stale = self.shared.is_stale.swap(false, Ordering::Relaxed);
+        if is_stale || self.shared.first_key_made.load(Ordering::Relaxed) {
             self.restart_context()?;
             self.shared.first_key_made.store(false, Ordering::Relaxed);
         }

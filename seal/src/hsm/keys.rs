@@ -259,7 +259,7 @@ pub(super) fn resolve(
     Ok(resolved)
 }
 
-fn resolve_one(
+pub(super) fn resolve_one(
     conn: &Conn,
     config: &SealConfig,
     key: &SealKey,

@@ -118,6 +118,11 @@ impl Local {
         }
     }
 
+    /// Has the next [`Local::open`] restart the context.
+    pub(super) fn mark_stale(&self) {
+        self.shared.is_stale.store(true, Ordering::Relaxed);
+    }
+
     /// Has a worker do `work` with one of the cluster's keys.
     pub(super) async fn with<T, F>(&self, which: Which, mut work: F) -> Result<T, HsmError>
     where
@@ -170,7 +175,12 @@ impl Local {
     }
 
     /// Has a worker run `work`, within `deadlines` times the configured deadline.
-    async fn call<T, F>(&self, deadlines: u32, opens: bool, work: F) -> Result<T, HsmError>
+    pub(super) async fn call<T, F>(
+        &self,
+        deadlines: u32,
+        opens: bool,
+        work: F,
+    ) -> Result<T, HsmError>
     where
         T: Send + 'static,
         F: FnMut(&Conn, &Session) -> Result<T, Fault> + Send + 'static,

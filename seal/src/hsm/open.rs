@@ -202,6 +202,7 @@ impl Hsm {
         for keeper in self.backends().iter().filter_map(Backend::keeper) {
             keeper.forget();
         }
+        *super::shared::lock(&self.0.snapshot_key) = None;
         self.set_break_glass_key(None);
     }
 

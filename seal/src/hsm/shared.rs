@@ -83,6 +83,8 @@ pub(super) struct Shared {
     pub(super) stopping: AtomicBool,
     /// A cluster's first key was made, and has not been seen in another context yet.
     pub(super) first_key_made: AtomicBool,
+    /// Another process has seen a key that this context does not show.
+    pub(super) is_stale: AtomicBool,
     started: Instant,
     /// Milliseconds after `started`.
     last_success: AtomicU64,
@@ -114,6 +116,7 @@ impl Shared {
             next_seat: AtomicU64::new(0),
             stopping: AtomicBool::new(false),
             first_key_made: AtomicBool::new(false),
+            is_stale: AtomicBool::new(false),
             started: Instant::now(),
             last_success: AtomicU64::new(0),
             connecting: Mutex::default(),

@@ -55,6 +55,10 @@ impl Node {
         at(&self.server, "status") != "non-voter"
     }
 
+    fn damage(&self) -> Option<&str> {
+        at(&self.vitals, "storage_damage").as_str()
+    }
+
     fn could_unseal(&self) -> bool {
         at(at(&self.vitals, "hsm"), "available") == true
     }
@@ -178,6 +182,11 @@ impl Health {
                 ),
             );
         }
+        let damaged = self.named(|node| node.damage().is_some());
+        if !damaged.is_empty() {
+            let storage = are(&damaged, "has damaged storage", "have damaged storage");
+            return (Mood::Act, format!("{storage}."));
+        }
         let all = match self.nodes.len() {
             1 => "The node serves.".to_owned(),
             count => format!("All {count} nodes serve."),
@@ -227,6 +236,9 @@ impl Health {
                         b { "Do not restart " (name) "." } " It would stay sealed ("
                         (at(at(&node.vitals, "hsm"), "state").as_str().unwrap_or_default()) "). It serves from memory and goes on trying."
                     }))
+                }
+                @if let Some(damage) = node.damage() {
+                    (page::alert(Mood::Act, &html! { b { "The storage of " (name) " is damaged." } " It is repaired automatically if another node has an intact copy: " (damage) }))
                 }
                 @for seal in texts(at(at(&node.vitals, "hsm"), "seals_away")) {
                     (page::alert(Mood::Look, &html! { b { (name) " does not reach the seal " (seal) "." } " What it writes meanwhile depends on the other seals." }))

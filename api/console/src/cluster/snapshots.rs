@@ -72,7 +72,7 @@ pub(crate) async fn snapshots(user: User) -> Outcome {
                 @if user.rights.may("read", "sys/storage/raft/snapshot") {
                     form.after method="post" action="/ui/cluster/snapshot" { button.button.main { "Save a snapshot" } }
                 }
-                p.hint.after { "Restoring is done by the command line: " code { "strongroom operator raft snapshot restore" } "." }
+                p.hint.after { "Restoring is done by the command line: " code { "strongroom operator raft snapshot restore" } ". With " code { "-verify-only" } " every node proves that it can open the file’s keys, and nothing is changed." }
             }
         }
     };

@@ -11,9 +11,9 @@ use strongroom_api::{
 };
 use strongroom_seal::{
     barrier::core_key,
-    config::SealConfig,
     hsm::{Hsm, HsmError},
     keyring::Keyring,
+    needs::Wrapping,
 };
 use tokio::io::AsyncWriteExt as _;
 
@@ -28,6 +28,7 @@ use crate::{
     snapshot::{
         archive,
         archive::{ArchiveError, SUMS_PATH, Whole},
+        needs::{Collector, SnapshotNeeds},
     },
 };
 
@@ -50,6 +51,7 @@ pub(crate) struct Candidate {
     pub(crate) whole: Whole,
     pub(super) core: HashMap<&'static str, Bytes>,
     pub(crate) bundle: SealBundle,
+    pub(crate) needs: SnapshotNeeds,
 }
 
 impl Candidate {
@@ -77,8 +79,10 @@ impl Candidate {
             .map(|name| (core_key(name), name))
             .collect();
         let mut core = HashMap::new();
+        let mut collector = Collector::new();
         let copy = file.try_clone().map_err(spool_error)?;
         let whole = archive::read(copy, |_, row| {
+            collector.add(&row.key, &row.value);
             if let Some(name) = names.get(&row.key) {
                 core.insert(*name, Bytes::from(row.value));
             }
@@ -89,15 +93,33 @@ impl Candidate {
             core.get(name)
                 .ok_or_else(|| bad(format!("the snapshot holds no {name}")))
         };
-        let config = SealConfig::from_json(part(SEAL_CONFIG)?)
-            .map_err(|error| bad(format!("the snapshot's seal configuration: {error}")))?;
+        let needs = collector.finish().map_err(bad)?;
+        let config = needs.config.clone();
         let bundle = SealBundle::new((0, 0), 0, config, part(ROOT_KEY)?, part(KEYRING)?);
         Ok(Self {
             file,
             whole,
             core,
             bundle,
+            needs,
         })
+    }
+
+    /// Each way in which its rows are wrapped.
+    pub(crate) fn wrappings(&self) -> Vec<Wrapping> {
+        self.needs.needs.wrappings()
+    }
+
+    /// Its wrapped keys with another keyring.
+    pub(crate) fn bundle_with(&self, keyring: &[u8]) -> SealBundle {
+        let root_key = self.core.get(ROOT_KEY).cloned().unwrap_or_default();
+        SealBundle::new((0, 0), 0, self.bundle.config.clone(), &root_key, keyring)
+    }
+
+    /// Refuses a snapshot of format 0, which only its keys reveal.
+    pub(crate) async fn check_format(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
+        let keyring = self.bundle.open(hsm).await.map_err(keys_error)?;
+        super::format0::refuse(&self.file, &self.whole.meta, keyring).await
     }
 
     /// Whether the HSM, with the keys it is known to have now, opens the sealed checksums and they are the right ones.
@@ -134,7 +156,6 @@ impl Candidate {
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(chain(&error)))?;
-        super::format0::refuse(&self.file, &self.whole.meta, merged).await?;
         // A backup is needed most when a seal is lost. The leader adds what is missing when it can.
         hsm.wrap_core_by_any(KEYRING, &encrypted)
             .await
@@ -142,31 +163,34 @@ impl Candidate {
     }
 }
 
+/// Whether the same request may succeed later without a change of keys or configuration.
+pub(crate) fn is_transient(error: &HsmError) -> bool {
+    match error {
+        HsmError::Unavailable { .. }
+        | HsmError::Timeout
+        | HsmError::Overloaded
+        | HsmError::Locked
+        | HsmError::KeyServer { .. }
+        | HsmError::PinRefused { .. } => true,
+        HsmError::Misconfigured { .. }
+        | HsmError::KeyMissing { .. }
+        | HsmError::KeyDuplicate { .. }
+        | HsmError::KeyForeign { .. }
+        | HsmError::Rejected
+        | HsmError::KeyUnknown { .. } => false,
+    }
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn keys_error(error: OpenKeyringError) -> SnapshotError {
     let why = chain(&error);
-    match error {
-        OpenKeyringError::Hsm(
-            HsmError::Unavailable { .. }
-            | HsmError::Timeout
-            | HsmError::Overloaded
-            | HsmError::Locked
-            | HsmError::KeyServer { .. }
-            | HsmError::PinRefused { .. },
-        ) => unavailable(why),
-        OpenKeyringError::Hsm(
-            HsmError::Misconfigured { .. }
-            | HsmError::KeyMissing { .. }
-            | HsmError::KeyDuplicate { .. }
-            | HsmError::KeyForeign { .. }
-            | HsmError::Rejected
-            | HsmError::KeyUnknown { .. },
-        )
-        | OpenKeyringError::Keyring(_)
-        | OpenKeyringError::Damaged(_) => bad(format!(
-            "the snapshot's keys cannot be opened with this HSM, so that nobody could read what it holds; nothing was \
-             changed: {why}"
-        )),
+    if matches!(&error, OpenKeyringError::Hsm(error) if is_transient(error)) {
+        return unavailable(why);
     }
+    bad(format!(
+        "the snapshot's keys cannot be opened with this HSM, so that nobody could read what it holds; nothing was \
+         changed: {why}"
+    ))
 }
 
 pub(crate) fn archive_error(error: ArchiveError) -> SnapshotError {

@@ -10,14 +10,14 @@ use std::{
 
 use bytes::Bytes;
 use strongroom_api::ports::SnapshotError;
-use strongroom_raft::{Command, Op, ProposeError, Raft, RestoreEnd, RestoreStep, RowSum};
+use strongroom_raft::{Command, Op, Outcome, ProposeError, Raft, RestoreEnd, RestoreStep, RowSum};
 use strongroom_seal::barrier::core_key;
 use tokio::sync::mpsc;
 
 use crate::{
     server::{
         cluster::candidate::{Candidate, archive_error, bad, lost, spool_error, unavailable},
-        keys::bundle::KEYRING,
+        keys::{bundle::KEYRING, snapshot_keys::SnapshotUnsealKeys},
     },
     snapshot::{
         archive,
@@ -37,6 +37,9 @@ pub(crate) type Id = [u8; 16];
 #[derive(Default)]
 pub(crate) struct Restorer {
     current: Mutex<Option<Id>>,
+    /// Held while this node proves that it opens a snapshot's keys.
+    pub(crate) proofs: tokio::sync::Mutex<()>,
+    pub(crate) unseal_keys: SnapshotUnsealKeys,
 }
 
 /// Held while a restore is carried out.
@@ -51,7 +54,9 @@ impl Restorer {
         getrandom::fill(&mut id).map_err(|error| unavailable(error.to_string()))?;
         let mut current = self.lock();
         if current.is_some() {
-            return Err(unavailable("another restore is running".to_owned()));
+            return Err(unavailable(
+                "another restore is running, or a snapshot is being verified".to_owned(),
+            ));
         }
         *current = Some(id);
         let restorer = Arc::clone(self);
@@ -69,17 +74,29 @@ impl Drop for Turn {
     }
 }
 
-/// Stages the rows and makes them the data. After a failure nothing of it is left, or whoever leads next clears up.
-/// `may_commit` is asked right before the last step.
+/// Stages the rows and makes them the data of a new cluster.
 pub(crate) async fn commit(
     raft: &Raft,
     id: Id,
     candidate: &Candidate,
-    keyring: Vec<u8>,
-    may_commit: impl FnOnce() -> Result<(), SnapshotError>,
+    keyring: &[u8],
+) -> Result<(), SnapshotError> {
+    let steps = async {
+        stage(raft, id, candidate).await?;
+        let is_applied = finish(raft, id, candidate, keyring, Vec::new(), || Ok(())).await?;
+        is_applied.then_some(()).ok_or_else(lost)
+    };
+    or_abort(raft, id, steps).await
+}
+
+/// Runs the `steps` of restore `id`. After a failure nothing of it is left, or whoever leads next clears up.
+pub(crate) async fn or_abort(
+    raft: &Raft,
+    id: Id,
+    steps: impl Future<Output = Result<(), SnapshotError>>,
 ) -> Result<(), SnapshotError> {
     let before = raft.state().restores();
-    let Err(error) = carry_out(raft, id, candidate, keyring, may_commit).await else {
+    let Err(error) = steps.await else {
         return Ok(());
     };
     let end = raft.end_restore(id, before, Instant::now() + STEP).await;
@@ -90,26 +107,33 @@ pub(crate) async fn commit(
     }
 }
 
-async fn carry_out(
+/// Takes all rows through the log. Nothing of them is visible yet.
+pub(crate) async fn stage(raft: &Raft, id: Id, candidate: &Candidate) -> Result<(), SnapshotError> {
+    one_step(raft, RestoreStep::Begin { id }, Vec::new(), || Ok(())).await?;
+    tracing::info!("staging the rows of the snapshot");
+    if stage_chunks(raft, id, candidate).await? != candidate.whole.rows {
+        return Err(unavailable("the spooled snapshot has changed".to_owned()));
+    }
+    Ok(())
+}
+
+/// Makes the staged rows the data, if `conditions` hold for the data that they replace. `false`: one does not, and the rows stay staged.
+/// `may_commit` is asked right before each attempt.
+pub(crate) async fn finish(
     raft: &Raft,
     id: Id,
     candidate: &Candidate,
-    keyring: Vec<u8>,
-    may_commit: impl FnOnce() -> Result<(), SnapshotError>,
-) -> Result<(), SnapshotError> {
-    one_step(raft, RestoreStep::Begin { id }, Vec::new()).await?;
-    tracing::info!("staging the rows of the snapshot");
-    let sum = stage(raft, id, candidate).await?;
-    if sum != candidate.whole.rows {
-        return Err(unavailable("the spooled snapshot has changed".to_owned()));
-    }
+    keyring: &[u8],
+    conditions: Vec<Op>,
+    may_commit: impl Fn() -> Result<(), SnapshotError>,
+) -> Result<bool, SnapshotError> {
     let step = RestoreStep::Commit {
         id,
-        rows: sum.rows,
-        checksum: sum.checksum,
+        rows: candidate.whole.rows.rows,
+        checksum: candidate.whole.rows.checksum,
         puts: candidate.whole.meta.strongroom.puts,
     };
-    let mut puts = vec![(KEYRING, Bytes::from(keyring))];
+    let mut puts = vec![(KEYRING, Bytes::copy_from_slice(keyring))];
     puts.extend(
         candidate
             .core
@@ -117,21 +141,22 @@ async fn carry_out(
             .filter(|(name, _)| **name != KEYRING)
             .map(|(name, value)| (*name, value.clone())),
     );
-    let puts = puts.into_iter().map(|(name, value)| Op::Put {
+    let mut ops = conditions;
+    ops.extend(puts.into_iter().map(|(name, value)| Op::Put {
         key: core_key(name).into(),
         value,
-    });
-    may_commit()?;
-    one_step(raft, step, puts.collect()).await
+    }));
+    one_step(raft, step, ops, may_commit).await
 }
 
-async fn stage(raft: &Raft, id: Id, candidate: &Candidate) -> Result<RowSum, SnapshotError> {
+async fn stage_chunks(raft: &Raft, id: Id, candidate: &Candidate) -> Result<RowSum, SnapshotError> {
     let (chunks, mut read) = mpsc::channel(AHEAD);
     let file = candidate.file.try_clone().map_err(spool_error)?;
     let reading = tokio::task::spawn_blocking(move || read_chunks(file, &chunks));
     let mut seq = 0;
     while let Some(rows) = read.recv().await {
-        one_step(raft, RestoreStep::Chunk { id, seq, rows }, Vec::new()).await?;
+        let step = RestoreStep::Chunk { id, seq, rows };
+        one_step(raft, step, Vec::new(), || Ok(())).await?;
         seq += 1;
     }
     let whole = reading
@@ -167,7 +192,13 @@ fn read_chunks(mut file: File, chunks: &mpsc::Sender<Rows>) -> Result<Whole, Arc
 }
 
 /// One command through the log. `Unknown` only for a commit: of every other step nothing can be seen.
-async fn one_step(raft: &Raft, step: RestoreStep, more: Vec<Op>) -> Result<(), SnapshotError> {
+/// `false`: a check among `more` has failed.
+async fn one_step(
+    raft: &Raft,
+    step: RestoreStep,
+    more: Vec<Op>,
+    may_propose: impl Fn() -> Result<(), SnapshotError>,
+) -> Result<bool, SnapshotError> {
     let is_commit = matches!(step, RestoreStep::Commit { .. });
     let mut ops = vec![Op::Restore(step)];
     ops.extend(more);
@@ -177,8 +208,12 @@ async fn one_step(raft: &Raft, step: RestoreStep, more: Vec<Op>) -> Result<(), S
     };
     let deadline = Instant::now() + STEP;
     loop {
+        may_propose()?;
         match raft.propose(command.clone(), deadline).await {
-            Ok(applied) if applied.is_applied() => return Ok(()),
+            Ok(applied) if applied.is_applied() => return Ok(true),
+            Ok(applied) if matches!(applied.outcome, Outcome::CheckFailed { op: 1.. }) => {
+                return Ok(false);
+            }
             Ok(_) => return Err(lost()),
             Err(ProposeError::Busy | ProposeError::NoQuorum) if Instant::now() < deadline => {
                 tokio::time::sleep(PAUSE).await;

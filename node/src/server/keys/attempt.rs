@@ -31,6 +31,11 @@ impl Unsealing {
 }
 
 impl Attempt {
+    /// The number of shares so far.
+    pub(crate) fn given(&self) -> usize {
+        self.shares.len()
+    }
+
     /// Takes a share; gives all when there are enough.
     pub(crate) fn add(
         &mut self,

@@ -14,6 +14,7 @@ pub(crate) mod key_use;
 pub(crate) mod kms;
 pub(crate) mod rows;
 pub(crate) mod seals;
+pub(crate) mod snapshot_keys;
 pub(crate) mod transit;
 pub(crate) mod wire;
 

@@ -28,7 +28,7 @@ fn seal(configured: &Seal, config: &Config) -> hsm::Seal {
     }
 }
 
-pub(super) fn hsm_config(seal: &HsmSeal, config: &Config) -> HsmConfig {
+pub(crate) fn hsm_config(seal: &HsmSeal, config: &Config) -> HsmConfig {
     HsmConfig {
         lib: seal.lib.clone(),
         module_parameters: seal.module_parameters.clone(),

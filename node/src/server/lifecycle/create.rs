@@ -18,6 +18,7 @@ use crate::{
         lifecycle::stage::{SealedNode, Stage},
         process::chain,
         shared::{Phase, SNAPSHOT_WAITS, Shared},
+        unsealed::restore_checks,
     },
 };
 
@@ -72,8 +73,13 @@ pub(crate) async fn restore(
         });
         return Err(SnapshotError::Unavailable(SNAPSHOT_WAITS.to_owned()));
     }
+    let (hsm, _) = restore_checks::on_empty_node(shared, candidate).await?;
     let make = async |half: &HalfInit| {
-        let bundle = half.restore(&shared.hsm, candidate, id, force).await?;
+        let bundle = half.restore(&hsm, candidate, id, force).await?;
+        if let Err(error) = shared.hsm.open_restored(&bundle.config).await {
+            // Unsealing tries again.
+            tracing::warn!(error = %chain(&error), "opening the keys of the restored data failed");
+        }
         Ok(((), bundle))
     };
     let failed = |error: InitError| {

@@ -257,6 +257,7 @@ fn raft(gauges: &mut Gauges, running: &Running) {
     }
     peers(gauges, &status);
     snapshots(gauges, &running.raft.snapshot_stats());
+    integrity(gauges, &running.raft);
     let usage = running.raft.usage();
     gauges.add(
         "strongroom.in_flight_bytes",
@@ -287,6 +288,26 @@ fn raft(gauges: &mut Gauges, running: &Running) {
         ),
     ] {
         gauges.add(name, &[], float(value), help);
+    }
+}
+
+#[rustfmt::skip]
+fn integrity(gauges: &mut Gauges, raft: &strongroom_raft::Raft) {
+    let stats = raft.integrity_stats();
+    for (name, value, help) in [
+        ("damaged",                           raft.damage().is_some().into(),  "1 while the node has found damage that is not repaired"),
+        ("damage_total",                      stats.damage_found,              "Times that the node has found damage"),
+        ("repairs_total",                     stats.repairs,                   "Repairs that succeeded"),
+        ("repair_failures_total",             stats.repair_failures,           "Repair attempts that failed"),
+        ("scrubs_total",                      stats.scrubs,                    "Completed scrubs"),
+        ("scrub_bytes_total",                 stats.scrubbed_bytes,            "Bytes read by scrubs"),
+        ("scrub_running",                     stats.scrub_progress.is_some().into(), "1 while a scrub runs"),
+        ("last_scrub_timestamp_seconds",      stats.last_scrub_ms / 1000,      "When the last scrub completed; 0 if none has since the start"),
+        ("last_comparison_timestamp_seconds", stats.last_comparison_ms / 1000, "When state digests were last compared; 0 if not since the start"),
+        ("digest_mismatches_total",           stats.digest_mismatches,         "Comparisons in which state digests differed"),
+        ("digests_undecided",                 stats.digests_undecided.into(),  "1 if state digests differ and no majority agrees on one"),
+    ] {
+        gauges.add(&format!("strongroom.storage_{name}"), &[], float(value), help);
     }
 }
 

@@ -21,6 +21,7 @@ use crate::{
         keys::{
             attempt::Attempt,
             bundle::{BundleError, SealBundle},
+            snapshot_keys::Progress,
         },
         process::chain,
         rotation::recovery,
@@ -36,6 +37,9 @@ const LOOK: Duration = Duration::from_millis(20);
 /// Carries out `sys/unseal`.
 pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), UnsealError> {
     let refused = |why: &str| Err(UnsealError::Refused(why.to_owned()));
+    if let Some(outcome) = for_snapshot(shared, &step).await {
+        return outcome;
+    }
     let migrates = matches!(step, UnsealStep::Share { migrate: true, .. });
     if migrates
         && matches!(&**shared.phase.load(), Phase::Sealed { config, .. } if shared.hsm.health_for(Some(config)) != Health::Locked)
@@ -120,6 +124,33 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
         }
     }
     Ok(())
+}
+
+/// Takes a step with the unseal keys of a snapshot. `None`: none are awaited, or it may be meant for the cluster's current ones.
+async fn for_snapshot(shared: &Shared, step: &UnsealStep) -> Option<Result<(), UnsealError>> {
+    shared.running()?;
+    let awaited = &shared.restorer.unseal_keys;
+    let progress = match step {
+        UnsealStep::Share { migrate: true, .. } => return None,
+        UnsealStep::Share { share, .. } => awaited.add(&shared.hsm, share)?,
+        UnsealStep::Reset => awaited.reset()?,
+    };
+    match progress {
+        Progress::Accepted => {
+            tracing::info!("operators have given the unseal key of a snapshot");
+            *shared.unsealing.0.lock().await = Attempt::default();
+            Some(Ok(()))
+        }
+        Progress::Incomplete | Progress::Invalid
+            if lacks_keys(shared) || shared.is_migrating().is_some() =>
+        {
+            None
+        }
+        Progress::Incomplete => Some(Ok(())),
+        Progress::Invalid => Some(Err(UnsealError::Refused(
+            "invalid key: the keys that were given do not open the snapshot; all must be given again".to_owned(),
+        ))),
+    }
 }
 
 /// See [`strongroom_api::ports::Node::lacks_unseal_keys`].

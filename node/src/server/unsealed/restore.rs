@@ -1,13 +1,14 @@
 //! Restoring a snapshot: from an upload of any size to the cluster's new data.
 //!
-//! Steps: (1) the upload is spooled to a file without a name, (2) read to its end and verified, (3) its checksums are
-//! compared with those that the HSM sealed, (4) its keyring is opened by this cluster's HSM, given this cluster's CA, and
-//! wrapped again, (5) its rows are staged through the log, (6) one command makes them the data of every node.
+//! Steps: (1) the upload is spooled to a file without a name, (2) read to its end and verified, (3) every member proves that it
+//! opens the keys that its rows need ([`restore_checks`]), (4) its rows are staged through the log, (5) step 3 is repeated, since
+//! staging may take long, (6) one command makes them the data of every node.
 //!
 //! Invariants
 //! - Before step 6 nothing has changed for anybody; what was staged is forgotten. "Nothing was changed" is said of step 6 only when
 //!   an abort came before it in the log.
-//! - A state whose keys this HSM cannot open is never committed, whatever is forced.
+//! - A state with a key that a member reports it cannot open is never committed, whatever is forced.
+//! - No node is admitted between steps 5 and 6, and step 6 does nothing if the cluster's keyring or seal configuration has changed.
 //! - The cluster stays itself: members, cluster id and CA are those from before. Everything behind the barrier is the
 //!   snapshot's: tokens, mounts, secrets, recovery key.
 //! - Memory does not grow with the snapshot.
@@ -17,26 +18,33 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_api::ports::{ClusterError, SnapshotError, Stream};
+use strongroom_api::{
+    ports::{ClusterError, SnapshotError, Stream},
+    restore::SnapshotReport,
+};
 use strongroom_raft::RestoreEnd;
 use tokio::sync::oneshot;
 
 use crate::server::{
     cluster::{
         candidate::{Candidate, bad, lost, unavailable},
-        staging::{PAUSE, STEP, commit},
+        staging::{self, Id, PAUSE, STEP},
     },
     keys::rows::Rows,
-    process::{chain, jittered},
+    process::jittered,
     rotation::feature_level::Agreement,
     shared::{Order, Running, Shared},
-    unsealed::serving,
+    unsealed::restore_checks,
 };
 
 /// How long the answer waits for this node to serve the new data.
 const SERVES: Duration = Duration::from_secs(10);
 /// Pause between looks for a restore that was left unfinished.
 const TIDY: Duration = Duration::from_secs(5);
+/// How long joins that are in progress are waited for.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(15);
+/// Attempts to commit while the cluster's keys change; a CA rotation has three steps.
+const COMMIT_ATTEMPTS: usize = 5;
 
 /// Carries out a restore on the leader of a running cluster. To be run to its end, whether somebody waits or not.
 pub(crate) async fn restore(
@@ -47,11 +55,8 @@ pub(crate) async fn restore(
 ) -> Result<(), SnapshotError> {
     let turn = shared.restorer.turn()?;
     let candidate = Candidate::receive(upload, &shared.config.storage).await?;
-    if !force {
-        candidate.check_seal(&shared.hsm).await?;
-    }
-    let agreement = agree_on_level(running, &candidate).await?;
-    let keyring = take_keys(shared, running, &candidate).await?;
+    let checked = check(shared, running, &candidate, force).await;
+    checked.inspect_err(|error| tracing::info!(%error, "a restore was refused"))?;
     tracing::warn!(
         snapshot = %candidate.whole.meta.id,
         cluster = %candidate.whole.meta.strongroom.cluster_id,
@@ -60,12 +65,11 @@ pub(crate) async fn restore(
     );
     let raft = &running.raft;
     let before = raft.state().restores();
-    let may_commit = || {
-        let checked = agreement.as_ref().map_or(Ok(()), Agreement::check);
-        checked.map_err(|_| lost())
-    };
-    let carried_out = commit(raft, turn.id, &candidate, keyring, may_commit).await;
-    drop(agreement);
+    let steps = Box::pin(async {
+        staging::stage(raft, turn.id, &candidate).await?;
+        commit(shared, running, turn.id, &candidate, force).await
+    });
+    let carried_out = staging::or_abort(raft, turn.id, steps).await;
     if let Err(error) = &carried_out {
         tracing::error!(%error, "the restore was not carried out");
         return carried_out;
@@ -76,6 +80,104 @@ pub(crate) async fn restore(
         tokio::time::sleep(PAUSE).await;
     }
     Ok(())
+}
+
+/// Runs the checks of a restore and changes nothing: on the leader, or on a node that is in no cluster.
+pub(crate) async fn verify(
+    shared: &Shared,
+    running: Option<&Running>,
+    upload: Stream,
+    force: bool,
+) -> Result<SnapshotReport, SnapshotError> {
+    if running.is_some_and(|running| !running.raft.role().is_ready_leader) {
+        return Err(SnapshotError::NotLeader);
+    }
+    let _turn = shared.restorer.turn()?;
+    let candidate = Candidate::receive(upload, &shared.config.storage).await?;
+    if let Some(running) = running {
+        return check(shared, running, &candidate, force).await;
+    }
+    let (hsm, report) = restore_checks::on_empty_node(shared, &candidate).await?;
+    candidate.check_format(&hsm).await?;
+    if !force {
+        candidate.check_seal(&hsm).await?;
+    }
+    Ok(report)
+}
+
+/// Step 3.
+async fn check(
+    shared: &Shared,
+    running: &Running,
+    candidate: &Candidate,
+    force: bool,
+) -> Result<SnapshotReport, SnapshotError> {
+    drop(agree_on_level(running, candidate).await?);
+    let checked = Box::pin(restore_checks::in_cluster(
+        shared, running, candidate, force,
+    ))
+    .await?;
+    candidate.check_format(&checked.hsm).await?;
+    Ok(checked.report)
+}
+
+/// Steps 5 and 6.
+async fn commit(
+    shared: &Shared,
+    running: &Running,
+    id: Id,
+    candidate: &Candidate,
+    force: bool,
+) -> Result<(), SnapshotError> {
+    let raft = &running.raft;
+    let term = raft.role().term;
+    for _ in 0..COMMIT_ATTEMPTS {
+        // An agreement holds the admissions itself.
+        let agreement = agree_on_level(running, candidate).await?;
+        let _admissions = match &agreement {
+            Some(_) => None,
+            None => Some(
+                tokio::time::timeout(ADMISSION_TIMEOUT, running.admissions.write())
+                    .await
+                    .map_err(|_| changed("a join is in progress"))?,
+            ),
+        };
+        let checked = restore_checks::in_cluster(shared, running, candidate, force).await?;
+        let (keyring, asked) = (checked.keyring, checked.members);
+        let may_commit = || {
+            let status = raft.status();
+            if !status.is_ready_leader || status.term != term {
+                return Err(lost());
+            }
+            let was_asked =
+                |member: &strongroom_raft::MemberStatus| asked.contains(&member.raft_id);
+            let are_all_asked = status.members.iter().all(was_asked);
+            are_all_asked
+                .then_some(())
+                .ok_or_else(|| changed("a node has joined during the restore"))
+        };
+        if staging::finish(
+            raft,
+            id,
+            candidate,
+            &keyring,
+            checked.conditions,
+            may_commit,
+        )
+        .await?
+        {
+            for warning in checked.report.warnings {
+                tracing::warn!("restoring a snapshot: {warning}");
+            }
+            return Ok(());
+        }
+        tracing::info!("the cluster's keys have changed during the restore; checking again");
+    }
+    Err(changed("the cluster's keys keep changing"))
+}
+
+fn changed(what: &str) -> SnapshotError {
+    unavailable(format!("{what}; nothing was changed, try again"))
 }
 
 /// A restore brings the snapshot's feature level. If that is higher, every member must support it, as for finalizing an upgrade.
@@ -126,35 +228,6 @@ fn serves_after(running: &Running, restores: u64) -> bool {
     let state = running.raft.state();
     let served = running.core.load();
     state.restores() > restores && served.as_ref().is_some_and(|s| s.is_on(&state))
-}
-
-/// The snapshot's keyring with this cluster's CA, wrapped by the HSM; proof that the HSM opens the snapshot's keys.
-async fn take_keys(
-    shared: &Shared,
-    running: &Running,
-    candidate: &Candidate,
-) -> Result<Vec<u8>, SnapshotError> {
-    // Nobody may have the HSM look at other keys meanwhile.
-    let _turn = running.keys_turn.lock().await;
-    let bundle = running.bundle.load_full();
-    let own = bundle
-        .open(&shared.hsm)
-        .await
-        .map_err(|error| unavailable(chain(&error)))?;
-    // The HSM looks at one configuration at a time: requests wait, and the cluster's own is put back in any case.
-    let same = candidate.bundle.config.at_level(bundle.config.level()) == bundle.config;
-    let _paused = (!same).then(|| serving::Pause::of(running));
-    let keyring = candidate.wrap_keyring(&shared.hsm, &own).await;
-    // Until it is, nothing may be wrapped: it could be by a key that the other nodes do not have.
-    while !same && let Err(error) = shared.hsm.open(&bundle.config).await {
-        tracing::error!(error = %chain(&error), "going back to the cluster's own seal keys");
-        tokio::time::sleep(PAUSE * 20).await;
-    }
-    // A request that was in flight may have had a data key wrapped meanwhile.
-    if !same && let Some(served) = running.core.load_full() {
-        served.keys.wrapper.clear().await;
-    }
-    keyring
 }
 
 /// Clears up after a leader that went away in the middle of a restore. Runs as long as the node.

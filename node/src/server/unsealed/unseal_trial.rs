@@ -46,7 +46,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         tokio::time::sleep(jittered(SOON)).await;
         let bundle = running.bundle.load_full();
         let is_calm = well.is_some_and(|(at, index)| at.elapsed() < CALM && index == bundle.index);
-        // A restore has the HSM look at other keys.
+        // A restore or a rotation has replaced the keys.
         let is_disturbed =
             || running.served().is_none() || running.bundle.load().index != bundle.index;
         if is_disturbed() || (is_calm && shared.hsm.seals_away(&bundle.config).is_empty()) {

@@ -118,9 +118,51 @@ impl Isolated {
             let (Which::Version(version) | Which::Next(version)) = which;
             let key = link.keys().into_iter().find(|key| key.version == version);
             let key = key.ok_or_else(|| which.not_there())?;
-            work(&InHelper { link, key, until }).map_err(to_error)
+            let key = InHelper {
+                link,
+                key,
+                unpinned: None,
+                until,
+            };
+            work(&key).map_err(to_error)
         })
         .await
+    }
+
+    pub(in crate::hsm) async fn with_unpinned<T, F>(
+        &self,
+        own: &SealConfig,
+        which: Which,
+        mut work: F,
+    ) -> Result<T, HsmError>
+    where
+        T: Send + 'static,
+        F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+    {
+        let (Which::Version(version) | Which::Next(version)) = which;
+        let record = own.key(version).ok_or_else(|| which.not_there())?;
+        let key = KeyShape {
+            version,
+            mechanism: record.mechanism,
+            has_hmac: record.hmac_label.is_some(),
+        };
+        let keys = Pinned::of(own);
+        self.call(2, move |link, until| {
+            let unpinned = Some(keys.clone());
+            link.ask(&Request::Find { keys, version }, &[], until)?;
+            let key = InHelper {
+                link,
+                key,
+                unpinned,
+                until,
+            };
+            work(&key).map_err(to_error)
+        })
+        .await
+    }
+
+    pub(in crate::hsm) async fn mark_stale(&self) -> Result<(), HsmError> {
+        self.ask(1, Request::MarkStale).await.map(drop)
     }
 
     pub(in crate::hsm) async fn managed(
@@ -188,6 +230,7 @@ impl Isolated {
 struct InHelper<'a> {
     link: &'a Link,
     key: KeyShape,
+    unpinned: Option<Pinned>,
     until: Instant,
 }
 
@@ -206,6 +249,7 @@ impl Cipher for InHelper<'_> {
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
         let request = Request::Encrypt {
+            unpinned: self.unpinned.clone(),
             version: self.key.version,
             aad: aad.to_vec(),
         };
@@ -217,6 +261,7 @@ impl Cipher for InHelper<'_> {
 
     fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
         let request = Request::Decrypt {
+            unpinned: self.unpinned.clone(),
             version: self.key.version,
             aad: aad.to_vec(),
             sealed: sealed.to_owned(),

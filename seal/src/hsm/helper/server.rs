@@ -13,7 +13,9 @@ use std::{
 
 use super::wire::{self, Answer, Pinned, Report, Request, Start};
 use crate::{
-    hsm::{Health, HsmConfig, HsmError, Which, local::Local, shared::lock},
+    hsm::{
+        Health, HsmConfig, HsmError, Which, blob::Cipher, error::Fault, local::Local, shared::lock,
+    },
     secret::SecretBytes,
 };
 
@@ -117,22 +119,53 @@ async fn carry_out(
             module.open(&keys.clone().config(), again).await?;
             Answer::Opened(keys)
         }
-        Request::Encrypt { version, aad } => {
-            let sealed = module.with(Which::Next(version), move |key| key.encrypt(&aad, &secret));
+        Request::MarkStale => {
+            module.mark_stale();
+            Answer::Done
+        }
+        Request::Find { keys, version } => {
+            with(module, Some(keys), Which::Version(version), |_| Ok(())).await?;
+            Answer::Done
+        }
+        Request::Encrypt {
+            unpinned,
+            version,
+            aad,
+        } => {
+            let sealed = with(module, unpinned, Which::Next(version), move |key| {
+                key.encrypt(&aad, &secret)
+            });
             Answer::Sealed(sealed.await?)
         }
         Request::Decrypt {
+            unpinned,
             version,
             aad,
             sealed,
         } => {
-            let opened = module.with(Which::Version(version), move |key| {
+            let opened = with(module, unpinned, Which::Version(version), move |key| {
                 key.decrypt(&aad, sealed.as_ref())
             });
             return Ok((Answer::Plaintext, Some(opened.await?)));
         }
     };
     Ok((answer, None))
+}
+
+async fn with<T, F>(
+    module: &Local,
+    unpinned: Option<Pinned>,
+    which: Which,
+    work: F,
+) -> Result<T, HsmError>
+where
+    T: Send + 'static,
+    F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
+{
+    match unpinned {
+        Some(keys) => module.with_unpinned(keys.config(), which, work).await,
+        None => module.with(which, work).await,
+    }
 }
 
 async fn heartbeat(module: Local, node: Arc<Node>, max_memory: u64) {

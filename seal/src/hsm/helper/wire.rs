@@ -51,12 +51,21 @@ pub(super) enum Request {
         keys: Pinned,
         again: bool,
     },
+    MarkStale,
+    /// Locates a key that is not pinned, and checks its canary.
+    Find {
+        keys: Pinned,
+        version: u32,
+    },
     /// The secret is the plaintext.
     Encrypt {
+        /// Where the key is on record; `None`: it is pinned.
+        unpinned: Option<Pinned>,
         version: u32,
         aad: Vec<u8>,
     },
     Decrypt {
+        unpinned: Option<Pinned>,
         version: u32,
         aad: Vec<u8>,
         sealed: Sealed,
@@ -68,6 +77,7 @@ pub(super) enum Answer {
     Key(Box<SealKey>),
     /// What the next helper must prove, too.
     Opened(Pinned),
+    Done,
     Sealed(Sealed),
     /// The secret is the output.
     Managed,

@@ -1,0 +1,61 @@
+//! The response of `sys/storage/raft/snapshot-verify`.
+
+use serde::Serialize;
+
+/// What the checks of a restore have found, if they allow it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct SnapshotReport {
+    /// The ID in the snapshot's metadata.
+    pub snapshot_id: String,
+    /// The seal keys that its values need.
+    pub keys: Vec<SnapshotKey>,
+    /// The result of every member.
+    pub nodes: Vec<NodeProof>,
+    /// What an operator should know before restoring.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
+}
+
+/// A seal key that opens values of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct SnapshotKey {
+    /// Name of the seal.
+    pub seal: String,
+    /// `pkcs11`, `static`, `transit` or `shamir`.
+    #[serde(rename = "type")]
+    pub seal_type: &'static str,
+    /// The label in the HSM, or the name of the static or transit key.
+    pub label: String,
+    /// `CKA_ID` in hex; empty for other seals.
+    pub id: String,
+    /// Label of the HMAC key that is needed with it.
+    pub hmac_label: Option<String>,
+    /// Its version in the snapshot's seal configuration.
+    pub version: u32,
+    /// Values that it opens.
+    pub values: u64,
+    /// Those of them that no other seal opens.
+    pub exclusive_values: u64,
+}
+
+/// Whether one member has proven that it opens a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct NodeProof {
+    /// The node's name.
+    pub node_id: String,
+    /// See [`ProofStatus`].
+    pub status: ProofStatus,
+}
+
+/// The results that a restore can proceed with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ProofStatus {
+    /// It has opened every needed key.
+    Verified,
+    /// It did not respond.
+    Unreachable,
+    /// Its version cannot be asked.
+    Unsupported,
+}

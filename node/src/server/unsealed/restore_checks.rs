@@ -1,0 +1,172 @@
+//! The checks of a restore. They change nothing, so `snapshot-verify` runs the same ones.
+
+use strongroom_api::{ports::SnapshotError, restore::SnapshotReport};
+use strongroom_raft::{Expect, Op};
+use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm, keyring::Keyring};
+
+use crate::server::{
+    cluster::candidate::{Candidate, bad, unavailable},
+    keys::bundle::{KEYRING, SEAL_CONFIG, SealBundle},
+    process::chain,
+    shared::{Running, Shared},
+    unsealed::{
+        key_proof::{self, ProofRequest},
+        member_proofs::{self, Allowance, MemberProof},
+    },
+};
+
+/// A snapshot that the members can open.
+pub(crate) struct Checked {
+    /// Works by the snapshot's keys.
+    pub(crate) hsm: Hsm,
+    /// The snapshot's keyring with the cluster's CA, wrapped.
+    pub(crate) keyring: Vec<u8>,
+    /// Hold while the cluster's keyring, which the CA was copied from, and its seal configuration are unchanged.
+    pub(crate) conditions: Vec<Op>,
+    /// Raft IDs of the members at the time of the proof.
+    pub(crate) members: Vec<u64>,
+    pub(crate) report: SnapshotReport,
+}
+
+/// Has every member prove that it opens the snapshot as it would be committed now. Only on the leader.
+pub(crate) async fn in_cluster(
+    shared: &Shared,
+    running: &Running,
+    candidate: &Candidate,
+    force: bool,
+) -> Result<Checked, SnapshotError> {
+    let (conditions, current, own_keyring) = current_keys(shared, running).await?;
+    let needs = candidate.wrappings();
+    let hsm = match key_proof::prove(shared, &candidate.bundle, &needs).await {
+        Ok(hsm) => hsm,
+        Err(failures) => {
+            // The others are asked all the same: the operator learns of every node at once.
+            let request = request(&candidate.bundle, candidate)?;
+            let mut members = member_proofs::ask(running, &request, &failures).await;
+            if members.iter().all(|one| one.raft_id != running.raft_id) {
+                members.push(MemberProof::alone(&shared.config.storage.node_id, failures));
+            }
+            let refusal = member_proofs::refusal(&members);
+            return Err(mention_other_seal(shared, candidate, force, refusal));
+        }
+    };
+    if !force {
+        let is_own_key = shared.hsm.shares_keys_of(&hsm, &candidate.whole.sealed);
+        let verifier = if is_own_key { &hsm } else { &shared.hsm };
+        candidate.check_seal(verifier).await?;
+    }
+    let keyring = candidate.wrap_keyring(&hsm, &own_keyring).await?;
+    let request = request(&candidate.bundle_with(&keyring), candidate)?;
+    let members = member_proofs::ask(running, &request, &[]).await;
+    let allowance = Allowance {
+        force,
+        needs_only_active_key: needs_only_active_key(candidate, &current),
+    };
+    let mut warnings = member_proofs::decide(&members, allowance)?;
+    warnings.extend(key_warning(&candidate.bundle.config, &current));
+    Ok(Checked {
+        hsm,
+        keyring,
+        conditions,
+        members: members.iter().map(|member| member.raft_id).collect(),
+        report: report(candidate, &members, warnings),
+    })
+}
+
+/// Has a node that is in no cluster prove that it opens the snapshot. Returns a handle that works by the snapshot's keys.
+pub(crate) async fn on_empty_node(
+    shared: &Shared,
+    candidate: &Candidate,
+) -> Result<(Hsm, SnapshotReport), SnapshotError> {
+    let alone = |failures| [MemberProof::alone(&shared.config.storage.node_id, failures)];
+    match key_proof::prove(shared, &candidate.bundle, &candidate.wrappings()).await {
+        Ok(hsm) => Ok((hsm, report(candidate, &alone(Vec::new()), Vec::new()))),
+        Err(failures) => Err(member_proofs::refusal(&alone(failures))),
+    }
+}
+
+/// The cluster's seal configuration and keyring, and the conditions that they are unchanged.
+async fn current_keys(
+    shared: &Shared,
+    running: &Running,
+) -> Result<(Vec<Op>, SealConfig, Keyring), SnapshotError> {
+    let _turn = running.keys_turn.lock().await;
+    let state = running.raft.state();
+    // Before the keys are read: a change in between fails the conditions.
+    let mut conditions = Vec::new();
+    for name in [SEAL_CONFIG, KEYRING] {
+        let stored = state.get_at(state.restores(), &core_key(name));
+        let stored = stored.map_err(|error| unavailable(chain(&error)))?;
+        conditions.push(Op::Check {
+            key: core_key(name).into(),
+            expect: stored.map_or(Expect::Absent, |(index, _)| Expect::ModIndex(index)),
+        });
+    }
+    let bundle = SealBundle::from_state(&state).map_err(|error| unavailable(chain(&error)))?;
+    let bundle = bundle.ok_or_else(|| unavailable("the keys are not in the state".to_owned()))?;
+    let keyring = bundle.open(&shared.hsm).await.map_err(|error| {
+        unavailable(format!(
+            "node {} cannot open the cluster's current keys, so nothing was changed: {}",
+            shared.config.storage.node_id,
+            chain(&error)
+        ))
+    })?;
+    Ok((conditions, bundle.config, keyring))
+}
+
+fn request(bundle: &SealBundle, candidate: &Candidate) -> Result<ProofRequest, SnapshotError> {
+    Ok(ProofRequest {
+        bundle: serde_json::to_string(bundle).map_err(|error| unavailable(chain(&error)))?,
+        needs: candidate.wrappings(),
+    })
+}
+
+/// Vault's clients recognize a snapshot of another cluster by these words.
+fn mention_other_seal(
+    shared: &Shared,
+    candidate: &Candidate,
+    force: bool,
+    refusal: SnapshotError,
+) -> SnapshotError {
+    let mut parts = candidate.bundle.config.active_parts();
+    let is_foreign = !parts.any(|part| shared.hsm.has_on_record(part));
+    if force || !is_foreign || !matches!(refusal, SnapshotError::BadSnapshot(_)) {
+        return refusal;
+    }
+    bad(format!(
+        "could not verify hash file, possibly the snapshot is using a different autoseal key; {refusal}"
+    ))
+}
+
+/// Whether each part of the cluster's active key opens every value of the snapshot.
+fn needs_only_active_key(candidate: &Candidate, current: &SealConfig) -> bool {
+    let config = &candidate.bundle.config;
+    config.active() == current.active()
+        && candidate.wrappings().iter().all(|wrapping| {
+            let keys = wrapping.keys(config);
+            config.active_parts().all(|part| keys.contains(&part))
+        })
+}
+
+fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
+    let is_by_hand = restored
+        .active()
+        .is_some_and(|key| key.seals() == ["shamir/shamir"]);
+    let warning = if restored.active() == current.active() {
+        return None;
+    } else if is_by_hand {
+        "after the restore, nodes are unsealed by the unseal keys of the snapshot's time"
+    } else {
+        "after the restore, the cluster depends on the snapshot's seal keys again; check sys/sealwrap/keys before destroying any key"
+    };
+    Some(warning.to_owned())
+}
+
+fn report(candidate: &Candidate, members: &[MemberProof], warnings: Vec<String>) -> SnapshotReport {
+    SnapshotReport {
+        snapshot_id: candidate.whole.meta.id.clone(),
+        keys: candidate.needs.report(),
+        nodes: members.iter().map(MemberProof::report).collect(),
+        warnings,
+    }
+}

@@ -1,0 +1,170 @@
+//! Damage to one disk is detected, contained and repaired, and the last copy is never discarded.
+
+use std::{fs, os::unix::fs::FileExt as _, time::Duration};
+
+use strongroom_jepsen_tests::{
+    Cluster, Options,
+    cluster::{read, write},
+    machine::wait_for,
+};
+
+use crate::BINARY;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SECRETS: usize = 60;
+const VERIFY: [&str; 3] = ["operator", "raft", "verify"];
+
+fn value(number: usize) -> String {
+    format!("{number:04}").repeat(250)
+}
+
+/// A cluster whose secrets are in table files and no longer in the log.
+fn filled(nodes: usize, more_settings: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes,
+        key_made_before: true,
+    });
+    for node in 1..=nodes {
+        cluster.configure(node, |config| {
+            config.storage_extra = format!(
+                "snapshot_interval = \"100ms\"\nsnapshot_threshold = 60\ntrailing_logs = 1\n{more_settings}"
+            );
+            config.listener_extra = "telemetry { unauthenticated_metrics_access = true }".into();
+        });
+    }
+    cluster.bring_up();
+    cluster.mount_kv("kv", false);
+    for number in 0..SECRETS {
+        write(&cluster.client(1), &format!("kv/{number}"), &value(number));
+    }
+    wait_for("every log to be purged", TIMEOUT, || {
+        let is_purged = |node| metric(&cluster, node, "log_purged_index") > 0.0;
+        (1..=nodes).all(is_purged).then_some(())
+    });
+    cluster
+}
+
+fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
+    let text = cluster
+        .anonymous(node)
+        .get("sys/metrics?format=prometheus")
+        .text();
+    let prefix = format!("strongroom_{name} ");
+    let found = text.lines().find_map(|line| line.strip_prefix(&prefix));
+    found
+        .unwrap_or_else(|| panic!("no {name} in {text}"))
+        .parse()
+        .unwrap()
+}
+
+/// In the middle of the largest table file, which the node's Raft snapshot shares by a hard link.
+fn flip_a_bit(cluster: &Cluster, node: usize) {
+    let generations = fs::read_dir(cluster.data_dir(node).join("state")).unwrap();
+    let generations = generations.filter_map(|entry| fs::read_dir(entry.ok()?.path()).ok());
+    let files = generations.flatten().flatten().map(|entry| entry.path());
+    let tables = files.filter(|path| path.extension().is_some_and(|it| it == "sst"));
+    let size = |path: &std::path::PathBuf| fs::metadata(path).map_or(0, |it| it.len());
+    let table = tables.max_by_key(size).unwrap();
+    let bytes = fs::read(&table).unwrap();
+    let middle = bytes.len() / 2;
+    let file = fs::File::options().write(true).open(table).unwrap();
+    file.write_all_at(&[bytes[middle] ^ 4], middle as u64)
+        .unwrap();
+}
+
+#[test]
+fn a_flipped_bit_on_the_leader_does_not_survive_an_immutable_upgrade() {
+    let mut cluster = filled(3, "");
+    let intact = cluster.strongroom(2, &VERIFY).ok().stdout;
+    assert_eq!(intact.matches("healthy").count(), 3, "{intact}");
+
+    let leader = cluster.leader();
+    flip_a_bit(&cluster, leader);
+    // The leader last, so that it is the source of the first snapshot.
+    for node in [leader % 3 + 1, (leader + 1) % 3 + 1, leader] {
+        assert!(cluster.terminate(node).success());
+        cluster.wipe(node);
+        cluster.start_node(node);
+        cluster.wait_all();
+        if node != leader {
+            wait_for("the old leader's repair", TIMEOUT, || {
+                (metric(&cluster, leader, "storage_repairs_total") > 0.0).then_some(())
+            });
+        }
+    }
+    for node in 1..=3 {
+        for number in 0..SECRETS {
+            let stored = read(&cluster.client(node), &format!("kv/{number}"));
+            assert_eq!(stored, Some(value(number)), "node {node}");
+        }
+    }
+    let _ = cluster
+        .client(1)
+        .get("sys/storage/raft/snapshot")
+        .expect(200);
+    let _ = cluster.strongroom(1, &VERIFY).ok();
+    cluster.assert_no_panics();
+}
+
+#[test]
+fn a_single_node_reports_damage_and_keeps_its_data() {
+    let cluster = filled(1, "scrub_interval = \"1s\"");
+    flip_a_bit(&cluster, 1);
+    wait_for("the periodic scrub to find it", TIMEOUT, || {
+        (cluster.health(1) == 503).then_some(())
+    });
+    for (query, status) in [("damagedcode=299", 299), ("sealedcode=200", 200)] {
+        let health = cluster.anonymous(1).get(&format!("sys/health?{query}"));
+        assert_eq!(health.expect(status).json()["storage_damaged"], true);
+    }
+    assert!(metric(&cluster, 1, "storage_damaged") > 0.0);
+    let nodes = cluster.client(1).get("sys/nodes").expect(200).json();
+    assert!(
+        nodes["data"]["nodes"]["node-1"]["storage_damage"].is_string(),
+        "{nodes}"
+    );
+    let report = cluster.strongroom(1, &VERIFY).expect(2).stdout;
+    assert!(
+        report.contains("damaged") && report.contains(".sst"),
+        "{report}"
+    );
+
+    let statuses = (0..SECRETS).map(|number| cluster.client(1).get(&format!("kv/{number}")).status);
+    let (readable, failed): (Vec<_>, Vec<_>) = statuses.partition(|status| *status == 200);
+    assert!(readable.len() > SECRETS / 2, "{failed:?}");
+    assert!(failed.iter().all(|status| *status >= 500), "{failed:?}");
+    cluster.assert_no_panics();
+}
+
+#[test]
+fn a_node_whose_state_does_not_open_unseals_and_repairs_itself() {
+    let mut cluster = filled(3, "");
+    for node in 1..=3 {
+        assert!(cluster.terminate(node).success());
+    }
+    // The footer of every table file, so that the node's own snapshot is of no use either.
+    let generations = fs::read_dir(cluster.data_dir(2).join("state")).unwrap();
+    let generations = generations.filter_map(|entry| fs::read_dir(entry.ok()?.path()).ok());
+    let files = generations.flatten().flatten().map(|entry| entry.path());
+    for table in files.filter(|path| path.extension().is_some_and(|it| it == "sst")) {
+        let mut bytes = fs::read(&table).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        fs::write(table, bytes).unwrap();
+    }
+    cluster.start_node(2);
+    wait_for("the node to report the damage", TIMEOUT, || {
+        let health = cluster.anonymous(2).get("sys/health");
+        (health.json()["storage_damaged"] == true).then_some(())
+    });
+    // Its vote makes the quorum.
+    cluster.start_node(3);
+    wait_for("the repair", TIMEOUT, || {
+        (cluster.health(2) == 200).then_some(())
+    });
+    for number in 0..SECRETS {
+        let stored = read(&cluster.client(2), &format!("kv/{number}"));
+        assert_eq!(stored, Some(value(number)));
+    }
+    cluster.assert_no_panics();
+}
