@@ -9,6 +9,7 @@ that a disturbance of the machine hits both. The figure given is the median of t
 
 import argparse
 import base64
+import concurrent.futures
 import contextlib
 import http.client
 import itertools
@@ -555,6 +556,28 @@ def measure_keys(args, few, many):
     print(f"\nMany keys to few, median of the rounds: {statistics.median(ratios):.2f} ({ratios[0]:.2f} to {ratios[-1]:.2f})")
 
 
+def measure_scrub(args: argparse.Namespace, cluster: Cluster) -> None:
+    """Prints throughput while every node scrubs at its `scrub_rate`, relative to the runs before and after without a scrub."""
+    leader = cluster.find_leader()
+    url = f"{leader.url}/v1/sys/storage/raft/verify"
+    print("| x64, leader | per second without a scrub | with a scrub, relative (range) | processor time per request, relative |\n|---|---|---|---|")
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        for operation in ("get", "put"):
+            quiet, ratios, costs = [load(args, cluster, leader, "plain", operation, 64)], [], []
+            for _ in range(args.rounds):
+                scrub = pool.submit(cluster.api.call, "POST", url, {"throttle": True}, 120)
+                during = load(args, cluster, leader, "plain", operation, 64)
+                if scrub.done():
+                    sys.exit("the scrub ended before the load did: raise --keys or --size")
+                if not scrub.result()["data"]["healthy"]:
+                    sys.exit(f"the scrub failed: {scrub.result()['data']}")
+                quiet.append(load(args, cluster, leader, "plain", operation, 64))
+                ratios.append(during["per_second"] / median(quiet[-2:], "per_second"))
+                costs.append(during["processor_us"] / median(quiet[-2:], "processor_us"))
+            relative = f"{statistics.median(ratios):.3f} ({min(ratios):.2f} to {max(ratios):.2f})"
+            print(f"| {operation.upper()} | {median(quiet, 'per_second'):.0f} | {relative} | {statistics.median(costs):.3f} |")
+
+
 def profile(args, cluster):
     """Flame graphs of the leader under 64 connections; needs perf and inferno (`cargo install inferno`)."""
     args.profile.mkdir(parents=True, exist_ok=True)
@@ -705,11 +728,12 @@ def main():
     parser.add_argument("--scale", action="store_true", help="measure only what a million tokens and 10,000 mounts cost")
     parser.add_argument("--tokens", type=int, default=1_000_000, help="with --scale: another number than a million")
     parser.add_argument("--many-keys", type=int, metavar="N", help="measure only what a GET costs among so many keys, beside --keys")
+    parser.add_argument("--scrub", action="store_true", help="measure only what a running scrub costs")
     parser.add_argument("--hsm-delay", type=int, metavar="MS", help="every call of the HSM takes so much longer; see the seal-wrapped column")
     parser.add_argument("--quick", action="store_true", help="only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="also write flame graphs of the leader under load there")
     args = parser.parse_args()
-    if not (args.bao or args.train or args.scale or args.many_keys):
+    if not (args.bao or args.train or args.scale or args.many_keys or args.scrub):
         parser.error("--bao is needed")
     if args.profile and not all(map(shutil.which, ("perf", "inferno-collapse-perf", "inferno-flamegraph"))):
         parser.error("--profile needs perf (package linux-perf) and inferno (`cargo install inferno`)")
@@ -728,7 +752,7 @@ def run(args):
             for port in SCALE_PORTS if args.scale else SCALE_PORTS[:1]:
                 (work / str(port)).mkdir()
                 clusters.append(strongroom_cluster(args, work / str(port), port)[0])
-        elif not args.train:
+        elif not (args.train or args.scrub):
             bao = bao_cluster(args, work, tls)
             clusters.append(bao)
         for cluster in clusters:
@@ -743,6 +767,9 @@ def run(args):
             return
         if args.many_keys:
             measure_keys(args, *clusters)
+            return
+        if args.scrub:
+            measure_scrub(args, strongroom)
             return
         if args.layers:
             print_layers(measure_layers(args, strongroom, bao, work))

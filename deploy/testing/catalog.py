@@ -49,6 +49,7 @@ STAGES = (
     Stage("acme", CLIENTS, "certificates by http-01, dns-01 and tls-alpn-01; needs root", BUILD),
     # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, alone=True),
+    Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD),
     Stage("unit", DEPLOYMENT, "the systemd unit", BUILD),
     Stage("haproxy", DEPLOYMENT, "the HAProxy configurations"),
     Stage("samples", DEPLOYMENT, "the sample configurations", BUILD),
@@ -58,6 +59,7 @@ STAGES = (
     Stage("upgrade-full", FAULTS, "upgrade, rollback and finalization, in place and by replacement", ("build", "baseline"), full=True, alone=True),
     Stage("faults-full", FAULTS, "every workload under twelve kinds of fault; needs root", BUILD, full=True, alone=True),
     Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, full=True, alone=True),
+    Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, full=True, alone=True),
     Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, full=True, alone=True),
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", full=True, alone=True),
     Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, full=True),

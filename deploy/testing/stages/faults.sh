@@ -42,6 +42,26 @@ run_faults_full() { check_workloads kill,pause,stop,wipe,partition,hsm,clock,rot
 prepare_planted() { prepare_faults_full; }
 run_planted() { jepsen planted; }
 
+operator() { STRONGROOM_TEST_BIN=$STRONGROOM_BIN "$CARGO_TARGET_DIR/debug/jepsen-tests" operator "$@"; }
+
+prepare_operator() { ensure_packages "${RUN_PACKAGES[@]}"; }
+run_operator() { summarized operator --seed 0; }
+
+# fails_without SAFEGUARD PROCEDURES
+fails_without() {
+  local code=0
+  operator --disable-safeguard "$1" --procedures "$2" --seeds 10 || code=$?
+  [ $code -eq 1 ] || die "without $1 the operator workload must report a violation, but its exit code is $code"
+}
+
+prepare_operator_full() { prepare_operator; }
+run_operator_full() {
+  fails_without restore-proof change-key,settle,restore
+  fails_without may-destroy change-key,kill
+  fails_without corruption bit-flip,replace
+  summarized operator --seed 1 --seeds 5
+}
+
 prepare_simulation() {
   need_compiler
   ensure_rust_components

@@ -80,8 +80,8 @@ fn sequence(plan: &Plan, seed: u64, operator: &mut Operator) -> Outcome {
     let mut procedures = plan.procedures.clone();
     if procedures.is_empty() {
         procedures.extend(Procedure::value_variants());
-        // Twice as often as the others.
-        procedures.extend([Procedure::ChangeKey, Procedure::Restore]);
+        // More often than the others.
+        procedures.extend([Procedure::ChangeKey, Procedure::Restore, Procedure::Restore]);
     }
     let mut random = StdRng::seed_from_u64(seed);
     let steps = (0..plan.steps).try_for_each(|number| {
@@ -101,6 +101,11 @@ fn sequence(plan: &Plan, seed: u64, operator: &mut Operator) -> Outcome {
         return Err(Failure::Violation(format!(
             "{stuck}after a cold restart: {why}"
         )));
+    }
+    if let Some(key) = &operator.site.wrongly_released {
+        let why =
+            format!("may_destroy was true for {key}, which the configuration names as current");
+        return Err(Failure::Violation(why));
     }
     let panics = NODES.map(|node| logs::panics(&operator.site.cluster.log(node)));
     match panics.concat().first() {

@@ -12,7 +12,7 @@ use crate::client::Session;
 
 const MOUNTS: [(&str, bool); 2] = [("plain", false), ("wrapped", true)];
 /// Secrets in each mount from the start: enough that a rewrap is sometimes caught in progress.
-const INITIAL: usize = 60;
+const INITIAL: usize = 100;
 /// Changes at every step, so it tells which of two states the cluster is in.
 const MARKER: &str = "plain/marker";
 const PLAINTEXT: &str = "c3Ryb25ncm9vbQ==";
@@ -50,11 +50,11 @@ impl Model {
     }
 
     /// Adds a secret to each mount and overwrites one, through `node`. Each write is repeated until it is acknowledged.
-    pub(super) fn write(&mut self, site: &mut Site, node: usize, step: usize) -> Outcome {
-        let names = [format!("step-{step}"), (step % INITIAL).to_string()];
+    pub(super) fn write(&mut self, site: &mut Site, node: usize, round: usize) -> Outcome {
+        let names = [format!("round-{round}"), (round % INITIAL).to_string()];
         let in_mount = |(mount, _)| names.iter().map(move |name| format!("{mount}/{name}"));
         for path in MOUNTS.into_iter().flat_map(in_mount).chain([MARKER.into()]) {
-            let value = format!("{path} at step {step}");
+            let value = format!("{path} in round {round}");
             let body = json!({ "value": value });
             site.wait(&format!("a write of {path}"), |site| {
                 match site.call(node, "PUT", &path, Some(&body)) {

@@ -31,8 +31,6 @@ pub(super) enum Procedure {
     Migrate,
     /// Waits for the rewrap and destroys the old keys
     Settle,
-    /// Saves a snapshot
-    Snapshot,
     /// Restores any earlier snapshot
     Restore,
     /// Replaces a node by an empty one
@@ -78,10 +76,15 @@ impl Operator {
         }
     }
 
+    /// Writes some secrets, sometimes saves a snapshot, and carries out `procedure`.
     pub(super) fn step(&mut self, number: usize, procedure: Procedure, seed: u64) -> Outcome {
         self.random = StdRng::seed_from_u64(seed);
         let node = self.any_node();
-        self.model.write(&mut self.site, node, number)?;
+        self.model.write(&mut self.site, node, 2 * number)?;
+        if self.snapshots.is_empty() || self.random.random_ratio(1, 4) {
+            self.snapshot()?;
+            self.model.write(&mut self.site, node, 2 * number + 1)?;
+        }
         match procedure {
             Procedure::Rotate => {
                 let path = ["sys/rotate", "sys/rotate/root"][self.random.random_range(0..2)];
@@ -92,7 +95,6 @@ impl Operator {
             Procedure::Multiseal => self.multiseal(),
             Procedure::Migrate => self.migrate(),
             Procedure::Settle => self.site.settle(),
-            Procedure::Snapshot => self.snapshot(),
             Procedure::Restore => self.restore(),
             Procedure::Replace => self.replace(node),
             Procedure::Recover => self.recover(),
@@ -104,8 +106,7 @@ impl Operator {
             Procedure::BitFlip => self.bit_flip(),
         }?;
         self.site.destroy_keys(node);
-        self.site.roll_out_removals()?;
-        self.site.wait_healthy()
+        self.site.roll_out_removals()
     }
 
     /// Restarts all nodes cold, and reads every secret through each.
@@ -164,7 +165,7 @@ impl Operator {
         Ok((response, victim.is_some()))
     }
 
-    /// Restarts the nodes one by one with the new seals. Half of the time, saves a snapshot as soon as they take over.
+    /// Restarts the nodes one by one with the new seals. Two times in three, saves a snapshot as soon as they take over.
     fn roll_out(&mut self) -> Outcome {
         println!("    {:?}", self.site.seals);
         self.site.epoch += 1;
@@ -173,7 +174,7 @@ impl Operator {
             let asked = self.any_node();
             self.site.destroy_keys(asked);
         }
-        if self.random.random() {
+        if self.random.random_ratio(1, 3) {
             return Ok(());
         }
         self.site.wait("the new key to take over", |site| {
@@ -187,17 +188,11 @@ impl Operator {
         self.snapshot()
     }
 
-    /// The manual asks for this before the set of seals changes.
-    fn settle(&mut self) -> Outcome {
-        self.site.settle()?;
-        self.site.roll_out_removals()
-    }
-
     fn change_key(&mut self) -> Outcome {
         let kind = self.site.seals.enabled.choose(&mut self.random).copied();
         // A second HSM key may follow while the first is still being rolled out; a stanza has room for two static keys only.
         if kind != Some(Kind::Pkcs11) || self.is_migrating() {
-            self.settle()?;
+            self.site.settle()?;
         }
         let Some(kind) = kind else {
             self.site.epoch += 1;
@@ -217,7 +212,7 @@ impl Operator {
     }
 
     fn multiseal(&mut self) -> Outcome {
-        self.settle()?;
+        self.site.settle()?;
         let added = match self.site.seals.enabled[..] {
             [] => return self.migrate(),
             [Kind::Pkcs11] => Kind::Static,
@@ -239,7 +234,7 @@ impl Operator {
         if self.site.seals.enabled.len() > 1 {
             return self.multiseal();
         }
-        self.settle()?;
+        self.site.settle()?;
         let from = self.site.seals.enabled.first().copied();
         let mut targets = vec![Some(Kind::Pkcs11), Some(Kind::Static), None];
         targets.retain(|target| *target != from);
@@ -253,7 +248,7 @@ impl Operator {
 
     fn rekey(&mut self) -> Outcome {
         if self.is_migrating() {
-            self.settle()?;
+            self.site.settle()?;
         }
         let (node, site) = (self.any_node(), &mut self.site);
         let base = if site.seals.enabled.is_empty() {
@@ -317,9 +312,6 @@ impl Operator {
     }
 
     fn restore(&mut self) -> Outcome {
-        if self.snapshots.is_empty() {
-            return self.snapshot();
-        }
         let which = self.random.random_range(0..self.snapshots.len());
         let action = ["snapshot", "snapshot-force"][self.random.random_range(0..2)];
         println!("    restoring snapshot {which}");
@@ -361,7 +353,7 @@ impl Operator {
 
     fn replace(&mut self, node: usize) -> Outcome {
         if self.is_migrating() {
-            self.settle()?;
+            self.site.settle()?;
         }
         println!("    node {node}");
         self.site.stop(node, self.random.random());
@@ -371,7 +363,7 @@ impl Operator {
     }
 
     fn recover(&mut self) -> Outcome {
-        self.settle()?;
+        self.site.settle()?;
         let mut others = self.any_order().into_iter();
         let survivor = others.find(|node| *node != self.bad_disk).unwrap();
         println!("    node {survivor} survives");

@@ -52,6 +52,16 @@ impl Seals {
         }
     }
 
+    /// Drops the `previous_key` or the disabled stanza that names this key.
+    pub(super) fn forget(&mut self, kind: &str, name: &str) {
+        self.previous_key
+            .take_if(|number| static_id(*number) == name);
+        self.disabled.take_if(|disabled| match disabled {
+            Kind::Pkcs11 => kind == "pkcs11" && name == self.key_label,
+            Kind::Static => kind == "static" && name == static_id(self.current_key),
+        });
+    }
+
     pub(super) fn apply(&self, config: &mut NodeConfig) {
         config.key_label.clone_from(&self.key_label);
         let mut stanzas = Vec::new();

@@ -26,12 +26,14 @@ pub(super) struct Site {
     pub(super) seals: Seals,
     /// Every set of recovery shares or unseal keys so far; the last one should be valid.
     pub(super) shares: Vec<Vec<String>>,
-    /// Labels of the keys in the HSM.
-    hsm_keys: BTreeSet<String>,
+    /// Labels of the HSM keys and IDs of the static keys that are not destroyed.
+    existing_keys: BTreeSet<String>,
     generated_keys: u8,
     /// Counts changes of seals and keys. While it stays the same, a snapshot stays restorable.
     pub(super) epoch: u32,
     pub(super) destroyed: u32,
+    /// A key that was declared safe to destroy while the operator was rolling it out or using it.
+    pub(super) wrongly_released: Option<String>,
     /// A node whose log was damaged. It may refuse to start, and is then replaced.
     pub(super) damaged_log: Option<usize>,
 }
@@ -55,10 +57,11 @@ impl Site {
             shares: vec![cluster.recovery_keys().to_vec()],
             cluster,
             seals: Seals::default(),
-            hsm_keys: BTreeSet::from([KEY_LABEL.to_owned()]),
+            existing_keys: BTreeSet::from([KEY_LABEL.to_owned()]),
             generated_keys: 0,
             epoch: 0,
             destroyed: 0,
+            wrongly_released: None,
             damaged_log: None,
         }
     }
@@ -194,12 +197,15 @@ impl Site {
         self.generated_keys += 1;
         let number = self.generated_keys;
         match kind {
-            Kind::Static => self.seals.current_key = number,
+            Kind::Static => {
+                self.existing_keys.insert(static_id(number));
+                self.seals.current_key = number;
+            }
             Kind::Pkcs11 => {
                 let label = format!("hsm-{number}");
                 let golden = self.cluster.golden();
                 golden.make_key(&label, &format!("{number:02x}"));
-                self.hsm_keys.insert(label.clone());
+                self.existing_keys.insert(label.clone());
                 self.seals.key_label = label;
             }
         }
@@ -215,45 +221,61 @@ impl Site {
             label: text(key, "label"),
             is_active: key["state"] == "active",
             may_destroy: key["may_destroy"] == true,
+            is_only_configured: key["reasons"].as_array().is_some_and(|reasons| {
+                reasons
+                    .iter()
+                    .all(|reason| reason["code"] == "still_configured")
+            }),
             reasons: key["reasons"].to_string(),
         };
         Ok(keys.map(key).collect())
     }
 
-    /// Destroys every key that `node` says may be destroyed: in the HSMs of the running nodes too, and in their configuration.
+    /// Destroys every key that `node` says may be destroyed, also in the HSMs of running nodes. A key that only a `previous_key` or a
+    /// disabled stanza holds back is dropped from [`Site::seals`], for [`Site::roll_out_removals`].
     pub(super) fn destroy_keys(&mut self, node: usize) {
-        let keys = self.keys(node).unwrap_or_default();
-        for key in keys.iter().filter(|key| key.may_destroy) {
-            let is_previous = |number| static_id(number) == key.label;
-            if key.kind == "pkcs11" && self.hsm_keys.remove(&key.label) {
-                self.cluster.golden().remove_key(&key.label);
-                for node in NODES {
-                    self.cluster
-                        .token(node)
-                        .retain_keys_of(self.cluster.golden());
+        for key in self.keys(node).unwrap_or_default() {
+            if self.seals.uses(&key.kind, &key.label) {
+                if key.may_destroy && key.kind != "shamir" {
+                    self.wrongly_released = Some(key.label);
                 }
-                if key.label == self.seals.key_label {
-                    self.seals.disabled.take_if(|kind| *kind == Kind::Pkcs11);
+            } else if key.may_destroy || key.is_only_configured {
+                self.seals.forget(&key.kind, &key.label);
+                if key.may_destroy && self.existing_keys.remove(&key.label) {
+                    self.destroy(&key);
                 }
-            } else if key.kind != "static" {
-                continue;
-            } else if self.seals.previous_key.is_some_and(is_previous) {
-                self.seals.previous_key = None;
-            } else if is_previous(self.seals.current_key)
-                && self.seals.disabled == Some(Kind::Static)
-            {
-                self.seals.disabled = None;
-            } else {
-                continue;
             }
-            println!("    destroyed {} key {}", key.kind, key.label);
-            self.epoch += 1;
-            self.destroyed += 1;
         }
+    }
+
+    /// A static key needs no more than to be left out of every later configuration.
+    fn destroy(&mut self, key: &Key) {
+        if key.kind == "pkcs11" {
+            let golden = self.cluster.golden();
+            golden.remove_key(&key.label);
+            // HSMs do not change at once: every second key stays in the leader's until that node restarts.
+            let late = self.cluster.find_leader();
+            let late = late.filter(|_| self.destroyed.is_multiple_of(2));
+            for node in NODES.into_iter().filter(|node| Some(*node) != late) {
+                self.cluster.token(node).retain_keys_of(golden);
+            }
+        }
+        println!("    destroyed {} key {}", key.kind, key.label);
+        self.epoch += 1;
+        self.destroyed += 1;
     }
 
     /// Waits until the configured seals protect everything and every other key is destroyed.
     pub(super) fn settle(&mut self) -> Outcome {
+        self.wait_for_retired_keys(|key| key.may_destroy || key.is_only_configured)?;
+        (self.seals.disabled, self.seals.previous_key) = (None, None);
+        self.roll_out_removals()?;
+        self.wait_for_retired_keys(|key| key.may_destroy)?;
+        self.destroy_keys(1);
+        Ok(())
+    }
+
+    fn wait_for_retired_keys(&mut self, is_done: fn(&Key) -> bool) -> Outcome {
         self.wait("the key change to finish", |site| {
             if site.seals.enabled.is_empty() {
                 // After a rekey, a new seal key waits for the unseal keys on every node.
@@ -266,22 +288,20 @@ impl Site {
             if rewrap["data"]["fully_wrapped"] != true {
                 return Err(rewrap["data"].to_string());
             }
-            let is_retired = |key: &Key| {
-                matches!(&*key.kind, "pkcs11" | "static") && !site.seals.uses(&key.kind, &key.label)
-            };
+            let is_retired =
+                |key: &Key| key.kind != "shamir" && !site.seals.uses(&key.kind, &key.label);
             let mut keys = site.keys(1)?.into_iter();
-            match keys.find(|key| is_retired(key) && !key.may_destroy) {
+            match keys.find(|key| is_retired(key) && !is_done(key)) {
                 Some(key) => Err(format!("{} is still needed: {}", key.label, key.reasons)),
                 None => Ok(()),
             }
-        })?;
-        self.destroy_keys(1);
-        (self.seals.disabled, self.seals.previous_key) = (None, None);
-        Ok(())
+        })
     }
 
     /// Has the running nodes forget the static keys and disabled seals that were dropped from their configuration.
     pub(super) fn roll_out_removals(&mut self) -> Outcome {
+        // No node is still reading its configuration.
+        self.wait_healthy()?;
         for node in NODES {
             let file = self.cluster.config_file(node);
             let read = || std::fs::read_to_string(&file).expect("a node's configuration");
@@ -289,7 +309,6 @@ impl Site {
             self.cluster.configure(node, |config| seals.apply(config));
             if read() != before {
                 self.epoch += 1;
-                self.wait_healthy()?;
                 if !self.cluster.reload(node).contains("done") {
                     self.restart(node, false)?;
                 }
@@ -305,6 +324,8 @@ pub(super) struct Key {
     pub(super) label: String,
     pub(super) is_active: bool,
     may_destroy: bool,
+    /// Nothing needs it but a `previous_key` or a disabled stanza.
+    is_only_configured: bool,
     reasons: String,
 }
 
