@@ -31,8 +31,6 @@ pub struct PhysicalKey {
     pub may_destroy: bool,
     /// Why not.
     pub reasons: Vec<Reason>,
-    /// Nodes that name the key as `previous_key` or in a disabled seal. Remove it there before you destroy it.
-    pub configured_on: Vec<String>,
 }
 
 /// What a key is used for.
@@ -85,8 +83,10 @@ pub enum ReasonCode {
     Values,
     /// The values that need the key have not been counted.
     ValuesUnknown,
-    /// A node's configuration names the key.
+    /// An enabled seal of a node names the key as its current one.
     NodeConfiguration,
+    /// A node names the key as `previous_key` or in a disabled seal, and may fail to start without it.
+    StillConfigured,
     /// A node has not stored the current keys on its disk.
     NodeBehind,
     /// A node could not unseal with the current keys.
@@ -125,7 +125,6 @@ pub(crate) fn unchecked(keys: ClusterKeys, counts: &ValueCounts) -> Vec<Physical
             code: ReasonCode::NodeUnsupported,
             message: "this node cannot check what needs the key".to_owned(),
         }],
-        configured_on: Vec::new(),
     });
     each.collect()
 }

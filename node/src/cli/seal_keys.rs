@@ -147,12 +147,5 @@ fn explain(key: &Value) -> String {
     let (label, seal) = (field(key, "label"), field(key, "seal"));
     let mut lines = vec![format!("The key \"{label}\" (seal {seal}{id}) {verdict}")];
     lines.extend(list(key, "reasons").map(|reason| format!("  - {}", field(reason, "message"))));
-    let nodes: Vec<_> = list(key, "configured_on").map(plain).collect();
-    if may_destroy(key) && !nodes.is_empty() {
-        let nodes = nodes.join(", ");
-        lines.push(format!(
-            "First remove it from the configuration of {nodes}."
-        ));
-    }
     lines.join("\n") + "\n"
 }

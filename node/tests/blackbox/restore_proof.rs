@@ -200,6 +200,7 @@ fn every_member_proves_the_hsm_keys_that_the_rows_need() {
 
     // The key is imported again while the nodes run.
     (1..=3).for_each(|node| cluster.token(node).import_missing(cluster.golden()));
+    an_unreachable_member_needs_force(&mut cluster);
     let _ = post(&cluster, &cluster.client(1), "-force", "during").expect(204);
     assert_filled(&cluster, "old");
     restart_all(&mut cluster);
@@ -208,6 +209,19 @@ fn every_member_proves_the_hsm_keys_that_the_rows_need() {
 
     an_empty_node_refuses(&mut cluster, &lacks(1));
     cluster.assert_no_panics();
+}
+
+fn an_unreachable_member_needs_force(cluster: &mut Cluster) {
+    let (client, frozen) = (cluster.client(cluster.leader()), cluster.follower());
+    cluster.freeze(frozen);
+    let why = post(cluster, &client, "", "during").expect(503).text();
+    let expected = format!("node-{frozen} does not respond");
+    assert!(why.contains(&expected), "{why}");
+    let _ = post(cluster, &client, "-verify?force=true", "during").expect(200);
+    cluster.resume(frozen);
+    wait_for("the proof of every member", TIMEOUT, || {
+        (post(cluster, &client, "-verify", "during").status == 200).then_some(())
+    });
 }
 
 fn an_empty_node_refuses(cluster: &mut Cluster, expected: &str) {
@@ -228,7 +242,7 @@ fn an_empty_node_refuses(cluster: &mut Cluster, expected: &str) {
 }
 
 #[test]
-fn an_unreachable_member_takes_force_and_a_ca_rotation_meanwhile_is_kept() {
+fn the_active_key_needs_no_proof_of_an_unreachable_member_and_a_ca_rotation_is_kept() {
     let mut cluster = Cluster::initialized(3, BINARY);
     cluster.mount_kv("kv", true);
     fill(&cluster, "old");
@@ -244,12 +258,7 @@ fn an_unreachable_member_takes_force_and_a_ca_rotation_meanwhile_is_kept() {
     );
 
     cluster.freeze(frozen);
-    let why = post(&cluster, &client, "", "old").expect(503).text();
-    assert!(
-        why.contains(&format!("node-{frozen} does not respond")),
-        "{why}"
-    );
-    let report = post(&cluster, &client, "-verify?force=true", "old");
+    let report = post(&cluster, &client, "-verify", "old");
     let nodes = report.expect(200).json()["data"]["nodes"].take();
     let expected = json!({"node_id": format!("node-{frozen}"), "status": "unreachable"});
     assert!(nodes.as_array().unwrap().contains(&expected), "{nodes}");
@@ -257,7 +266,7 @@ fn an_unreachable_member_takes_force_and_a_ca_rotation_meanwhile_is_kept() {
 
     // The leader has copied the CA, and waits for the frozen node, when the rotation begins.
     std::thread::scope(|scope| {
-        scope.spawn(|| post(&cluster, &client, "-force", "old").expect(204));
+        scope.spawn(|| post(&cluster, &client, "", "old").expect(204));
         wait_for("the CA rotation to begin", TIMEOUT, || {
             let log = cluster.log_text(leader);
             let is_asking = log

@@ -266,8 +266,14 @@ fn a_static_key_changes_when_every_member_has_the_new_one() {
     reload(&mut cluster, follower, &[("k2", "c3"), old]);
     wait_waiting(&cluster, leader, "is not the cluster's of that name");
     reload(&mut cluster, follower, &[new, old]);
-    let retired = wait_key(&cluster, leader, "k1", "decrypt-only", &[]);
-    assert_eq!(retired["configured_on"].as_array().unwrap().len(), 2);
+    let retired = wait_key(
+        &cluster,
+        leader,
+        "k1",
+        "decrypt-only",
+        &["still_configured"],
+    );
+    assert_eq!(retired["reasons"].as_array().unwrap().len(), 2);
     for node in 1..=2 {
         cluster.kill9(node);
         cluster.configure(node, |config| config.seal = Some(static_seal(&[new])));
@@ -279,6 +285,7 @@ fn a_static_key_changes_when_every_member_has_the_new_one() {
         Some("b")
     );
     wait_fully_wrapped(&cluster, 1);
+    wait_key(&cluster, leader, "k1", "decrypt-only", &[]);
     cluster.assert_no_panics();
 }
 

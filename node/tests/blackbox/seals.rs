@@ -105,7 +105,13 @@ fn a_cluster_changes_its_seal() {
     write(&cluster.client(1), "kv/static", "3");
     // What the HSM has wrapped is wrapped anew before the HSM can go.
     wait_fully_wrapped(&cluster, 3);
-    wait_key(&cluster, 1, KEY_LABEL, "decrypt-only", &[]);
+    wait_key(
+        &cluster,
+        1,
+        KEY_LABEL,
+        "decrypt-only",
+        &["still_configured"],
+    );
     wait_key(&cluster, 1, "unseal-key", "decrypt-only", &["recovery_key"]);
     restart_with(&mut cluster, |_| Some(new.clone()));
     cluster.wait_unsealed(1);

@@ -293,7 +293,7 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
         status["raft_applied_index"].as_u64().unwrap()
     };
     let before = applied(leader);
-    let restoring = restore_beside(&cluster, follower, &["restore", text(&file)]);
+    let restoring = restore_beside(&cluster, follower, &file);
     wait_for("the restore to begin", PATIENCE, || {
         cluster
             .log_text(leader)
@@ -337,7 +337,7 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
     cluster.assert_no_panics();
 }
 
-/// Five nodes: one is sent a snapshot while a forced restore goes on, one misses the proof and has no HSM when its keys change. Both
+/// Five nodes: one is sent a snapshot while the restore goes on, one misses the proof and has no HSM when its keys change. Both
 /// come right by themselves, and nobody gives anything that is neither the restored data nor newer.
 #[test]
 fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
@@ -401,7 +401,7 @@ fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     assert!(refused.contains(&lacks), "{refused}");
 
     cluster.freeze(without_hsm);
-    let restoring = restore_beside(&cluster, asked, &forced);
+    let restoring = restore_beside(&cluster, asked, &file);
     cluster.start_node(behind);
     let outcome = restoring.join().unwrap();
     cluster.resume(without_hsm);
@@ -436,11 +436,11 @@ fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     cluster.assert_no_panics();
 }
 
-/// `operator raft snapshot` with `arguments`, on a thread of its own.
-fn restore_beside(cluster: &Cluster, node: usize, arguments: &[&str]) -> JoinHandle<cli::Output> {
+/// `operator raft snapshot restore FILE` on a thread of its own.
+fn restore_beside(cluster: &Cluster, node: usize, file: &Path) -> JoinHandle<cli::Output> {
     let mut command = cli::clean(cluster.binary());
     command
-        .args(words(arguments))
+        .args(words(&["restore", text(file)]))
         .env("STRONGROOM_ADDR", cluster.url(node))
         .env("STRONGROOM_TOKEN", cluster.root_token().unwrap())
         .env("STRONGROOM_CACERT", &cluster.tls().ca_file);

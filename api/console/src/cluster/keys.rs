@@ -178,11 +178,9 @@ fn seal_keys(keys: &Said, seals: &Said) -> Markup {
 
 /// Whether a key may be destroyed, and why not.
 fn verdict(key: &Value) -> Markup {
-    let configured_on = texts(at(key, "configured_on"));
     html! {
         @if at(key, "may_destroy") == true {
             div { b.sound { "May be destroyed" } }
-            @if !configured_on.is_empty() { div.soft { "First remove it from the configuration of " (configured_on.join(", ")) "." } }
         } @else if at(key, "state") != "active" {
             div { b.look { "Must be kept" } }
             @for reason in rows(at(key, "reasons")) { div.soft { (page::words(text_at(reason, "message"))) } }

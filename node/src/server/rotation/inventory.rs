@@ -113,7 +113,6 @@ struct Entry {
     version: Option<u32>,
     values: Option<u64>,
     reasons: Vec<Reason>,
-    configured_on: Vec<String>,
 }
 
 struct Inventory {
@@ -162,7 +161,6 @@ impl Inventory {
             version: None,
             values: Some(0),
             reasons: Vec::new(),
-            configured_on: Vec::new(),
         };
         change(&mut entry);
         self.entries.push(entry);
@@ -343,7 +341,9 @@ impl Inventory {
             return;
         }
         for previous in stanza.secondary.iter().filter(|name| !name.is_hmac) {
-            self.with(previous, |entry| entry.note_configured(node));
+            self.with(previous, |entry| {
+                entry.keep_configured(node, "`previous_key`")
+            });
         }
         let active = config
             .active_parts()
@@ -365,7 +365,7 @@ impl Inventory {
         }
         for entry in self.entries.iter_mut().filter(|entry| is_named(entry)) {
             if stanza.disabled {
-                entry.note_configured(node);
+                entry.keep_configured(node, &format!("the disabled seal `{}`", key.seal));
             } else {
                 let why = format!(
                     "the seal `{}` in the configuration of {node} names it",
@@ -391,10 +391,11 @@ impl Entry {
         }
     }
 
-    fn note_configured(&mut self, node: &str) {
-        if !self.configured_on.iter().any(|known| known == node) {
-            self.configured_on.push(node.to_owned());
-        }
+    fn keep_configured(&mut self, node: &str, setting: &str) {
+        let why = format!(
+            "{setting} of {node} names it; when nothing else needs the key, remove that, and reload or restart the node"
+        );
+        self.keep(ReasonCode::StillConfigured, why);
     }
 
     fn decide(mut self, general: &[Reason]) -> PhysicalKey {
@@ -428,7 +429,6 @@ impl Entry {
             values: self.values,
             may_destroy: reasons.is_empty(),
             reasons,
-            configured_on: self.configured_on,
         }
     }
 }

@@ -3,8 +3,9 @@
 //! | A member | Without force | With force |
 //! |---|---|---|
 //! | cannot open a key | refused | refused |
-//! | does not respond | refused | allowed, if a majority of the voters has responded |
-//! | runs version 0.1.0 | allowed if the snapshot needs only the active key | allowed |
+//! | does not respond, or runs version 0.1.0 | allowed if the snapshot needs only the active key | allowed |
+//!
+//! A majority of the voters must respond in any case.
 
 use std::time::{Duration, Instant};
 
@@ -123,10 +124,12 @@ pub(crate) fn decide(
     let unreachable = || members.iter().filter(is_unreachable);
     let voters = members.iter().filter(|one| one.voter).count();
     let has_majority = 2 * unreachable().filter(|one| one.voter).count() < voters;
-    if unreachable().next().is_some() && !(allowance.force && has_majority) {
+    let may_skip = allowance.force || allowance.needs_only_active_key;
+    if unreachable().next().is_some() && !(may_skip && has_majority) {
         let gaps: Vec<_> = unreachable().filter_map(MemberProof::gap).collect();
         let remedy = if has_majority {
-            "start or remove such a node, or use -force to restore without its proof"
+            "the snapshot needs other keys than the cluster's active one (`snapshot inspect` lists them): start or remove such a node, \
+             or use -force to restore without its proof"
         } else {
             "a majority of the voters must respond"
         };
@@ -136,7 +139,7 @@ pub(crate) fn decide(
         )));
     }
     let gaps: Vec<_> = members.iter().filter_map(MemberProof::gap).collect();
-    if !(gaps.is_empty() || allowance.force || allowance.needs_only_active_key) {
+    if !(gaps.is_empty() || may_skip) {
         return Err(bad(format!(
             "the snapshot needs other keys than the cluster's active one, so nothing was changed: {}; upgrade such a node, or make \
              sure that it has the keys that `snapshot inspect` lists and use -force",
@@ -198,8 +201,9 @@ mod tests {
             ("vvm", true, true, Err(400)),
             ("vvo", true, true, Err(503)),
             ("vom", false, false, Err(400)),
-            ("vvu", false, true, Err(503)),
-            ("vvvl", false, true, Err(503)),
+            ("vvu", false, true, Ok(1)),
+            ("vvu", false, false, Err(503)),
+            ("vvvl", false, false, Err(503)),
             ("vvu", true, false, Ok(1)),
             ("vll", true, false, Ok(2)),
             ("vvuu", true, true, Err(503)),
