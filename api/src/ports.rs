@@ -1121,14 +1121,21 @@ pub trait Node: Send + Sync + 'static {
     async fn snapshot(&self) -> Result<Stream, SnapshotError>;
     /// Replaces all data by those of a snapshot file. Only the leader can.
     async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError>;
-    /// Runs the checks of [`Node::restore`], or of [`Node::create_cluster`] on an empty node, and changes nothing.
-    async fn verify_snapshot(
+    /// [`Node::restore`] or [`Node::create_cluster`] with more options, and with the result of their checks.
+    async fn restore_with(
         &self,
-        _file: Stream,
-        _force: bool,
+        file: Stream,
+        options: crate::restore::RestoreOptions,
     ) -> Result<crate::restore::SnapshotReport, SnapshotError> {
-        let why = "this node cannot verify snapshots";
-        Err(SnapshotError::Unavailable(why.to_owned()))
+        if options.verify_only {
+            let why = "this node cannot verify snapshots";
+            return Err(SnapshotError::Unavailable(why.to_owned()));
+        } else if options.creates_cluster {
+            self.create_cluster(file, options.force).await?;
+        } else {
+            self.restore(file, options.force).await?;
+        }
+        Ok(crate::restore::SnapshotReport::default())
     }
     /// Whether this node belongs to no cluster yet, so that one can be made of a snapshot here.
     fn is_empty(&self) -> bool {

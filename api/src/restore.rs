@@ -1,6 +1,22 @@
-//! The response of `sys/storage/raft/snapshot-verify`.
+//! The options of a restore, and the result of its checks.
 
 use serde::Serialize;
+
+/// Response header with one warning of a restore, whose 204 has no body.
+pub const WARNING_HEADER: &str = "x-strongroom-warning";
+
+/// How a snapshot is restored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RestoreOptions {
+    /// Creates a cluster on a node that is in none. The request was not authenticated, so any other node must refuse it.
+    pub creates_cluster: bool,
+    /// Accepts checksums that the cluster has not sealed, and members that cannot be asked.
+    pub force: bool,
+    /// Runs the checks and changes nothing.
+    pub verify_only: bool,
+    /// Accepts values whose seal key is missing. Only with `creates_cluster`.
+    pub allow_data_loss: bool,
+}
 
 /// What the checks of a restore have found, if they allow it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]

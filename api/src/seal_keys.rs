@@ -99,7 +99,7 @@ pub enum ReasonCode {
     Snapshot,
     /// What a scheduled snapshot needs is unknown.
     SnapshotUnknown,
-    /// A snapshot is being restored or verified.
+    /// A snapshot is being restored.
     RestoreInProgress,
     /// Keys or members changed during the check.
     ClusterChanged,

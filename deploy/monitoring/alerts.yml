@@ -162,3 +162,12 @@ groups:
         annotations:
           summary: "The nodes' states differ, and no majority agrees on one"
           description: "Nothing is repaired automatically. Run `strongroom operator raft verify` and see docs/integrity.md."
+      - alert: StrongroomStorageNotVerified
+        # For the default `scrub_interval` of one day.
+        expr: >-
+          (time() - strongroom_storage_last_scrub_timestamp_seconds > 3 * 86400 or time() - strongroom_storage_last_comparison_timestamp_seconds > 3 * 86400)
+          and time() - process_start_time_seconds > 3 * 86400
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} has not completed a scrub or a digest comparison for three days"
+          description: "Damage would go unnoticed. `strongroom operator raft verify` shows the cause."

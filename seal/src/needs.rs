@@ -168,8 +168,11 @@ impl Needs {
     /// Values that no seal key of `config` opens; the break-glass key may.
     #[must_use]
     pub fn without_key(&self, config: &SealConfig) -> u64 {
-        let groups = self.0.iter();
-        let orphans = groups.filter(|(wrapping, _)| wrapping.keys(config).is_empty());
-        orphans.map(|(_, count)| count).sum()
+        self.count(|wrapping| wrapping.keys(config).is_empty())
+    }
+
+    pub(crate) fn count(&self, matches: impl Fn(Wrapping) -> bool) -> u64 {
+        let groups = self.0.iter().filter(|(wrapping, _)| matches(**wrapping));
+        groups.map(|(_, count)| count).sum()
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - A body is never in memory as a whole, in either direction.
-//! - A snapshot is what this node holds after a linearizable barrier, or at once if a stale one is requested; it is given by any node.
+//! - A snapshot is what this node holds after a linearizable barrier, which may fail if a stale one is requested; any node gives it.
 //! - Of a restore nothing is taken without a valid token, but on a node that belongs to no cluster.
 //! - A restore is carried out by the leader; its body is sent there once, so it is not tried again.
 
@@ -27,6 +27,7 @@ use crate::{
     dispatch,
     ports::{Role, Stream},
     request_id::RequestId,
+    restore::{RestoreOptions, WARNING_HEADER},
     sys,
     token::Remembered,
 };
@@ -41,6 +42,8 @@ pub(super) const LONGEST: Duration = Duration::from_secs(24 * 3600);
 /// the answer.
 const DRAIN_BYTES: usize = 32 << 20;
 const DRAIN_TIME: Duration = Duration::from_secs(3);
+/// How long a request for a stale snapshot waits for a leader.
+const STALE_AFTER: Duration = Duration::from_secs(2);
 
 /// A decoded request.
 pub(super) struct Asked<'a> {
@@ -83,10 +86,9 @@ impl Server {
         match (asked.path.as_str(), asked.operation) {
             (SAVE, Operation::Read) => self.save(&asked, &head, until).await,
             (SAVE | FORCE | VERIFY, Operation::Write) => {
-                let force = asked.path == FORCE || (asked.path == VERIFY && is_forced(&head)?);
                 let mut body = Watched { body: Some(body) };
                 let hear_out = must_be_heard_out(&head);
-                let outcome = self.restore(&asked, force, head, &mut body, until).await;
+                let outcome = self.restore(&asked, head, &mut body, until).await;
                 if outcome.is_err() && hear_out {
                     self.hear_out(asked.client, body.take()).await;
                 }
@@ -106,6 +108,13 @@ impl Server {
         let admitted = self.admit(asked.asks(head), until).await?;
         let core = admitted.core.ok_or(ApiError::Sealed)?;
         let wanted = super::request::wanted(&head.headers)?;
+        if wanted.stale {
+            // A client may send that header with every request. Its backups are stale only without a quorum.
+            let deadline = until.min(Instant::now() + STALE_AFTER);
+            if let Err(error) = core.storage().linearize(deadline).await {
+                tracing::warn!(%error, "a stale snapshot is requested, and may lack recent writes");
+            }
+        }
         let fresh = super::read(&core, &wanted, until).await?;
         self.may(asked, &core, admitted.caller.as_ref()).await?;
         let stream = self.node.snapshot().await?;
@@ -124,29 +133,48 @@ impl Server {
         dispatch::authorise(core, token, known, what, address, now_ms).await
     }
 
-    async fn verify_snapshot(&self, file: Stream, force: bool) -> Result<Answer, ApiError> {
-        let report = self.node.verify_snapshot(file, force).await?;
-        let mut answer = strongroom_kit::Answer::of(&report)?;
-        answer.warnings = report.warnings;
-        Answer::of(&answer, &RequestId::random().to_string())
+    async fn restore_here(
+        &self,
+        file: Stream,
+        options: RestoreOptions,
+    ) -> Result<Answer, ApiError> {
+        let report = self.node.restore_with(file, options).await?;
+        if options.verify_only {
+            let mut answer = strongroom_kit::Answer::of(&report)?;
+            answer.warnings = report.warnings;
+            return Answer::of(&answer, &RequestId::random().to_string());
+        }
+        let mut answer = Answer::empty(http::StatusCode::NO_CONTENT);
+        for warning in report.warnings {
+            tracing::warn!("a snapshot was restored: {warning}");
+            if let Ok(value) = warning.replace(char::is_control, " ").try_into() {
+                answer.headers.append(WARNING_HEADER, value);
+            }
+        }
+        Ok(answer)
     }
 
     async fn restore(
         &self,
         asked: &Asked<'_>,
-        force: bool,
         mut head: Parts,
         body: &mut Watched,
         until: Instant,
     ) -> Result<Answer, ApiError> {
-        let verifies_only = asked.path == VERIFY;
-        if self.node.is_empty() {
-            if verifies_only {
-                return self.verify_snapshot(body.take(), force).await;
-            }
+        let verify_only = asked.path == VERIFY;
+        let options = RestoreOptions {
+            creates_cluster: self.node.is_empty(),
+            force: asked.path == FORCE || (verify_only && flag(&head, "force")?),
+            verify_only,
+            allow_data_loss: flag(&head, "allow_data_loss")?,
+        };
+        if options.creates_cluster {
             // There is nothing to protect yet, and nobody who could have a token.
-            self.node.create_cluster(body.take(), force).await?;
-            return Ok(Answer::empty(http::StatusCode::NO_CONTENT));
+            return self.restore_here(body.take(), options).await;
+        }
+        if options.allow_data_loss {
+            let why = "allow_data_loss is accepted only by a node that is not initialized";
+            return Err(ApiError::BadRequest(why.to_owned()));
         }
         let admitted = self.admit(asked.asks(&head), until).await?;
         let core = admitted.core.ok_or(ApiError::Sealed)?;
@@ -156,11 +184,7 @@ impl Server {
                     // It may lead no more without knowing: then it knows neither the newest tokens nor who was revoked.
                     core.storage().linearize(until).await?;
                     self.may(asked, &core, admitted.caller.as_ref()).await?;
-                    if verifies_only {
-                        return self.verify_snapshot(body.take(), force).await;
-                    }
-                    self.node.restore(body.take(), force).await?;
-                    return Ok(Answer::empty(http::StatusCode::NO_CONTENT));
+                    return self.restore_here(body.take(), options).await;
                 }
                 Role::Follower { .. } | Role::NoLeader if self.from_follower => {
                     return Err(ApiError::NotLeader);
@@ -182,14 +206,14 @@ impl Server {
     }
 }
 
-/// The `force` parameter in the query.
-fn is_forced(head: &Parts) -> Result<bool, ApiError> {
+/// A boolean parameter in the query.
+fn flag(head: &Parts, wanted: &str) -> Result<bool, ApiError> {
     let query = request::query(&head.uri);
-    let Some((_, value)) = query.iter().find(|(name, _)| name == "force") else {
+    let Some((_, value)) = query.iter().find(|(name, _)| name == wanted) else {
         return Ok(false);
     };
     request::boolean(value)
-        .ok_or_else(|| ApiError::BadRequest("force must be true or false".to_owned()))
+        .ok_or_else(|| ApiError::BadRequest(format!("{wanted} must be true or false")))
 }
 
 /// The body of a restore, until somebody takes it.

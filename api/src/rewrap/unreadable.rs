@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Progress;
 use crate::{
-    ports::{BarrierError, StoreError},
+    ports::{BarrierError, Expect, StoreError},
     request_id::RequestId,
     storage::{Batch, Layer, Storage, StorageError},
 };
@@ -99,11 +99,25 @@ impl Unreadable {
         Ok(())
     }
 
+    /// The batch that deletes the value; `None`: it may be readable by now.
+    pub(crate) async fn discard(&self, storage: &Storage) -> Result<Option<Batch>, StorageError> {
+        if self.has_changed(storage).await? {
+            return Ok(None);
+        }
+        let (mut batch, key) = (Batch::default(), self.stored_key()?);
+        batch.check_stored(key.clone(), Expect::ModIndex(self.mod_index));
+        batch.delete_stored(key);
+        Ok(Some(batch))
+    }
+
+    fn stored_key(&self) -> Result<Vec<u8>, StorageError> {
+        let key = BASE64.decode(&self.key);
+        key.map_err(|_| StorageError::Malformed("rewrap"))
+    }
+
     /// Whether the value was deleted or overwritten since, or its key is back.
     async fn has_changed(&self, storage: &Storage) -> Result<bool, StorageError> {
-        let key = BASE64.decode(&self.key);
-        let key = key.map_err(|_| StorageError::Malformed("rewrap"))?;
-        let header = storage.header(&key).await?;
+        let header = storage.header(&self.stored_key()?).await?;
         Ok(header.is_none_or(|header| {
             header.mod_index != self.mod_index || (self.lacks_key && !header.lacks_key)
         }))

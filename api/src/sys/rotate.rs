@@ -148,6 +148,8 @@ struct Entries {
 /// A value that could not be re-encrypted.
 #[derive(Serialize, JsonSchema)]
 struct UnreadableValue {
+    /// Identifies it to `sys/sealwrap/discard`.
+    id: String,
     /// Path of the mount that it belongs to; `null`: none.
     mount: Option<String>,
     /// Its storage path, within the mount if there is one. Base64 of the stored key if the name is damaged too.
@@ -216,7 +218,7 @@ async fn unreadable_values(
     }
     let table = sys.mounts().await?;
     let each = named.into_iter().map(|value| {
-        let stored = value.path.unwrap_or(value.key);
+        let stored = value.path.unwrap_or_else(|| value.key.clone());
         // The system backend and the token store share a folder, whose paths are not those of their API.
         let mut mounts = table
             .mounts
@@ -228,6 +230,7 @@ async fn unreadable_values(
         });
         let (mount, path) = within.unwrap_or((None, stored));
         UnreadableValue {
+            id: value.key,
             mount,
             path,
             seal_key_version: value.seal_key,

@@ -1,8 +1,8 @@
-//! `sys/sealwrap/keys`: which seal keys may be destroyed.
+//! `sys/sealwrap/keys`: which seal keys may be destroyed. `sys/sealwrap/discard`: deletes a value whose key was destroyed too early.
 
 use schemars::JsonSchema;
-use serde::Serialize;
-use strongroom_kit::{Data, Endpoint, Failure, read};
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Data, Endpoint, Failure, Where, read, write};
 
 use super::{At, Sys};
 use crate::{rewrap, seal_keys::PhysicalKey};
@@ -14,6 +14,7 @@ const MANUAL_SNAPSHOTS: &str = "The server does not know about snapshots that we
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         read("sealwrap/keys", list, "Lists the physical seal keys, and whether each may be destroyed").sudo(),
+        write("sealwrap/discard", discard, "Permanently deletes one stored value that the last rewrap could not read").runs(Where::Leader).sudo(),
     ]
 }
 
@@ -30,6 +31,27 @@ async fn list(cx: At<'_>, (): ()) -> Result<Data<KeysResponse>, Failure> {
         keys: physical_keys(cx.engine).await?,
         note: MANUAL_SNAPSHOTS,
     }))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct DiscardRequest {
+    /// The `id` of an entry of `unreadable` in `sys/sealwrap/rewrap`.
+    id: String,
+}
+
+async fn discard(cx: At<'_>, request: DiscardRequest) -> Result<(), Failure> {
+    let storage = cx.engine.core()?.storage();
+    let progress = rewrap::status(storage).await?.progress.unwrap_or_default();
+    let named = rewrap::unreadable::named(storage, &progress).await?;
+    let batch = match named.iter().find(|value| value.key == request.id) {
+        Some(value) => value.discard(storage).await?,
+        None => None,
+    };
+    let unknown =
+        "no unreadable value has this id; read sys/sealwrap/rewrap again when it is not running";
+    cx.engine
+        .commits(batch.ok_or_else(|| Failure::bad(unknown))?);
+    Ok(())
 }
 
 /// Counts values first and asks the members afterwards: a snapshot that starts in between then needs no more than the values do.

@@ -339,13 +339,12 @@ impl Api {
         succeeded(Method::GET, url.clone(), response)
     }
 
-    /// `POST`s a file of any length.
-    pub(crate) fn upload(&mut self, path: &str, file: &Path) -> Result<(), ApiError> {
-        self.upload_to(&encode(path), file).map(drop)
-    }
-
-    /// `POST`s a file to `target`, an encoded path with its query, and returns the body of the response.
-    pub(crate) fn upload_to(&mut self, target: &str, file: &Path) -> Result<Bytes, ApiError> {
+    /// `POST`s a file to `target`, an encoded path with its query, and returns the response.
+    pub(crate) fn upload(
+        &mut self,
+        target: &str,
+        file: &Path,
+    ) -> Result<http::Response<Bytes>, ApiError> {
         let url = format!("{}/v1/{target}", self.address);
         if self.only_show {
             let shown = self.curl(&Method::POST, &url, None);
@@ -360,8 +359,7 @@ impl Api {
         let headers = self.request_headers(&Method::POST).map_err(failed)?;
         let sending = Box::pin(self.client.upload(&url, &headers, file));
         let response = self.runtime.block_on(sending).map_err(failed)?;
-        let body = response.body().clone();
-        succeeded(Method::POST, url.clone(), response).map(|()| body)
+        succeeded(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
     fn request_headers(&self, method: &Method) -> Result<HeaderMap, ClientError> {

@@ -170,6 +170,9 @@ pub(crate) struct Restore {
     /// Run all checks of a restore, show the needed keys and each node's result, and change nothing.
     #[arg(long)]
     verify_only: bool,
+    /// Restore although the seal key of some values is lost; they stay unreadable. Only into a node that is not initialized.
+    #[arg(long)]
+    allow_data_loss: bool,
     file: PathBuf,
 }
 
@@ -180,20 +183,36 @@ impl Run for Restore {
         if self.verify_only {
             return self.verify(cx);
         }
-        let target = if self.force { FORCE } else { SAVE };
-        let mut api = cx.api()?;
-        api.upload(target, &self.file)
-            .map_err(|error| error.during("Error installing the snapshot"))
+        let path = if self.force { FORCE } else { SAVE };
+        let query = if self.allow_data_loss {
+            "?allow_data_loss=true"
+        } else {
+            ""
+        };
+        let response = cx.api()?.upload(&format!("{path}{query}"), &self.file);
+        let response = response.map_err(|error| error.during("Error installing the snapshot"))?;
+        let warnings = response
+            .headers()
+            .get_all(strongroom_api::restore::WARNING_HEADER)
+            .iter();
+        let warnings: Vec<_> = warnings
+            .map(|text| String::from_utf8_lossy(text.as_bytes()))
+            .collect();
+        secret::print_warnings(cx, &serde_json::json!({ "warnings": warnings }));
+        Ok(())
     }
 }
 
 impl Restore {
     fn verify(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
         const FAILED: &str = "Error verifying the snapshot";
-        let query = if self.force { "?force=true" } else { "" };
-        let body = cx.api()?.upload_to(&format!("{VERIFY}{query}"), &self.file);
-        let body = body.map_err(|error| error.during(FAILED))?;
-        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let target = format!(
+            "{VERIFY}?force={}&allow_data_loss={}",
+            self.force, self.allow_data_loss
+        );
+        let response = cx.api()?.upload(&target, &self.file);
+        let response = response.map_err(|error| error.during(FAILED))?;
+        let response: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let Some(nodes) = response.pointer("/data/nodes") else {
             let why = format!("{FAILED}: the server's response is not a report");
             return Err(Failure::Remote(why));

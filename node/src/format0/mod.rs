@@ -147,7 +147,12 @@ async fn restore(
     identity.save(dir).map_err(Error::of)?;
     let node = init::bootstrap(&config, dir).await.map_err(Error::of)?;
     let id = uuid::Uuid::new_v4().into_bytes();
-    let restored = node.restore(hsm, candidate, id, false).await;
+    let restored = async {
+        candidate.check_format(hsm).await?;
+        candidate.check_seal(hsm).await?;
+        node.restore(hsm, candidate, id).await
+    };
+    let restored = restored.await;
     node.close().await;
     restored.map_err(Error::of)?.save(dir).map_err(Error::of)
 }

@@ -17,6 +17,7 @@ use strongroom_api::{
     ports::{
         InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError, UnsealTrial,
     },
+    restore::{RestoreOptions, SnapshotReport},
 };
 use strongroom_raft::{Raft, State};
 use strongroom_seal::{
@@ -196,8 +197,8 @@ pub(crate) enum Order {
     Restore {
         candidate: Box<Candidate>,
         id: [u8; 16],
-        force: bool,
-        reply: oneshot::Sender<Result<(), SnapshotError>>,
+        options: RestoreOptions,
+        reply: oneshot::Sender<Result<SnapshotReport, SnapshotError>>,
     },
     Init {
         request: InitRequest,

@@ -19,7 +19,7 @@ fn value(number: usize) -> String {
 }
 
 /// A cluster whose secrets are in table files and no longer in the log.
-fn filled(nodes: usize, more_settings: &str) -> Cluster {
+pub(crate) fn filled(nodes: usize, more_settings: &str) -> Cluster {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
         nodes,
@@ -59,7 +59,7 @@ fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
 }
 
 /// In the middle of the largest table file, which the node's Raft snapshot shares by a hard link.
-fn flip_a_bit(cluster: &Cluster, node: usize) {
+pub(crate) fn flip_a_bit(cluster: &Cluster, node: usize) {
     let generations = fs::read_dir(cluster.data_dir(node).join("state")).unwrap();
     let generations = generations.filter_map(|entry| fs::read_dir(entry.ok()?.path()).ok());
     let files = generations.flatten().flatten().map(|entry| entry.path());
@@ -110,6 +110,14 @@ fn a_flipped_bit_on_the_leader_does_not_survive_an_immutable_upgrade() {
 #[test]
 fn a_single_node_reports_damage_and_keeps_its_data() {
     let cluster = filled(1, "scrub_interval = \"1s\"");
+    for name in ["node.json", "seal.json"] {
+        let file = cluster.data_dir(1).join(name);
+        let intact = fs::read(&file).unwrap();
+        fs::write(&file, "damaged").unwrap();
+        wait_for(name, TIMEOUT, || {
+            (fs::read(&file).ok()? == intact).then_some(())
+        });
+    }
     flip_a_bit(&cluster, 1);
     wait_for("the periodic scrub to find it", TIMEOUT, || {
         (cluster.health(1) == 503).then_some(())
@@ -119,6 +127,10 @@ fn a_single_node_reports_damage_and_keeps_its_data() {
         assert_eq!(health.expect(status).json()["storage_damaged"], true);
     }
     assert!(metric(&cluster, 1, "storage_damaged") > 0.0);
+    wait_for("autopilot to know", TIMEOUT, || {
+        let state = cluster.client(1).get("sys/storage/raft/autopilot/state");
+        (state.json()["data"]["healthy"] == false).then_some(())
+    });
     let nodes = cluster.client(1).get("sys/nodes").expect(200).json();
     assert!(
         nodes["data"]["nodes"]["node-1"]["storage_damage"].is_string(),

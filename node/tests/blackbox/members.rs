@@ -150,6 +150,8 @@ fn who_is_ineligible_does_not_lead() {
         let leader = cluster.leader();
         assert_ne!(leader, spare);
         if leader != 1 {
+            // Brings node 1 up to date: the spare must lead if only its log is complete.
+            let _ = cluster.client(1).get("sys/mounts").expect(200);
             cluster.kill9(leader);
             let next = wait_for("another leader", PATIENCE, || cluster.find_leader());
             assert_ne!(next, spare);

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
+    process::Command,
     thread,
     time::Duration,
 };
@@ -15,7 +16,7 @@ use strongroom_jepsen_tests::{
     machine::{free_port, wait_for},
 };
 
-use crate::BINARY;
+use crate::{BINARY, integrity};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -362,5 +363,104 @@ fn all_addresses_change_while_the_logs_differ() {
         read(&cluster.client(leader), "kv/new").as_deref(),
         Some("1")
     );
+    cluster.assert_no_panics();
+}
+
+/// Recovers `nodes`, which are stopped, with a file that lists the voters `listed`.
+fn recover(cluster: &mut Cluster, nodes: &[usize], listed: &[usize]) {
+    let peers: Vec<_> = listed.iter().map(|node| (*node, false)).collect();
+    for node in nodes {
+        list_peers(cluster, *node, &peers);
+        cluster.start_node(*node);
+    }
+    for node in nodes {
+        cluster.wait_unsealed(*node);
+    }
+}
+
+fn wait_refusal_by(cluster: &Cluster, node: usize) {
+    wait_for("the other cluster to be refused", TIMEOUT, || {
+        let log = cluster.log_text(node);
+        log.contains("the cluster was recovered with").then_some(())
+    });
+}
+
+#[test]
+fn a_second_recovery_of_the_same_disk_is_fenced_from_the_first() {
+    let mut cluster = Cluster::initialized(1, BINARY);
+    cluster.mount_kv("kv", false);
+    let audit = cluster.dir().join("audit.log");
+    let device = json!({"type": "file", "options": {"file_path": audit}});
+    let _ = cluster.client(1).put("sys/audit/file", &device).expect(204);
+    cluster.kill9(1);
+    let (data, copy) = (cluster.data_dir(1), cluster.dir().join("copy"));
+    let copied = Command::new("cp").arg("-a").args([&data, &copy]).status();
+    assert!(copied.unwrap().success());
+    recover(&mut cluster, &[1], &[1]);
+    wait_for("the audit record", TIMEOUT, || {
+        let records = fs::read_to_string(&audit).unwrap();
+        records.contains("sys/storage/raft/recover").then_some(())
+    });
+    let _ = cluster.client(1).delete("sys/audit/file").expect(204);
+    for _ in 0..2 {
+        let node = cluster.add_node();
+        cluster.start_node(node);
+    }
+    cluster.wait_all();
+    write(&cluster.client(1), "kv/a", "first");
+    (1..=3).for_each(|node| cluster.kill9(node));
+
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(copy, data).unwrap();
+    recover(&mut cluster, &[1], &[1]);
+    write(&cluster.client(1), "kv/a", "second");
+    (2..=3).for_each(|node| cluster.start_node(node));
+    wait_refusal_by(&cluster, 1);
+    assert_eq!(read(&cluster.client(1), "kv/a").as_deref(), Some("second"));
+    cluster.assert_no_panics();
+}
+
+#[test]
+fn a_fork_with_more_recoveries_does_not_take_over() {
+    let mut cluster = Cluster::initialized(3, BINARY);
+    cluster.mount_kv("kv", false);
+    write(&cluster.client(1), "kv/a", "before");
+    (1..=3).for_each(|node| cluster.kill9(node));
+    recover(&mut cluster, &[1], &[1]);
+    write(&cluster.client(1), "kv/a", "kept");
+    assert!(cluster.terminate(1).success());
+    for _ in 0..2 {
+        (2..=3).for_each(|node| cluster.kill9(node));
+        recover(&mut cluster, &[2, 3], &[1, 2, 3]);
+        write(&cluster.client(2), "kv/a", "fork");
+    }
+    cluster.start_node(1);
+    wait_refusal_by(&cluster, 1);
+    cluster.wait_unsealed(1);
+    assert_eq!(read(&cluster.client(1), "kv/a").as_deref(), Some("kept"));
+
+    // Nor with the fork's file.
+    assert!(cluster.terminate(1).success());
+    list_peers(&cluster, 1, &[(1, false), (2, false), (3, false)]);
+    cluster.start_node(1);
+    cluster.wait_warning(1, "recovered separately");
+    fs::remove_file(peers_file(&cluster, 1)).unwrap();
+    cluster.wait_unsealed(1);
+    assert_eq!(read(&cluster.client(1), "kv/a").as_deref(), Some("kept"));
+    cluster.assert_no_panics();
+}
+
+#[test]
+fn a_damaged_survivor_is_recovered_only_on_request() {
+    let mut cluster = integrity::filled(1, "");
+    assert!(cluster.terminate(1).success());
+    integrity::flip_a_bit(&cluster, 1);
+    list_peers(&cluster, 1, &[(1, false)]);
+    cluster.start_node(1);
+    cluster.wait_warning(1, "no listed node has an intact one");
+    let file = peers_file(&cluster, 1);
+    let list = fs::read_to_string(&file).unwrap();
+    fs::write(&file, list.replace('}', r#", "allow_damaged": true}"#)).unwrap();
+    wait_for("the recovery", TIMEOUT, || (!file.exists()).then_some(()));
     cluster.assert_no_panics();
 }

@@ -80,6 +80,13 @@ fn assert_filled(cluster: &Cluster, value: &str) {
     }
 }
 
+fn give_unseal_keys(cluster: &Cluster) {
+    for key in cluster.recovery_keys().iter().take(2) {
+        let client = cluster.anonymous(1).with_timeout(TIMEOUT);
+        let _ = client.put("sys/unseal", &json!({"key": key})).expect(200);
+    }
+}
+
 fn restart_all(cluster: &mut Cluster) {
     (1..=cluster.len()).for_each(|node| assert!(cluster.terminate(node).success()));
     (1..=cluster.len()).for_each(|node| cluster.start_node(node));
@@ -103,8 +110,9 @@ fn one_node(seal: &str) -> Cluster {
     cluster
 }
 
-/// One node that has changed its HSM key and rewrapped everything, with the snapshots `during` and `after` of the rewrap.
-fn rotated() -> Cluster {
+/// One node that has changed its HSM key and rewrapped everything, with the snapshots `during` and `after` of the rewrap; and a client
+/// whose token is not seal-wrapped.
+fn rotated() -> (Cluster, Client) {
     let mut cluster = Cluster::initialized(1, BINARY);
     cluster.mount_kv("kv", true);
     fill(&cluster, "old");
@@ -113,7 +121,8 @@ fn rotated() -> Cluster {
     for at in 0..300 {
         write(&root, &format!("kv/more-{at}"), "x");
     }
-    let policy = json!({"policy": r#"path "sys/storage/*" { capabilities = ["read"] }"#});
+    let policy = json!({"policy": r#"path "sys/storage/*" { capabilities = ["read"] }
+        path "sys/sealwrap/*" { capabilities = ["read", "update", "sudo"] }"#});
     let _ = root.put("sys/policies/acl/backup", &policy).expect(204);
     let request = json!({"policies": ["backup"], "no_parent": true});
     let created = root.put("auth/token/create", &request).expect(200).json();
@@ -145,12 +154,12 @@ fn rotated() -> Cluster {
     wait_fully_wrapped(&cluster, 2);
     fill(&cluster, "new");
     save(&cluster, &root, "after");
-    cluster
+    (cluster, backup)
 }
 
 #[test]
 fn every_member_proves_the_hsm_keys_that_the_rows_need() {
-    let mut cluster = rotated();
+    let (mut cluster, backup) = rotated();
     let during = needed_keys(&cluster, "during");
     assert_eq!((&*during[0].0, &*during[1].0), (KEY_LABEL, NEXT_LABEL));
     assert!(during[0].1 > VALUES, "{during:?}");
@@ -208,6 +217,7 @@ fn every_member_proves_the_hsm_keys_that_the_rows_need() {
     assert_filled(&cluster, "old");
 
     an_empty_node_refuses(&mut cluster, &lacks(1));
+    the_last_backup_is_restored_without_a_lost_key(&mut cluster, &backup);
     cluster.assert_no_panics();
 }
 
@@ -222,6 +232,40 @@ fn an_unreachable_member_needs_force(cluster: &mut Cluster) {
     wait_for("the proof of every member", TIMEOUT, || {
         (post(cluster, &client, "-verify", "during").status == 200).then_some(())
     });
+}
+
+fn the_last_backup_is_restored_without_a_lost_key(cluster: &mut Cluster, admin: &Client) {
+    let file = path(cluster, "during");
+    let restore = [
+        "operator",
+        "raft",
+        "snapshot",
+        "restore",
+        "-allow-data-loss",
+        &file,
+    ];
+    let refused = cluster.strongroom(1, &restore).expect(2).stderr;
+    assert!(refused.contains("not initialized"), "{refused}");
+    assert!(cluster.terminate(1).success());
+    cluster.wipe(1);
+    cluster.token(1).restore_from(cluster.golden());
+    cluster.token(1).remove_key(KEY_LABEL);
+    cluster.start_node(1);
+    let lost = needed_keys(cluster, "during")[0].1;
+    let warned = cluster.strongroom(1, &restore).ok().all();
+    assert!(warned.contains(&format!("{lost} value(s) are")), "{warned}");
+
+    let wait_failed = |count: u64| {
+        wait_for("the count of unreadable values", TIMEOUT, || {
+            let status = admin.get("sys/sealwrap/rewrap").json()["data"].take();
+            (status["is_running"] == false && status["entries"]["failed"] == count)
+                .then_some(status)
+        })
+    };
+    let value = json!({"id": wait_failed(lost)["unreadable"][0]["id"]});
+    let _ = admin.put("sys/sealwrap/discard", &value).expect(204);
+    let _ = admin.put("sys/sealwrap/discard", &value).expect(400);
+    wait_failed(lost - 1);
 }
 
 fn an_empty_node_refuses(cluster: &mut Cluster, expected: &str) {
@@ -363,6 +407,10 @@ fn a_restore_brings_back_unseal_keys_after_the_new_ones_were_lost() {
     // The node has not been given the new keys, which it needs at its next start in any case.
     save(&cluster, &client, "new");
     let _ = post(&cluster, &client, "-verify", "new").expect(200);
+    // The old ones are still in its memory, which does not show that operators have them.
+    let why = refusal(&cluster, &client, "old", 400);
+    assert!(why.contains("give them to it"), "{why}");
+    give_unseal_keys(&cluster);
     let report = post(&cluster, &client, "-verify", "old").expect(200).text();
     assert!(
         report.contains("unseal keys of the snapshot's time"),
@@ -374,6 +422,56 @@ fn a_restore_brings_back_unseal_keys_after_the_new_ones_were_lost() {
     assert_filled(&cluster, "old");
     restart_all(&mut cluster);
     cluster.unseal(1);
+    assert_filled(&cluster, "old");
+
+    // A drill on an empty node asks for them too.
+    cluster.kill9(1);
+    cluster.wipe(1);
+    cluster.start_node(1);
+    let _ = post(&cluster, &client, "-verify", "old").expect(503);
+    give_unseal_keys(&cluster);
+    let _ = post(&cluster, &client, "-verify", "old").expect(200);
+    cluster.assert_no_panics();
+}
+
+#[test]
+fn an_hsm_whose_key_of_the_snapshot_is_destroyed_takes_part_again() {
+    let other = format!(
+        "seal \"static\" {{\n  current_key_id = \"k1\"\n  current_key = \"{}\"\n  priority = 2\n}}\n",
+        "6b".repeat(32)
+    );
+    let mut cluster = Cluster::initialized(1, BINARY);
+    cluster.mount_kv("kv", true);
+    cluster.golden().make_key(NEXT_LABEL, "0b");
+    let restart = |cluster: &mut Cluster, label: &str, version| {
+        cluster.kill9(1);
+        cluster.configure(1, |config| {
+            config.key_label = label.to_owned();
+            let hsm = config.hsm_seal("priority = 1");
+            config.seal = Some(format!("enable_multiseal = true\n{hsm}\n{other}"));
+        });
+        cluster.start_node(1);
+        wait_fully_wrapped(cluster, version);
+    };
+    restart(&mut cluster, KEY_LABEL, 2);
+    fill(&cluster, "old");
+    save(&cluster, &cluster.client(1), "old");
+    restart(&mut cluster, NEXT_LABEL, 3);
+    cluster.golden().remove_key(KEY_LABEL);
+    restart(&mut cluster, NEXT_LABEL, 3);
+
+    let restore = [
+        "operator",
+        "raft",
+        "snapshot",
+        "restore",
+        &path(&cluster, "old"),
+    ];
+    let warned = cluster.strongroom(1, &restore).ok().all();
+    assert!(warned.contains("these seals did not open"), "{warned}");
+    wait_fully_wrapped(&cluster, 3);
+    cluster.configure(1, |config| config.seal = None);
+    restart_all(&mut cluster);
     assert_filled(&cluster, "old");
     cluster.assert_no_panics();
 }

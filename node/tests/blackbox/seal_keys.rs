@@ -55,6 +55,10 @@ pub(crate) fn wait_key(
     })
 }
 
+fn wait_retired(cluster: &Cluster, node: usize, label: &str, codes: &[&str]) -> Value {
+    wait_key(cluster, node, label, "decrypt-only", codes)
+}
+
 fn wait_waiting(cluster: &Cluster, node: usize, text: &str) {
     wait_for(&format!("waits_for to say {text:?}"), TIMEOUT, || {
         let status = rewrap(cluster, node);
@@ -115,7 +119,7 @@ fn an_hsm_key_may_be_destroyed_when_nothing_needs_it() {
     assert_eq!(may_destroy(&cluster, follower, "next"), 2);
 
     restart_with_label(&mut cluster, "next");
-    let old = wait_key(&cluster, 2, KEY_LABEL, "decrypt-only", &["snapshot"]);
+    let old = wait_retired(&cluster, 2, KEY_LABEL, &["snapshot"]);
     assert!(
         old.to_string().contains(snapshots.to_str().unwrap()),
         "{old}"
@@ -126,47 +130,37 @@ fn an_hsm_key_may_be_destroyed_when_nothing_needs_it() {
         "{}",
         listed.all()
     );
+    // Its volume is not mounted.
+    let volume = cluster.dir().join("volume");
+    fs::rename(&snapshots, &volume).unwrap();
+    fs::create_dir(&snapshots).unwrap();
+    wait_retired(&cluster, 2, KEY_LABEL, &["snapshot_unknown"]);
+    fs::rename(&volume, &snapshots).unwrap();
     let file = fs::read_dir(&snapshots).unwrap().next().unwrap().unwrap();
     fs::write(file.path(), "damaged").unwrap();
-    wait_key(
-        &cluster,
-        2,
-        KEY_LABEL,
-        "decrypt-only",
-        &["snapshot_unknown"],
-    );
+    wait_retired(&cluster, 2, KEY_LABEL, &["snapshot_unknown"]);
     fs::remove_file(file.path()).unwrap();
-    wait_key(&cluster, 2, KEY_LABEL, "decrypt-only", &[]);
+    wait_retired(&cluster, 2, KEY_LABEL, &[]);
 
     // A member that is down, and one that comes back with the old label.
     let (follower, leader) = (cluster.follower(), cluster.leader());
     cluster.kill9(follower);
-    wait_key(
-        &cluster,
-        leader,
-        KEY_LABEL,
-        "decrypt-only",
-        &["node_unreachable"],
-    );
+    wait_retired(&cluster, leader, KEY_LABEL, &["node_unreachable"]);
     assert_eq!(rewrap(&cluster, leader)["fully_wrapped"], false);
     cluster.configure(follower, |config| config.key_label = KEY_LABEL.to_owned());
     cluster.start_node(follower);
     assert_ne!(may_destroy(&cluster, leader, KEY_LABEL), 0);
-    wait_key(
-        &cluster,
-        leader,
-        KEY_LABEL,
-        "decrypt-only",
-        &["node_configuration"],
-    );
+    wait_retired(&cluster, leader, KEY_LABEL, &["node_configuration"]);
 
     // All go back to the old label: that is a key change too.
     restart_with_label(&mut cluster, KEY_LABEL);
-    wait_key(&cluster, 1, "next", "decrypt-only", &[]);
-    assert_eq!(may_destroy(&cluster, 1, "next"), 0);
+    wait_retired(&cluster, 1, "next", &[]);
+    wait_for("the CLI and the rewrap status to agree", TIMEOUT, || {
+        let is_listed = rewrap(&cluster, 1)["seal_keys"][1]["may_destroy"] == true;
+        (is_listed && may_destroy(&cluster, 1, "next") == 0).then_some(())
+    });
     let keys = wait_fully_wrapped(&cluster, 3)["seal_keys"].take();
     assert_eq!(keys.as_array().unwrap().len(), 2, "{keys}");
-    assert_eq!(keys[1]["may_destroy"], true, "{keys}");
     cluster.golden().remove_key("next");
     restart_with_label(&mut cluster, KEY_LABEL);
     for node in 1..=3 {
@@ -201,7 +195,7 @@ fn a_prepared_key_is_cancelled_or_given_up() {
     cluster.golden().make_key("right", "0c");
     restart_with_label(&mut cluster, "right");
     wait_fully_wrapped(&cluster, 4);
-    wait_key(&cluster, 2, "wrong", "decrypt-only", &[]);
+    wait_retired(&cluster, 2, "wrong", &[]);
 
     // The server generates a key that the other node's HSM never gets.
     for node in 1..=2 {
@@ -216,7 +210,7 @@ fn a_prepared_key_is_cancelled_or_given_up() {
         assert_ne!(rotation.join().unwrap().status, 204);
     });
     wait_fully_wrapped(&cluster, 4);
-    wait_key(&cluster, 2, "right-5", "decrypt-only", &[]);
+    wait_retired(&cluster, 2, "right-5", &[]);
     let again = cluster.client(1).delete("sys/rotate/seal").expect(200);
     assert!(again.text().contains("no new seal key is waiting"));
     cluster.assert_no_panics();
@@ -266,13 +260,7 @@ fn a_static_key_changes_when_every_member_has_the_new_one() {
     reload(&mut cluster, follower, &[("k2", "c3"), old]);
     wait_waiting(&cluster, leader, "is not the cluster's of that name");
     reload(&mut cluster, follower, &[new, old]);
-    let retired = wait_key(
-        &cluster,
-        leader,
-        "k1",
-        "decrypt-only",
-        &["still_configured"],
-    );
+    let retired = wait_retired(&cluster, leader, "k1", &["still_configured"]);
     assert_eq!(retired["reasons"].as_array().unwrap().len(), 2);
     for node in 1..=2 {
         cluster.kill9(node);
@@ -285,7 +273,14 @@ fn a_static_key_changes_when_every_member_has_the_new_one() {
         Some("b")
     );
     wait_fully_wrapped(&cluster, 1);
-    wait_key(&cluster, leader, "k1", "decrypt-only", &[]);
+    wait_retired(&cluster, leader, "k1", &[]);
+
+    // The seal configuration has no record of a key between the first and the current one.
+    let third = ("k3", "c3");
+    (1..=2).for_each(|node| reload(&mut cluster, node, &[third, new]));
+    wait_retired(&cluster, 1, "k2", &["still_configured"]);
+    (1..=2).for_each(|node| reload(&mut cluster, node, &[third]));
+    wait_retired(&cluster, 1, "k2", &[]);
     cluster.assert_no_panics();
 }
 
@@ -378,7 +373,7 @@ fn background_work_fits_a_low_entry_size_and_passes_unreadable_values() {
     cluster.golden().restore_from(&with_key);
     restart(&mut cluster);
     wait_failed(&|failed| failed == 0);
-    wait_key(&cluster, 1, "next", "decrypt-only", &[]);
+    wait_retired(&cluster, 1, "next", &[]);
     assert_eq!(read(&cluster.client(1), "kv/3"), Some(large));
     let _ = cluster.client(1).delete("sys/mounts/plain").expect(204);
     cluster.assert_no_panics();

@@ -233,6 +233,14 @@ impl Identity {
             }
             None => {}
         }
+        self.rewrite(dir, 1)
+    }
+
+    /// Replaces the file of the running node, whose recorded feature level is `level`, whatever it holds.
+    ///
+    /// # Errors
+    /// `Io` when it cannot be written.
+    pub fn rewrite(&self, dir: &Path, level: u32) -> Result<(), IdentityError> {
         let file = OnDisk {
             version: VERSION,
             cluster_id: self.cluster_id,
@@ -240,6 +248,9 @@ impl Identity {
             name: self.name.clone(),
             feature_level: None,
         };
+        if level > 1 {
+            return file.at_level(level).write(dir);
+        }
         file.write(dir)
     }
 }

@@ -136,10 +136,11 @@ pub(crate) fn open(path: &Path) -> Result<DB, OpenError> {
         .map_err(|error| open_error(path, error))
 }
 
-/// For a damaged database: a compaction that reads the damage would make every later write fail.
-pub(crate) fn stop_compacting(db: &DB) -> io::Result<()> {
+/// Disabled for a damaged database: a compaction that reads the damage would make every later write fail.
+pub(crate) fn set_compacting(db: &DB, enabled: bool) -> io::Result<()> {
+    let disabled = if enabled { "false" } else { "true" };
     FAMILIES.iter().try_for_each(|name| {
-        db.set_options_cf(cf(db, name)?, &[("disable_auto_compactions", "true")])
+        db.set_options_cf(cf(db, name)?, &[("disable_auto_compactions", disabled)])
             .map_err(io::Error::other)
     })
 }

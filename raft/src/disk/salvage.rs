@@ -4,9 +4,15 @@
 //! - A log that is damaged, or that lacks what the state has applied, is refused: its vote could undo a write.
 //! - A state that can be neither rebuilt here nor fetched from another member is refused, and its files stay.
 
-use std::path::Path;
+use std::{io, path::Path, sync::Arc};
 
-use super::{Stores, identity::Identity, keys::STATE_DIR, log::LogStore, state::State};
+use super::{
+    Stores,
+    identity::Identity,
+    keys::STATE_DIR,
+    log::LogStore,
+    state::{State, snapshot::blocking},
+};
 use crate::types::{
     damage::{DamageKind, damage_at_open},
     error::OpenError,
@@ -21,7 +27,7 @@ impl Stores {
     pub fn reopen_or_repair(dir: &Path, identity: &Identity) -> Result<Self, OpenError> {
         let error = match Self::reopen(dir, identity) {
             Ok(stores) => {
-                stores.rebuild_if_damaged();
+                rebuild_if_damaged(&stores.state, &stores.log);
                 return Ok(stores);
             }
             Err(error) => error,
@@ -35,7 +41,7 @@ impl Stores {
         let Ok(stores) = Self::open_parts(dir, identity, LogStore::reopen, placeholder) else {
             return Err(error);
         };
-        stores.rebuild_if_damaged();
+        rebuild_if_damaged(&stores.state, &stores.log);
         if stores.state.is_withheld() && !stores.has_peers() {
             stores.close_now();
             return Err(error);
@@ -43,21 +49,18 @@ impl Stores {
         Ok(stores)
     }
 
-    fn rebuild_if_damaged(&self) {
-        let damage = self.state.damage();
-        // A diverged state may have left its rows in the snapshot.
-        let Some(damage) = damage.filter(|damage| damage.kind == DamageKind::State) else {
-            return;
-        };
-        let intact_log = self.log.scrub(&mut |_| Ok(()));
-        match intact_log.and_then(|()| self.state.rebuild(self.log.purged())) {
-            Ok(()) => {
-                tracing::warn!("{damage}; it is rebuilt from this node's own snapshot and log")
+    /// Verifies every checksum of the state, and rebuilds a damaged one if this node can by itself. Only before Raft starts.
+    pub(crate) async fn scrub_and_rebuild(&self) -> io::Result<()> {
+        let (state, log) = (Arc::clone(&self.state), self.log.clone());
+        blocking(move || {
+            let scrubbed = state.scrub(&mut |_| Ok(()));
+            if state.damage().is_none() {
+                return scrubbed;
             }
-            Err(error) => {
-                tracing::error!(%error, "{damage}; it cannot be rebuilt from this node's own snapshot and log");
-            }
-        }
+            rebuild_if_damaged(&state, &log);
+            Ok(())
+        })
+        .await
     }
 
     /// Whether the newest membership on this disk names another node.
@@ -69,5 +72,19 @@ impl Stores {
             let mut nodes = membership.nodes();
             nodes.any(|(id, _)| *id != self.identity.raft_id)
         })
+    }
+}
+
+fn rebuild_if_damaged(state: &State, log: &LogStore) {
+    // A diverged state may have left its rows in the snapshot.
+    let Some(damage) = state.damage().filter(|it| it.kind == DamageKind::State) else {
+        return;
+    };
+    let intact_log = log.scrub(&mut |_| Ok(()));
+    match intact_log.and_then(|()| state.rebuild(log.purged())) {
+        Ok(()) => tracing::warn!("{damage}; it is rebuilt from this node's own snapshot and log"),
+        Err(error) => {
+            tracing::error!(%error, "{damage}; it cannot be rebuilt from this node's own snapshot and log");
+        }
     }
 }

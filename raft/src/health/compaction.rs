@@ -292,6 +292,10 @@ impl Task {
     }
 
     async fn purge(&mut self) {
+        // A log that was never purged may be the last intact copy.
+        if self.state.damage().is_some() && self.log.purged().is_none() {
+            return;
+        }
         let (facts, now) = (self.facts(), Instant::now());
         if self.purged_for == facts.snapshot && now < self.purge_again {
             return;

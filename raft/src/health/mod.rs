@@ -24,7 +24,8 @@ impl From<Health> for HealthReply {
             room: health.room.number(),
             sync_us: health.sync_us.unwrap_or(0),
             running_us: health.running_us,
-            stopping: health.stopping,
+            // All that keeps a leader of version 0.1.0 from transferring leadership to this node.
+            stopping: health.stopping || health.damaged,
             min_level: health.min_level,
             max_level: health.max_level,
             recorded_level: health.recorded_level,
@@ -39,7 +40,7 @@ impl From<HealthReply> for Health {
             room: Room::of(reply.room),
             sync_us: Some(reply.sync_us).filter(|time| *time != 0),
             running_us: reply.running_us,
-            stopping: reply.stopping,
+            stopping: reply.stopping && !reply.damaged,
             min_level: reply.min_level,
             max_level: reply.max_level,
             recorded_level: reply.recorded_level,

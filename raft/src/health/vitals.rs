@@ -254,6 +254,8 @@ pub(crate) fn successor(why: Unfit, own: Health, candidates: &[Candidate]) -> Op
     let rank = |candidate: &&Candidate| {
         let known = candidate.health.is_some();
         let sync = candidate.health.and_then(|health| health.sync_us);
+        // A damaged leader may be unable to bring its successor up to date.
+        let sync = sync.filter(|_| why != Unfit::Damaged);
         (
             !known,
             candidate.lag > MAX_LAG,

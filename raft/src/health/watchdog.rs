@@ -177,8 +177,10 @@ impl Watchdog {
     /// The other voters that have answered lately, and what they say of themselves.
     async fn candidates(&self) -> Vec<Candidate> {
         let limit = self.cluster.timing.election_max;
+        let is_log_damaged = self.log.damage().is_some();
         let fresh: Vec<(u64, u64)> = self.cluster.metrics(|metrics| {
             let last = metrics.last_log_index.unwrap_or(0);
+            let uncommitted = last.saturating_sub(metrics.local_committed.map_or(0, |id| id.index));
             let acks = metrics.heartbeat.as_ref();
             let matched = metrics.replication.as_ref();
             metrics
@@ -197,6 +199,8 @@ impl Watchdog {
                     let on_it = matched.and_then(|matched| matched.get(&id).copied().flatten());
                     (id, last.saturating_sub(on_it.map_or(0, |id| id.index)))
                 })
+                // An offer stops all writes until it is taken, which a node that lacks a damaged entry cannot do.
+                .filter(|(_, lag)| !is_log_damaged || *lag <= uncommitted)
                 .collect()
         });
         let asked = fresh.into_iter().map(|(id, lag)| async move {

@@ -100,6 +100,7 @@ impl Integrity {
         // They sleep on blocking threads, which the simulation does not have.
         if !SIMULATED {
             tasks.spawn_critical("scrub", Arc::clone(&integrity).scrub_periodically());
+            tasks.spawn_critical("damage recheck", Arc::clone(&integrity).recheck_damage());
             let compare = Arc::clone(&integrity).compare_periodically();
             tasks.spawn_critical("digest comparison", compare);
         }

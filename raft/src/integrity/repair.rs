@@ -25,6 +25,10 @@ const TRANSFER_TIMEOUT: u32 = 3;
 /// Election timeouts for each step of a local repair.
 const STEP_TIMEOUT: u32 = 10;
 
+/// Election timeouts before a damaged state is scrubbed again. The pause doubles up to [`LONGEST_RECHECK`].
+const FIRST_RECHECK: u32 = 5;
+const LONGEST_RECHECK: Duration = Duration::from_secs(3600);
+
 enum Failure {
     /// Nothing was tried.
     NoSource,
@@ -135,17 +139,22 @@ impl Integrity {
     /// Replaces the kept snapshot by a new one, and purges a damaged log behind it.
     async fn repair_locally(self: &Arc<Self>) -> io::Result<()> {
         // The new snapshot must be past the old one, and the log must go on in a new segment.
-        let applied = self.propose_empty([0; 16]).await;
-        let index = applied.map_err(io::Error::other)?.index;
+        let index = match self.propose_empty([0; 16]).await {
+            Ok(applied) => applied.index,
+            // The quorum may need a member that waits for this very repair.
+            Err(error) => {
+                let (applied, kept) = (self.state.applied(), self.state.snapshots.newest());
+                if kept.is_some_and(|kept| kept.damage().is_some() && kept.index() >= applied) {
+                    return Err(io::Error::other(error));
+                }
+                applied
+            }
+        };
         let is_applied = || self.state.applied() >= index;
         self.until(STEP_TIMEOUT, "an entry to be applied", is_applied)
             .await?;
         // State and snapshot share their table files, so the state is probably damaged too.
-        let scrubbed = self.run_throttled(VerifySpeed::Full, |this, throttle| {
-            this.check_room()?;
-            this.state.scrub(&mut |read| throttle.spend(read).map(drop))
-        });
-        let scrubbed = scrubbed.await;
+        let scrubbed = self.scrub_state().await;
         let kind = self.state.damage().map(|damage| damage.kind);
         if matches!(kind, Some(DamageKind::State | DamageKind::Diverged)) {
             return Ok(());
@@ -166,6 +175,44 @@ impl Integrity {
         let is_purged = || self.cluster.log.damage().is_none();
         self.until(STEP_TIMEOUT, "the log to be purged", is_purged)
             .await
+    }
+
+    async fn scrub_state(self: &Arc<Self>) -> io::Result<()> {
+        let scrubbed = self.run_throttled(VerifySpeed::Full, |this, throttle| {
+            this.check_room()?;
+            this.state.scrub(&mut |read| throttle.spend(read).map(drop))
+        });
+        scrubbed.await
+    }
+
+    /// Scrubs a damaged state again while no repair succeeds: the read error may have been transient.
+    pub(super) async fn recheck_damage(self: Arc<Self>) {
+        let mut contained = self.contained.subscribe();
+        let mut pause = self.election_timeouts(FIRST_RECHECK);
+        loop {
+            if timeout(pause, contained.changed()).await.is_ok() {
+                pause = self.election_timeouts(FIRST_RECHECK);
+                continue;
+            }
+            pause = (pause * 2).min(LONGEST_RECHECK);
+            let Some(generation) = self.state.damaged_generation() else {
+                continue;
+            };
+            if !self.sources(DamageKind::State).await.is_empty()
+                || self.scrub_state().await.is_err()
+            {
+                continue;
+            }
+            tracing::warn!("the damaged state has passed a scrub; check the disk");
+            let state = Arc::clone(&self.state);
+            match blocking(move || state.clear_damage(generation)).await {
+                Ok(true) => {}
+                Ok(false) => self.tasks.fail(
+                    "a read error has interrupted applying the log; restart the node".to_owned(),
+                ),
+                Err(error) => tracing::warn!(%error, "the record of the damage was not removed"),
+            }
+        }
     }
 
     async fn until(&self, timeouts: u32, what: &str, holds: impl Fn() -> bool) -> io::Result<()> {

@@ -36,7 +36,7 @@ pub struct ServerHealth {
     pub leader: bool,
     /// Whether it answers.
     pub alive: bool,
-    /// Whether it answers and keeps up, by the operator's thresholds.
+    /// Whether it answers and keeps up, by the operator's thresholds, and reports no damage.
     pub healthy: bool,
     /// How long ago it answered; for one that was never heard of, since it is a member or this node leads. Zero for the leader.
     pub last_contact: Duration,
@@ -70,6 +70,7 @@ struct Memory {
     /// The term this node leads in, and since when.
     leads: Option<(u64, Instant)>,
     health: BTreeMap<u64, Health>,
+    damaged: Vec<u64>,
     no_transfer_before: Option<Instant>,
     chosen_until: Option<Instant>,
     settings: Option<Autopilot>,
@@ -83,6 +84,11 @@ impl Tracker {
     /// What the operator wants, as of now.
     pub(crate) fn set(&self, settings: Autopilot) {
         lock(&self.0).settings = Some(settings);
+    }
+
+    /// The members that report damaged storage.
+    pub(crate) fn set_damaged(&self, members: Vec<u64>) {
+        lock(&self.0).damaged = members;
     }
 
     /// An operator named this node as the leader.
@@ -144,7 +150,7 @@ impl Memory {
         let members: Vec<u64> = view.membership.nodes().map(|(id, _)| *id).collect();
         self.health.retain(|id, _| members.contains(id));
         for id in members {
-            let healthy = is_healthy(view, id);
+            let healthy = is_healthy(view, id) && !self.damaged.contains(&id);
             let known = self.health.entry(id).or_insert(Health {
                 healthy,
                 since: now,

@@ -65,6 +65,29 @@ pub(crate) async fn run(members: Members, role: watch::Receiver<Role>, pace: Pac
     }
 }
 
+/// While this node leads, tells autopilot which members report damage. Runs until cancelled.
+pub(crate) async fn poll_damage(members: Members) {
+    let cluster = &members.cluster;
+    loop {
+        tokio::time::sleep(cluster.timing.election_max).await;
+        let view = members.view();
+        let all = view.iter().flat_map(|view| view.membership.nodes());
+        let all: Vec<u64> = all.map(|(id, _)| *id).collect();
+        let damaged = all.into_iter().map(async |id| {
+            let health = if id == cluster.raft_id {
+                members.vitals.health()
+            } else {
+                health_of(cluster, id, cluster.timing.election_max).await?
+            };
+            health.damaged.then_some(id)
+        });
+        let damaged = futures_util::future::join_all(damaged).await;
+        members
+            .tracker
+            .set_damaged(damaged.into_iter().flatten().collect());
+    }
+}
+
 async fn carry_out(
     members: &Members,
     role: &watch::Receiver<Role>,
@@ -84,7 +107,7 @@ async fn carry_out(
 /// Autopilot's own leadership transfer, to a node that should rather lead.
 async fn give_away(members: &Members, role: &watch::Receiver<Role>, to: u64) -> Result<(), String> {
     let health = health_of(&members.cluster, to, members.cluster.timing.heartbeat * 2).await;
-    if health.is_some_and(|health| health.stopping) {
+    if health.is_some_and(|health| health.stopping || health.damaged) {
         members.tracker.transferred(false);
         return Ok(());
     }

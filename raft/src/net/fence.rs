@@ -4,7 +4,8 @@
 //!
 //! Invariants
 //! - A node of an earlier epoch is refused at the handshake, before it can learn a term.
-//! - A node of a later epoch is accepted. It dials only the members that its recovery has listed, and those that joined since.
+//! - A running node that is in a recovered epoch never leaves it: a later one may descend from a fork. That takes a `peers.json`.
+//! - A node that was never recovered, such as a joiner, accepts any epoch. Only a cluster that has it as a member dials it.
 
 use crate::types::epoch::Epoch;
 
@@ -12,7 +13,7 @@ use crate::types::epoch::Epoch;
 /// is accepted only if it `is_known` as a member.
 pub(super) fn accepts(own: Epoch, peer: Option<Epoch>, is_known: bool) -> bool {
     match peer {
-        Some(peer) => peer == own || peer.supersedes(own),
+        Some(peer) => peer == own || own == Epoch::default(),
         None => own == Epoch::default() || is_known,
     }
 }
@@ -35,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_or_a_later_epoch_is_accepted() {
+    fn a_recovered_node_accepts_only_its_own_epoch() {
         let original = Epoch::default();
         let (recovered, fork) = (original.next(1), original.next(2));
         for (own, peer, is_known, want) in [
@@ -46,6 +47,7 @@ mod tests {
             (recovered, Some(original), true, false),
             (recovered, Some(fork), true, false),
             (fork, Some(recovered), true, false),
+            (recovered, Some(fork.next(3)), true, false),
             (recovered, None, false, false),
             (recovered, None, true, true),
         ] {

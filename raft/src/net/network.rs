@@ -1,10 +1,10 @@
 //! openraft's network traits: which connection carries which message.
 
 use std::{
-    future::Future,
+    future::{Future, ready},
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -34,6 +34,7 @@ use super::{
     wire::{Append, Call, Purpose, Reply, TransferResult},
 };
 use crate::{
+    disk::log::LogStore,
     disk::state::{
         SnapshotDir,
         snapshot::{Counters, add},
@@ -330,13 +331,32 @@ impl NetStreamAppend<TypeConfig> for Client {
                 }
             }
             let silence = links.silence;
-            let input = input.inspect(move |request| {
+            let is_blocked = Arc::new(AtomicBool::new(false));
+            let blocks = Arc::clone(&is_blocked);
+            let input = input.take_while(move |request| {
                 links.tell(request.leader_commit.map(|id| id.index));
+                let is_stuck = links
+                    .dialer
+                    .log()
+                    .is_some_and(|log| meets_damage(log, request));
+                blocks.store(is_stuck, Ordering::Relaxed);
+                ready(!is_stuck)
             });
-            let answers: BoxStream<'s, _> = Box::pin(Session::new(lane, input, silence));
+            // Only an error has openraft release the entries in flight, so that they can be purged and a snapshot is sent instead.
+            let failure = stream::iter([()]).filter_map(move |()| {
+                let failure = || unreachable("the entries that it needs are damaged here");
+                ready(is_blocked.load(Ordering::Relaxed).then(failure).map(Err))
+            });
+            let answers: BoxStream<'s, _> =
+                Box::pin(Session::new(lane, input, silence).chain(failure));
             Ok(answers)
         })
     }
+}
+
+/// Whether `request` is empty because the entries that it should carry could not be read.
+fn meets_damage(log: &LogStore, request: &AppendRequest) -> bool {
+    request.entries.is_empty() && log.damage().is_some() && request.prev_log_id < log.last()
 }
 
 impl Client {

@@ -184,6 +184,10 @@ impl Dialer {
         self
     }
 
+    pub(super) fn log(&self) -> Option<&LogStore> {
+        self.log.as_ref()
+    }
+
     /// In whose words the cluster was recovered without this node, if a member of the recovered cluster has said so.
     pub(crate) fn superseded(&self) -> Option<&String> {
         self.superseded.get()
@@ -290,7 +294,7 @@ impl Dialer {
             return Ok(connection);
         }
         // What a former member says about removal does not count.
-        match Epoch(welcome.epoch) {
+        match welcome.epoch.map_or(epoch, Epoch) {
             theirs if welcome.removed && theirs == epoch => self.note_removal(&welcome.refused),
             theirs if welcome.removed && theirs.supersedes(epoch) => {
                 self.superseded.get_or_init(|| welcome.refused.clone());

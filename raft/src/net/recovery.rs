@@ -27,7 +27,11 @@ use super::{
 use crate::{
     disk::identity::Identity,
     process::runtime::{TcpListener, TcpStream},
-    types::{PeerInfo, epoch::Epoch},
+    types::{
+        PeerInfo,
+        epoch::Epoch,
+        proto::{log_id_of, log_id_proto},
+    },
 };
 
 /// Why a connection for Raft's own messages is refused, and what an inquiry is refused with.
@@ -44,7 +48,12 @@ pub(crate) fn members_digest<'a>(
 }
 
 /// The response to an inquiry of a node that runs Raft.
-pub(super) fn running_report(cluster: &Cluster) -> Welcome {
+pub(super) async fn running_report(cluster: &Cluster, inquiry: &Hello) -> io::Result<Welcome> {
+    let log = &cluster.log;
+    let lacks_committed = match log_id_of(inquiry.committed) {
+        Some(id) => !log.awaits_epoch() && log.lacks(id).await?,
+        None => false,
+    };
     let members = cluster.metrics(|metrics| {
         let stored = &metrics.membership_config;
         members_digest(stored.nodes().map(|(id, info)| {
@@ -52,17 +61,19 @@ pub(super) fn running_report(cluster: &Cluster) -> Welcome {
             (info.name.as_str(), info.cluster_addr.as_str(), votes)
         }))
     });
-    Welcome {
+    Ok(Welcome {
         refused: "this node is running".to_owned(),
         report: Some(Report {
             members,
-            epoch: cluster.log.epoch().0,
+            epoch: log.epoch().0,
+            last: log_id_proto(log.last().as_ref()),
+            lacks_committed,
             is_running: true,
             has_leader: cluster.leader().is_some() && cluster.has_leader(),
             ..Report::default()
         }),
         ..Welcome::default()
-    }
+    })
 }
 
 /// One node's end of the comparison.
@@ -77,7 +88,12 @@ pub(crate) struct RecoveryPort<'a> {
 
 impl RecoveryPort<'_> {
     /// The report of node `id` at `address`, or why there is none.
-    pub(crate) async fn inquire(&self, id: u64, address: &str) -> Result<Report, String> {
+    pub(crate) async fn inquire(
+        &self,
+        id: u64,
+        address: &str,
+        own_report: &Report,
+    ) -> Result<Report, String> {
         let directory = Arc::<Directory>::default();
         let info = PeerInfo {
             cluster_addr: address.to_owned(),
@@ -88,6 +104,7 @@ impl RecoveryPort<'_> {
         let dialer = Dialer::new(own.clone(), directory, tls, self.step);
         let inquiry = Hello {
             inquiry: true,
+            committed: own_report.committed,
             ..hello(&own.cluster_id, own.raft_id, id)
         };
         let greeted = dialer.greet(id, &inquiry).await;
@@ -96,8 +113,12 @@ impl RecoveryPort<'_> {
         welcome.report.ok_or_else(|| old.to_owned())
     }
 
-    /// Responds to inquiries with `report`, until a running node of an epoch that `is_wanted` connects. Returns that epoch.
-    pub(crate) async fn serve(&self, report: &Report, is_wanted: impl Fn(Epoch) -> bool) -> Epoch {
+    /// Responds to inquiries with `report`, until a running node of an epoch that `is_wanted` connects. Returns its Raft id and epoch.
+    pub(crate) async fn serve(
+        &self,
+        report: &Report,
+        is_wanted: impl Fn(Epoch) -> bool,
+    ) -> (u64, Epoch) {
         if self.listeners.is_empty() {
             return std::future::pending().await;
         }
@@ -117,7 +138,7 @@ impl RecoveryPort<'_> {
                     }
                 },
                 Some(ended) = connections.next() => match ended {
-                    Ok(Some(epoch)) if is_wanted(epoch) => return epoch,
+                    Ok(Some((from, epoch))) if is_wanted(epoch) => return (from, epoch),
                     Ok(_) => {}
                     Err(error) => tracing::debug!(%error, "a connection on the cluster port ended"),
                 },
@@ -125,13 +146,13 @@ impl RecoveryPort<'_> {
         }
     }
 
-    /// Returns the epoch of a peer that runs Raft and takes this node for a member.
+    /// Returns the Raft id and the epoch of a peer that runs Raft and takes this node for a member.
     async fn respond(
         &self,
         tcp: TcpStream,
         place: Place,
         report: &Report,
-    ) -> io::Result<Option<Epoch>> {
+    ) -> io::Result<Option<(u64, Epoch)>> {
         let exchange = async {
             let acceptor = TlsAcceptor::from(Arc::clone(self.server_tls));
             let tls = acceptor.accept(ReadAhead::new(tcp)).await?;
@@ -152,8 +173,12 @@ impl RecoveryPort<'_> {
             };
             send(&mut connection, frame(Kind::Welcome, &welcome)).await?;
             let is_for_member = !hello.inquiry && hello.to == self.identity.raft_id;
-            Ok(hello.epoch.filter(|_| is_for_member).map(Epoch))
+            Ok(hello
+                .epoch
+                .filter(|_| is_for_member)
+                .map(|epoch| (hello.from, Epoch(epoch))))
         };
+        let exchange = Box::pin(exchange);
         place
             .hold(async { timeout(self.step, exchange).await? })
             .await

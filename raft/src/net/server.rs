@@ -246,7 +246,7 @@ impl<H: Host> Server<H> {
         }
         let hello = Hello::decode(hello.body).map_err(io::Error::other)?;
         if hello.inquiry {
-            let report = running_report(&self.cluster);
+            let report = running_report(&self.cluster, &hello).await?;
             send(connection, frame(Kind::Welcome, &report)).await?;
             return Ok(None);
         }
@@ -261,7 +261,7 @@ impl<H: Host> Server<H> {
         let refusal = Welcome {
             refused,
             removed,
-            epoch: self.cluster.log.epoch().0,
+            epoch: Some(self.cluster.log.epoch().0),
             report: None,
         };
         send(connection, frame(Kind::Welcome, &refusal)).await?;

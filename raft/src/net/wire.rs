@@ -80,6 +80,9 @@ pub(crate) struct Hello {
     /// The sender has a `peers.json`, and only asks for a [`Report`].
     #[prost(bool, tag = "7")]
     pub(crate) inquiry: bool,
+    /// In an inquiry: the sender's last committed entry.
+    #[prost(message, optional, tag = "8")]
+    pub(crate) committed: Option<LogIdProto>,
 }
 
 /// Answer to a [`Hello`].
@@ -91,9 +94,9 @@ pub(crate) struct Welcome {
     /// Refused because the cluster has removed the node, says a leader whose quorum answers.
     #[prost(bool, tag = "2")]
     pub(crate) removed: bool,
-    /// In a refusal: the [`Epoch`](crate::types::epoch::Epoch) of the refusing node's vote.
-    #[prost(uint64, tag = "3")]
-    pub(crate) epoch: u64,
+    /// In a refusal: the [`Epoch`](crate::types::epoch::Epoch) of the refusing node's vote. Absent from version 0.1.0.
+    #[prost(uint64, optional, tag = "3")]
+    pub(crate) epoch: Option<u64>,
     /// In the response to an inquiry.
     #[prost(message, optional, tag = "4")]
     pub(crate) report: Option<Report>,
@@ -108,7 +111,7 @@ pub(crate) struct Report {
     /// The [`Epoch`](crate::types::epoch::Epoch) of its vote.
     #[prost(uint64, tag = "2")]
     pub(crate) epoch: u64,
-    /// It runs Raft, so its log may change, and is not reported.
+    /// It runs Raft, so its log may change.
     #[prost(bool, tag = "3")]
     pub(crate) is_running: bool,
     #[prost(bool, tag = "4")]
@@ -120,6 +123,9 @@ pub(crate) struct Report {
     /// Its state waits for a repair.
     #[prost(bool, tag = "7")]
     pub(crate) is_damaged: bool,
+    /// It is running, and its log lacks [`Hello::committed`].
+    #[prost(bool, tag = "8")]
+    pub(crate) lacks_committed: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

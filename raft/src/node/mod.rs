@@ -452,11 +452,13 @@ impl Raft {
         }
     }
 
-    /// Whether this node falls behind and knows it: its disk is so full that it takes no log entries, or hangs.
+    /// Whether this node falls behind and knows it: its disk is so full that it takes no log entries, or hangs; or it is a damaged follower.
     #[must_use]
     pub fn falls_behind(&self) -> bool {
         let health = self.0.members.vitals.health();
-        health.room == Room::Critical || health.hangs()
+        health.room == Room::Critical
+            || health.hangs()
+            || (health.damaged && !self.0.cluster.leads())
     }
 
     /// The part this node plays, now and whenever it changes.

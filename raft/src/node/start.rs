@@ -222,6 +222,7 @@ async fn start(
     let pace = raft.0.options.pace;
     let reconcile = reconcile::run(members.clone(), raft.watch(), pace);
     tasks.spawn_critical("autopilot", reconcile);
+    tasks.spawn_critical("members' damage", reconcile::poll_damage(members.clone()));
     tasks.spawn_critical("standing for election", standing::run(members.clone()));
     let watchdog = Watchdog {
         vitals: Arc::clone(&vitals),

@@ -14,10 +14,11 @@ mod plan;
 use std::{
     io,
     path::{Path, PathBuf},
+    sync::OnceLock,
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_ok};
 use openraft::{
     EntryPayload,
     storage::{RaftLogStorage as _, RaftLogStorageExt as _},
@@ -25,7 +26,7 @@ use openraft::{
 
 use self::{
     peers::{Peer, Peers},
-    plan::{Listed, Step, log_epoch, plan},
+    plan::{Listed, SEPARATE, Step, may_follow, plan},
 };
 use crate::{
     disk::{
@@ -35,8 +36,11 @@ use crate::{
     },
     net::{RecoveryPort, Report, members_digest, role::Timing},
     node::{Options, start::Transport},
-    process::fail,
-    types::{Entry, LogId, Membership, Vote, epoch::Epoch, log_id, proto::log_id_proto},
+    process::{fail, runtime::random},
+    types::{
+        Entry, LogId, Membership, Vote, damage::DamageKind, epoch::Epoch, log_id,
+        proto::log_id_proto,
+    },
 };
 
 /// Inside the log's directory, where Vault has it.
@@ -60,7 +64,8 @@ enum Decision {
 }
 
 impl Stores {
-    /// Carries out `raft/peers.json`, if there is one, and removes it. Call it before [`Raft::start`](crate::Raft::start).
+    /// Carries out `raft/peers.json`, if there is one, and removes it. Call it before [`Raft::start`](crate::Raft::start). Returns whether
+    /// the node was recovered.
     ///
     /// While the file is invalid, or other listed nodes are awaited, it waits without changing anything, and gives `waiting` each
     /// new reason. The file may be corrected or removed meanwhile. The future may be dropped.
@@ -72,7 +77,7 @@ impl Stores {
         options: &Options,
         transport: &Transport,
         mut waiting: impl FnMut(&str) + Send,
-    ) -> io::Result<()> {
+    ) -> io::Result<bool> {
         let recovery = Recovery {
             stores: self,
             path: self.log.path().join(PEERS),
@@ -93,7 +98,7 @@ impl Stores {
         };
         loop {
             let peers = match recovery.read() {
-                Ok(None) => return Ok(()),
+                Ok(None) => return Ok(false),
                 Ok(Some(peers)) => peers,
                 Err(why) => {
                     waiting(format!(
@@ -104,15 +109,17 @@ impl Stores {
                 }
             };
             warn_of_oddities(&peers, options);
+            self.scrub_and_rebuild().await?;
             match recovery.decide(&peers, &mut waiting).await? {
                 Decision::Reread => continue,
                 Decision::Unneeded => {
                     tracing::info!("the cluster has a leader and the members of raft/peers.json");
+                    return recovery.remove_file().map(|()| false);
                 }
                 Decision::Follow(epoch) => recovery.follow(epoch).await?,
                 Decision::Begin(epoch, membership) => recovery.begin(epoch, membership).await?,
             }
-            return recovery.remove_file();
+            return recovery.remove_file().map(|()| true);
         }
     }
 }
@@ -150,36 +157,73 @@ impl Recovery<'_> {
         waiting: &mut (impl FnMut(String) + Send),
     ) -> io::Result<Decision> {
         let (own, old) = (self.report(peers), self.newest_membership().await?);
-        let voted = Epoch(own.epoch);
-        let is_recovered = |epoch: Epoch| {
-            epoch.supersedes(log_epoch(&own)) && (epoch == voted || epoch.supersedes(voted))
-        };
+        let fork = OnceLock::new();
         let rounds = async {
+            let mut previous = None;
             while self.read().is_ok_and(|now| now.as_ref() == Some(peers)) {
                 let inquiries = peers.list.iter().map(|peer| self.inquire(peer, &own, &old));
                 let listed = join_all(inquiries).await;
-                let why = match plan(self.stores.identity.raft_id, &own, &old, &listed) {
-                    Step::Wait(why) => why,
+                let step = match fork.get() {
+                    Some(name) => Step::Wait(format!("`{name}` {SEPARATE}")),
+                    None => plan(self.stores.identity.raft_id, &own, &old, &listed),
+                };
+                // A node that has not seen this one may be beginning right now. By the next round it reports that.
+                let is_repeated = previous.replace(step.clone()).as_ref() == Some(&step);
+                let why = match step {
+                    Step::Wait(why) => Some(why),
                     Step::Unneeded => return Ok(Decision::Unneeded),
+                    Step::Begin { .. } if !is_repeated => None,
                     Step::Begin {
-                        epoch,
+                        after,
                         membership,
                         committed,
                     } => match self.first_lacking(&committed).await? {
-                        None => return Ok(Decision::Begin(epoch, membership)),
-                        Some(name) => format!(
+                        None => return Ok(Decision::Begin(after.next(random()), membership)),
+                        Some(name) => Some(format!(
                             "`{name}` has committed entries that this node lacks; recover from `{name}` without this node"
-                        ),
+                        )),
                     },
                 };
-                waiting(format!("recovery with raft/peers.json: {why}"));
+                if let Some(why) = why {
+                    waiting(format!("recovery with raft/peers.json: {why}"));
+                }
                 tokio::time::sleep(POLL).await;
             }
             Ok(Decision::Reread)
         };
         tokio::select! {
-            epoch = self.port.serve(&own, is_recovered) => Ok(Decision::Follow(epoch)),
+            epoch = self.epoch_to_follow(peers, &own, &fork) => Ok(Decision::Follow(epoch)),
             decision = rounds => decision,
+        }
+    }
+
+    /// Responds to inquiries until a listed node connects that is recovered and has what this node has committed. Sets `fork` to the
+    /// name of one that lacks it, and follows nobody from then on.
+    async fn epoch_to_follow(&self, peers: &Peers, own: &Report, fork: &OnceLock<String>) -> Epoch {
+        loop {
+            let is_wanted = |epoch| may_follow(own, epoch) && fork.get().is_none();
+            let (from, epoch) = self.port.serve(own, is_wanted).await;
+            // At every address, because this node's log may not know that Raft id.
+            let inquiries = peers.list.iter().map(|peer| {
+                Box::pin(async move {
+                    let report = self.port.inquire(from, &peer.address, own).await;
+                    report.map(|report| (&peer.name, report))
+                })
+            });
+            let found = tokio::select! {
+                found = select_ok(inquiries) => found,
+                // The other listed nodes are inquiring too.
+                _ = self.port.serve(own, |_| false) => continue,
+            };
+            if let Ok(((name, report), _)) = found
+                && report.is_running
+                && report.epoch == epoch.0
+            {
+                if !report.lacks_committed {
+                    return epoch;
+                }
+                fork.get_or_init(|| name.clone());
+            }
         }
     }
 
@@ -193,7 +237,9 @@ impl Recovery<'_> {
             epoch: log.epoch().0,
             last: log_id_proto(log.last().as_ref()),
             committed: log_id_proto(log.committed().max(applied).as_ref()),
-            is_damaged: state.is_withheld(),
+            is_damaged: state
+                .damage()
+                .is_some_and(|it| it.kind != DamageKind::Snapshot),
             ..Report::default()
         }
     }
@@ -223,7 +269,7 @@ impl Recovery<'_> {
         let unknown = "no member in this node's log has that node_id";
         let mut found = listed(None, Err(unknown.to_owned()));
         for id in ids {
-            found = listed(Some(id), self.port.inquire(id, &peer.address).await);
+            found = listed(Some(id), self.port.inquire(id, &peer.address, own).await);
             if found.report.is_ok() {
                 break;
             }
@@ -237,13 +283,8 @@ impl Recovery<'_> {
         &self,
         committed: &'n [(String, LogId)],
     ) -> io::Result<Option<&'n str>> {
-        let log = &self.stores.log;
         for (name, id) in committed {
-            if log.purged().is_some_and(|purged| id.index <= purged.index) {
-                continue;
-            }
-            let found = log.read(id.index, id.index.saturating_add(1), 0).await?;
-            if found.first().map(|entry| entry.log_id) != Some(*id) {
+            if self.stores.log.lacks(*id).await? {
                 return Ok(Some(name));
             }
         }

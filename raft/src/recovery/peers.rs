@@ -25,6 +25,8 @@ pub(super) struct Peer {
     /// `host:port` of the cluster port.
     pub(super) address: String,
     pub(super) votes: bool,
+    /// The cluster may continue from this node although no listed node has an intact state. Not in Vault.
+    pub(super) allow_damaged: bool,
 }
 
 /// The content of a valid file.
@@ -97,12 +99,13 @@ fn text_of(bytes: &[u8]) -> Option<String> {
 }
 
 fn peer_of(object: &Map<String, Value>, ignored: &mut Vec<String>) -> Result<Peer, String> {
-    let (mut id, mut address, mut non_voter) = (None, None, None);
+    let (mut id, mut address, mut non_voter, mut allow_damaged) = (None, None, None, None);
     for (name, value) in object {
         let field = match name.to_ascii_lowercase().as_str() {
             "id" => &mut id,
             "address" => &mut address,
             "non_voter" => &mut non_voter,
+            "allow_damaged" => &mut allow_damaged,
             _ => {
                 ignored.push(name.clone());
                 continue;
@@ -119,20 +122,22 @@ fn peer_of(object: &Map<String, Value>, ignored: &mut Vec<String>) -> Result<Pee
         }
         Some(other) => Err(format!("\"{field}\" must be a string, not {other}")),
     };
+    let flag = |field: &str, value: Option<&Value>| match value {
+        None | Some(Value::Null) => Ok(false),
+        Some(Value::Bool(value)) => Ok(*value),
+        Some(other) => Err(format!("\"{field}\" must be true or false, not {other}")),
+    };
     Ok(Peer {
         name: text("id", id)?,
         address: host_and_port(&text("address", address)?)?,
-        votes: match non_voter {
-            None | Some(Value::Null) => true,
-            Some(Value::Bool(non_voter)) => !non_voter,
-            Some(other) => return Err(format!("\"non_voter\" must be true or false, not {other}")),
-        },
+        votes: !flag("non_voter", non_voter)?,
+        allow_damaged: flag("allow_damaged", allow_damaged)?,
     })
 }
 
 fn host_and_port(address: &str) -> Result<String, String> {
     let trimmed = address.trim().trim_end_matches('/');
-    let mut schemes = ["https://", "http://"].into_iter();
+    let mut schemes = ["https://", "http://", "tcp://"].into_iter();
     let bare = schemes.find_map(|scheme| trimmed.strip_prefix(scheme));
     let bare = bare.unwrap_or(trimmed);
     let is_host = |host: &str| match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')) {

@@ -16,6 +16,10 @@ use crate::{
     types::{LogId, Membership, PeerInfo, epoch::Epoch, proto::log_id_of},
 };
 
+pub(super) const SEPARATE: &str = "was recovered separately from this node, so their data cannot be merged; list only one of them";
+const ALL_DAMAGED: &str = "this node's state is damaged, and no listed node has an intact one; recover from another node, or restore a \
+    snapshot. If this is the last copy, add \"allow_damaged\": true to its entry, and read out what is left";
+
 /// A listed node, this one included, and what is known of it.
 #[derive(Clone, Debug)]
 pub(super) struct Listed {
@@ -32,9 +36,9 @@ pub(super) enum Step {
     Wait(String),
     /// The cluster has a leader and these very members.
     Unneeded,
-    /// Begin `epoch` with `membership`, if this node's log has all that the others have `committed`.
+    /// Begin an epoch `after` this one with `membership`, if this node's log has all that the others have `committed`.
     Begin {
-        epoch: Epoch,
+        after: Epoch,
         membership: Membership,
         committed: Vec<(String, LogId)>,
     },
@@ -54,9 +58,7 @@ pub(super) fn plan(own_id: u64, own: &Report, old: &Membership, listed: &[Listed
             }
             (_, Ok(report)) if is_settled(own, report) => return Step::Unneeded,
             (_, Ok(report)) if is_elsewhere(own, report) => {
-                return Step::Wait(format!(
-                    "`{name}` has been recovered already; if this node was not listed there, it must rejoin with an empty data directory"
-                ));
+                return Step::Wait(format!("`{name}` {}", describe_recovered(own, report)));
             }
             (_, Ok(_)) => missing.push(format!(
                 "`{name}` (it is running: restart it with the same file)"
@@ -88,17 +90,23 @@ pub(super) fn plan(own_id: u64, own: &Report, old: &Membership, listed: &[Listed
             peer.name
         ));
     }
-    if let Some(why) = unfit(own_id, own) {
+    let mut states = present.values();
+    if states.all(|(peer, report)| report.is_damaged && !peer.allow_damaged) {
+        return Step::Wait(ALL_DAMAGED.to_owned());
+    }
+    // A Raft id is the index of an entry that was written for it.
+    if own.last.is_none_or(|last| last.index < own_id) {
+        let why = "this node has not received the cluster's data since it joined; recover from another node, or restore a snapshot";
         return Step::Wait(why.to_owned());
     }
     let epochs = present.values().map(|(_, report)| report.epoch);
-    let epoch = Epoch(epochs.max().unwrap_or_default()).next(crc32c::crc32c(&own.members));
+    let after = Epoch(epochs.max().unwrap_or_default());
     let committed = present
         .values()
         .filter_map(|(peer, report)| Some((peer.name.clone(), log_id_of(report.committed)?)));
     match new_membership(own_id, voters, old, listed) {
         Ok(membership) => Step::Begin {
-            epoch,
+            after,
             membership,
             committed: committed.collect(),
         },
@@ -107,8 +115,14 @@ pub(super) fn plan(own_id: u64, own: &Report, old: &Membership, listed: &[Listed
 }
 
 /// The epoch of the last entry in a node's log.
-pub(super) fn log_epoch(report: &Report) -> Epoch {
+fn log_epoch(report: &Report) -> Epoch {
     Epoch::of(report.last.map_or(0, |id| id.term))
+}
+
+/// Whether `epoch` is later than this node's log, and its vote allows it.
+pub(super) fn may_follow(own: &Report, epoch: Epoch) -> bool {
+    let voted = Epoch(own.epoch);
+    epoch.supersedes(log_epoch(own)) && (epoch == voted || epoch.supersedes(voted))
 }
 
 /// Why `other`, which has a `peers.json` too, cannot be recovered together with this node.
@@ -117,9 +131,7 @@ fn conflict(own: &Report, other: &Report) -> Option<&'static str> {
     if other.members != own.members {
         Some("has a different peers.json; every node needs the same list")
     } else if ours != theirs && ours.recoveries() == theirs.recoveries() {
-        Some(
-            "was recovered separately from this node, so their data cannot be merged; list only one of them",
-        )
+        Some(SEPARATE)
     } else {
         None
     }
@@ -134,17 +146,17 @@ fn is_elsewhere(own: &Report, running: &Report) -> bool {
     ours != theirs && !ours.supersedes(theirs)
 }
 
-/// Why the cluster cannot start from this node's data.
-fn unfit(own_id: u64, own: &Report) -> Option<&'static str> {
-    if own.is_damaged {
-        Some("this node's state is damaged; recover from another node, or restore a snapshot")
-    } else if own.last.is_none_or(|last| last.index < own_id) {
-        // A Raft id is the index of an entry that was written for it.
-        Some(
-            "this node has not received the cluster's data since it joined; recover from another node, or restore a snapshot",
-        )
+/// What it means for this node that another one is `running` in a later or a sibling epoch.
+fn describe_recovered(own: &Report, running: &Report) -> &'static str {
+    let theirs = Epoch(running.epoch);
+    if log_epoch(running) != theirs {
+        "waits for the node that began the recovery; start that node, or restart every node with the file"
+    } else if running.lacks_committed || !may_follow(own, theirs) {
+        SEPARATE
+    } else if running.members == own.members {
+        "is recovered; waiting for it to connect to this node"
     } else {
-        None
+        "has been recovered already; if this node was not listed there, it must rejoin with an empty data directory"
     }
 }
 
@@ -199,6 +211,7 @@ mod tests {
                 name: format!("n{id}"),
                 address: format!("h:{id}"),
                 votes: true,
+                allow_damaged: false,
             },
             raft_id: (id <= members).then_some(id),
             report: report.clone(),
@@ -207,7 +220,7 @@ mod tests {
         match plan(1, own, &old, &listed.collect::<Vec<_>>()) {
             Step::Wait(why) => why,
             Step::Unneeded => "unneeded".to_owned(),
-            Step::Begin { epoch, .. } => format!("begin {}", epoch.recoveries()),
+            Step::Begin { after, .. } => format!("begin {}", after.recoveries() + 1),
         }
     }
 
@@ -236,8 +249,33 @@ mod tests {
             (
                 3,
                 vec![at(2, 9), at(2, 8), running(recovered(1))],
+                "to connect",
+            ),
+            (
+                3,
+                vec![
+                    at(2, 9),
+                    changed(running(recovered(1)), |it| it.members = vec![1]),
+                ],
                 "already",
             ),
+            (
+                3,
+                vec![
+                    at(2, 9),
+                    changed(running(recovered(1)), |it| it.last = None),
+                ],
+                "start that node",
+            ),
+            (
+                3,
+                vec![
+                    at(2, 9),
+                    changed(running(recovered(1)), |it| it.lacks_committed = true),
+                ],
+                "separately",
+            ),
+            (3, vec![damaged.clone(), at(2, 8)], "begin 1"),
             (
                 3,
                 vec![at(recovered(2), 9), at(recovered(1), 9)],

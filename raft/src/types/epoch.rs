@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The epoch is part of the term, so every vote, log entry and snapshot carries it without a new format, and no number of elections
-//! takes a former member's term past the recovered cluster's. The tag tells apart two recoveries of the same cluster.
+//! takes a former member's term past the recovered cluster's. The tag is random, and tells apart two recoveries of the same cluster.
 
 /// Terms in one epoch.
 const TERMS: u64 = 1_000_000_000;
@@ -35,9 +35,9 @@ impl Epoch {
     }
 
     /// The epoch after one more recovery, tagged by `seed`.
-    pub(crate) fn next(self, seed: u32) -> Self {
+    pub(crate) fn next(self, seed: u64) -> Self {
         let first = (self.recoveries() + 1).saturating_mul(TAGS);
-        Self(first.saturating_add(u64::from(seed) % TAGS))
+        Self(first.saturating_add(seed % TAGS))
     }
 
     /// Its lowest term; `None` if terms cannot hold it.
@@ -54,7 +54,7 @@ mod tests {
     fn elections_stay_in_their_epoch() {
         let original = Epoch::default();
         assert_eq!(Epoch::of(5 * TERMS), original);
-        let (one, other) = (original.next(7), original.next(u32::MAX));
+        let (one, other) = (original.next(7), original.next(u64::MAX));
         assert_eq!(one.first_term(), Some(100_007_000_000_000));
         assert_eq!(Epoch::of(100_007_999_999_999), one);
         assert!(one.supersedes(original) && one.next(0).supersedes(other));

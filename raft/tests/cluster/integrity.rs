@@ -34,7 +34,7 @@ fn value(row: usize) -> String {
     format!("<value {row:03}>{}", "x".repeat(5000))
 }
 
-async fn fill(cluster: &mut Cluster) {
+async fn write_rows(cluster: &mut Cluster) {
     cluster.repairs_at_start = true;
     // In one command, so that a snapshot has all of them or none.
     let mut rows = put(&key(0), &value(0));
@@ -50,6 +50,10 @@ async fn fill(cluster: &mut Cluster) {
             .until("purged logs", |c| c.nodes.iter().all(is_purged))
             .await;
     }
+}
+
+async fn fill(cluster: &mut Cluster) {
+    write_rows(cluster).await;
     // Also flushes every state.
     let verification = verify(&cluster.nodes[0]).await;
     assert!(verification.is_healthy(), "{verification:#?}");
@@ -281,6 +285,8 @@ async fn a_row_that_was_rolled_back_is_repaired_only_from_a_majority() {
     until_repaired(&cluster, position, 1).await;
     assert_eq!(read(node, "policy").await.unwrap(), "deny");
     assert_eq!(node.raft.integrity_stats().digest_mismatches, 1);
+    let evidence = node.dir.join("state/diverged");
+    cluster.until("the evidence", |_| evidence.exists()).await;
 
     // Three different states.
     for stored in [Some(&rolled_back[..]), None] {
@@ -399,5 +405,75 @@ async fn a_leader_replaces_a_damaged_log_by_a_snapshot() {
     flip(&find(&cluster.nodes[0].dir.join("raft"), 7));
     cluster.join("b").await;
     until_repaired(&cluster, 0, 1).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_catches_up_past_a_damaged_entry_of_the_leader() {
+    for has_third in [true, false] {
+        let mut cluster = Cluster::new().await.grown().await;
+        let behind = cluster.stop(2).await;
+        // More than one read of the log takes, so that the follower is past the probing when it gets to the damage.
+        for _ in 0..400 {
+            cluster.write(put("filler", &"x".repeat(5000))).await;
+        }
+        write_rows(&mut cluster).await;
+        // After a restart no entry is in memory.
+        for stopped in [cluster.stop(0).await, cluster.stop(0).await] {
+            cluster.restart(stopped).await;
+        }
+        cluster.write(put("filler", "")).await;
+        let leader = cluster.leader().await;
+        let damaged = cluster.nodes[leader].raft.clone();
+        flip(&find(&cluster.nodes[leader].dir.join("raft"), 7));
+        if !has_third {
+            cluster.stop(1 - leader).await;
+        }
+        let position = cluster.restart(behind).await;
+        let is_repaired = |_: &Cluster| damaged.integrity_stats().repairs > 0;
+        cluster.until("a repair", is_repaired).await;
+        assert!(cluster.write(put("new", "value")).await.is_applied());
+        assert!(read(&cluster.nodes[position], &key(7)).await == Some(value(7)));
+        cluster.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_node_keeps_a_complete_log() {
+    let options = SnapshotOptions {
+        trailing_logs: 100,
+        ..PURGING
+    };
+    let mut cluster = Cluster::with_snapshots(options).await;
+    fill(&mut cluster).await;
+    let built = |c: &Cluster| c.nodes[0].raft.snapshot_stats().built;
+    cluster.until("a snapshot", |c| built(c) > 0).await;
+    flip(&find(&live_dir(&cluster.nodes[0].dir), 7));
+    assert!(!verify(&cluster.nodes[0]).await.is_healthy());
+    for _ in 0..150 {
+        cluster.write(put("filler", "")).await;
+    }
+    cluster.until("another snapshot", |c| built(c) > 1).await;
+    let record = live_dir(&cluster.nodes[0].dir).join("DAMAGED");
+    cluster.until("the record", |_| record.exists()).await;
+    let stopped = cluster.stop(0).await;
+    cluster.restart(stopped).await;
+    until_repaired(&cluster, 0, 1).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transient_read_error_and_a_lost_snapshot_need_no_other_node() {
+    let mut cluster = Cluster::with_snapshots(PURGING).await;
+    fill(&mut cluster).await;
+    let place = find(&live_dir(&cluster.nodes[0].dir), 7);
+    flip(&place);
+    assert!(!verify(&cluster.nodes[0]).await.is_healthy());
+    flip(&place);
+    until_repaired(&cluster, 0, 1).await;
+
+    fs::remove_dir_all(cluster.nodes[0].dir.join("snapshots")).unwrap();
+    cluster.join("b").await;
+    until_repaired(&cluster, 0, 2).await;
     cluster.shutdown().await;
 }

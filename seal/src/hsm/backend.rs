@@ -115,7 +115,21 @@ impl Backend {
         let own = config.only(|part| self.may_open(part));
         match &self.place {
             Place::Module(_) if own.keys().is_empty() => {}
-            Place::Module(module) => self.pin(module, &own, search).await?,
+            Place::Module(module) => {
+                let pinned = self.pin(module, &own, search).await;
+                // Another seal opens the active key, and this HSM must find the next one although its own part is destroyed.
+                if pinned.as_ref().is_err_and(HsmError::is_key_absent)
+                    && own.prepared().is_some()
+                    && config.active_parts().count() > 1
+                {
+                    let lenient = Search {
+                        lenient: true,
+                        ..search
+                    };
+                    self.pin(module, &own, lenient).await?;
+                }
+                pinned?;
+            }
             Place::Kept(keeper) => soft.open(keeper, &own).await?,
         }
         Ok(own.active().is_some())

@@ -4,11 +4,15 @@
 //!
 //! Invariants
 //! - Only the configured seals count, never a seal key that is open in memory. Operators are the seal of unseal keys and of the
-//!   break-glass key, so what they have given to this node counts while the configuration asks for it.
+//!   break-glass key, so what they have given to this node counts while the configuration asks for it. Unseal keys that a rekey has
+//!   replaced count only if they were given again for the snapshot.
 //! - An HSM is asked over its existing login. Only if it shows no such key does a helper process log in, under the PIN guard: some
 //!   modules hide a key that was imported after their context was created.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::{
+    sync::{Arc, PoisonError, RwLock},
+    time::{Duration, Instant},
+};
 
 use super::{
     Hsm, HsmConfig, HsmError,
@@ -20,10 +24,13 @@ use super::{
 };
 use crate::{
     config::{SealConfig, SealKey, kind_name},
-    needs::{Wrapping, label_of},
+    needs::{Needs, Wrapping, label_of},
     secret::SecretBytes,
     wrap::wrapped_by,
 };
+
+/// How long a snapshot's unseal keys count as evidence that operators still have them.
+const SNAPSHOT_KEY_TTL: Duration = Duration::from_secs(3600);
 
 /// A needed key that does not open.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,12 +62,15 @@ impl KeyFailure {
 
     /// The seal whose HSM may show the key in a new context.
     fn possibly_hidden_by(&self) -> Option<&str> {
-        let is_absent = matches!(
-            self.error,
-            HsmError::KeyMissing { .. } | HsmError::KeyForeign { .. }
-        );
-        let part = self.part.as_ref().filter(|_| is_absent);
+        let part = self.part.as_ref().filter(|_| self.error.is_key_absent());
         part.map(SealKey::seal_name)
+    }
+}
+
+impl HsmError {
+    /// Whether the HSM works, and does not show the key.
+    pub(super) fn is_key_absent(&self) -> bool {
+        matches!(self, Self::KeyMissing { .. } | Self::KeyForeign { .. })
     }
 }
 
@@ -97,7 +107,10 @@ impl Hsm {
             Ok(()) => {}
             Err(left) if left.iter().all(|one| failures.contains(one)) => return Err(left),
             // The first failures say more: a module may refuse a second process.
-            Err(_) => return Err(failures),
+            Err(mut left) => {
+                left.retain(|one| matches!(one.error, HsmError::PinRefused { .. }));
+                return Err([failures, left].concat());
+            }
         }
         *lock(&self.0.stale) = fresh.iter().map(|(name, _)| (*name).to_owned()).collect();
         Ok(cold)
@@ -119,7 +132,7 @@ impl Hsm {
     /// # Errors
     /// As [`Hsm::open`].
     pub async fn open_restored(&self, config: &SealConfig) -> Result<(), HsmError> {
-        if let Some(key) = self.snapshot_key(config) {
+        if let Some((key, _)) = self.snapshot_key(config) {
             self.take_shared_key(&key);
         }
         let stale = lock(&self.0.stale).clone();
@@ -140,9 +153,15 @@ impl Hsm {
     pub fn take_snapshot_key(&self, config: &SealConfig, key: SecretBytes) -> bool {
         let opens = config.active().is_some_and(|own| keeper::opens(&key, own));
         if opens {
-            *lock(&self.0.snapshot_key) = Some(Arc::new(key));
+            *lock(&self.0.snapshot_key) = Some((Arc::new(key), Instant::now()));
         }
         opens
+    }
+
+    /// How many of the values in `needs` this handle, which works by `config`, has no key for.
+    #[must_use]
+    pub fn count_unreadable(&self, config: &SealConfig, needs: &Needs) -> u64 {
+        needs.count(|wrapping| !self.opens(config, wrapping))
     }
 
     /// Whether the keys by which `other` would open `blob` are on record in this handle's configuration.
@@ -173,9 +192,9 @@ impl Hsm {
             .is_some_and(|opened| opened.config.parts().any(is_same))
     }
 
-    fn snapshot_key(&self, config: &SealConfig) -> Option<Arc<SecretBytes>> {
+    fn snapshot_key(&self, config: &SealConfig) -> Option<(Arc<SecretBytes>, Instant)> {
         let key = lock(&self.0.snapshot_key).clone();
-        key.filter(|key| config.active().is_some_and(|own| keeper::opens(key, own)))
+        key.filter(|(key, _)| config.active().is_some_and(|own| keeper::opens(key, own)))
     }
 
     fn lend(&self, part: &SealKey, to: &Self) {
@@ -226,8 +245,17 @@ impl Hsm {
             return Arc::clone(keeper);
         };
         let given = given.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let copy = Keeper::Shares(RwLock::new(given.filter(|_| counts_shares)));
-        if let Some(key) = self.snapshot_key(config).filter(|_| counts_shares) {
+        let opened = self.opened();
+        let in_use = opened.as_ref().and_then(|opened| opened.config.active());
+        let opens = |own: &SealKey| {
+            let kept = own.kept.as_ref();
+            kept.is_some_and(|kept| !keeper.is_locked(own.version, kept))
+        };
+        let current = given.filter(|_| in_use.is_none_or(opens));
+        let copy = Keeper::Shares(RwLock::new(current.filter(|_| counts_shares)));
+        if let Some((key, given_at)) = self.snapshot_key(config).filter(|_| counts_shares)
+            && given_at.elapsed() < SNAPSHOT_KEY_TTL
+        {
             copy.take(&key);
         }
         Arc::new(copy)

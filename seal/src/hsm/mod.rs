@@ -222,7 +222,7 @@ struct Keys {
     /// Seals whose HSM has shown a snapshot's key only in a new context.
     stale: std::sync::Mutex<Vec<String>>,
     /// See [`Hsm::take_snapshot_key`].
-    snapshot_key: std::sync::Mutex<Option<Arc<SecretBytes>>>,
+    snapshot_key: std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
 }
 
 /// One of the cluster's keys.

@@ -110,6 +110,12 @@ impl Candidate {
         self.needs.needs.wrappings()
     }
 
+    /// How its root key, recovery key and keyring are wrapped.
+    pub(crate) fn core_wrappings(&self) -> Vec<Wrapping> {
+        let rows = self.core.values();
+        rows.filter_map(|stored| Wrapping::of(stored)).collect()
+    }
+
     /// Its wrapped keys with another keyring.
     pub(crate) fn bundle_with(&self, keyring: &[u8]) -> SealBundle {
         let root_key = self.core.get(ROOT_KEY).cloned().unwrap_or_default();
@@ -273,6 +279,9 @@ async fn look_for_room(
 
 fn unnamed(dir: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
+    // A restore and a verification may begin at once.
+    static NAME: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _name = NAME.lock();
     let path = dir.join("restore.upload");
     // One that a process left between these two lines.
     match std::fs::remove_file(&path) {

@@ -219,7 +219,6 @@ impl HalfInit {
         hsm: &Hsm,
         candidate: &Candidate,
         id: [u8; 16],
-        force: bool,
     ) -> Result<SealBundle, SnapshotError> {
         let failed =
             |why: String| SnapshotError::Unavailable(format!("nothing was restored: {why}"));
@@ -233,11 +232,7 @@ impl HalfInit {
         // Only its CA is of use.
         let own = Keyring::generate(clock::now_ms(), &ca.certificate, &ca.key)
             .map_err(|error| failed(chain(&error)))?;
-        candidate.check_format(hsm).await?;
         let keyring = candidate.wrap_keyring(hsm, &own).await?;
-        if !force {
-            candidate.check_seal(hsm).await?;
-        }
         staging::commit(&self.raft, id, candidate, &keyring).await?;
         match self.finished() {
             Ok(Some(bundle)) => Ok(bundle),

@@ -37,6 +37,8 @@ pub(crate) type Id = [u8; 16];
 #[derive(Default)]
 pub(crate) struct Restorer {
     current: Mutex<Option<Id>>,
+    /// Apart from `current`, so that a drill never holds up a restore.
+    verification: Mutex<Option<Id>>,
     /// Held while this node proves that it opens a snapshot's keys.
     pub(crate) proofs: tokio::sync::Mutex<()>,
     pub(crate) unseal_keys: SnapshotUnsealKeys,
@@ -45,32 +47,49 @@ pub(crate) struct Restorer {
 /// Held while a restore is carried out.
 pub(crate) struct Turn {
     restorer: Arc<Restorer>,
+    verify_only: bool,
     pub(crate) id: Id,
 }
 
 impl Restorer {
-    pub(crate) fn turn(self: &Arc<Self>) -> Result<Turn, SnapshotError> {
+    pub(crate) fn turn(self: &Arc<Self>, verify_only: bool) -> Result<Turn, SnapshotError> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| unavailable(error.to_string()))?;
-        let mut current = self.lock();
+        let mut current = self.slot(verify_only);
         if current.is_some() {
-            return Err(unavailable(
-                "another restore is running, or a snapshot is being verified".to_owned(),
-            ));
+            let what = if verify_only {
+                "verification"
+            } else {
+                "restore"
+            };
+            return Err(unavailable(format!("another {what} is running")));
         }
         *current = Some(id);
         let restorer = Arc::clone(self);
-        Ok(Turn { restorer, id })
+        Ok(Turn {
+            restorer,
+            verify_only,
+            id,
+        })
     }
 
     pub(crate) fn lock(&self) -> std::sync::MutexGuard<'_, Option<Id>> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slot(false)
+    }
+
+    fn slot(&self, verify_only: bool) -> std::sync::MutexGuard<'_, Option<Id>> {
+        let slot = if verify_only {
+            &self.verification
+        } else {
+            &self.current
+        };
+        slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        *self.restorer.lock() = None;
+        *self.restorer.slot(self.verify_only) = None;
     }
 }
 

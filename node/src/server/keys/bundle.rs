@@ -33,7 +33,7 @@ const FILE: &str = "seal.json";
 const FORMAT: u32 = 1;
 
 /// See the module's description.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SealBundle {
     format: u32,
     /// Highest log index among the parts.
@@ -116,7 +116,11 @@ impl SealBundle {
         Ok(match (file, state) {
             (Some(file), Some(state)) if file.index > state.index => Some(file),
             // Damaged, or an init was cut off before it had written it.
-            (None, Some(state)) => {
+            (file, Some(state))
+                if file
+                    .as_ref()
+                    .is_none_or(|file| file.index == state.index && *file != state) =>
+            {
                 if let Err(error) = state.save(dir) {
                     tracing::warn!(error = %chain(&error), "{FILE} could not be written; the copy in the state is used");
                 }

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_api::ports::{InitError, InitRequest, InitResult, SnapshotError};
+use strongroom_api::{
+    ports::{InitError, InitRequest, InitResult, SnapshotError},
+    restore::{RestoreOptions, SnapshotReport},
+};
 use strongroom_seal::hsm::Health;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
@@ -57,14 +60,12 @@ pub(crate) async fn initialize(
     made
 }
 
-/// Makes a new cluster of a snapshot, as an init makes one of nothing: cut off at any point, it can be done again.
-pub(crate) async fn restore(
+/// The checks of [`restore`]. If the snapshot needs unseal keys, the node accepts them afterwards.
+pub(crate) async fn check_snapshot(
     shared: &Shared,
-    configured: &[RetryJoin],
     candidate: &Candidate,
-    id: [u8; 16],
-    force: bool,
-) -> Result<((), SealedNode), SnapshotError> {
+    options: RestoreOptions,
+) -> Result<(strongroom_seal::hsm::Hsm, SnapshotReport), SnapshotError> {
     let seal_config = &candidate.bundle.config;
     if shared.hsm.health_for(Some(seal_config)) == Health::Locked {
         shared.set_phase(Phase::Joining {
@@ -73,14 +74,25 @@ pub(crate) async fn restore(
         });
         return Err(SnapshotError::Unavailable(SNAPSHOT_WAITS.to_owned()));
     }
-    let (hsm, _) = restore_checks::on_empty_node(shared, candidate).await?;
+    restore_checks::on_empty_node(shared, candidate, options).await
+}
+
+/// Makes a new cluster of a snapshot, as an init makes one of nothing: cut off at any point, it can be done again.
+pub(crate) async fn restore(
+    shared: &Shared,
+    configured: &[RetryJoin],
+    candidate: &Candidate,
+    id: [u8; 16],
+    options: RestoreOptions,
+) -> Result<(SnapshotReport, SealedNode), SnapshotError> {
+    let (hsm, report) = check_snapshot(shared, candidate, options).await?;
     let make = async |half: &HalfInit| {
-        let bundle = half.restore(&hsm, candidate, id, force).await?;
+        let bundle = half.restore(&hsm, candidate, id).await?;
         if let Err(error) = shared.hsm.open_restored(&bundle.config).await {
             // Unsealing tries again.
             tracing::warn!(error = %chain(&error), "opening the keys of the restored data failed");
         }
-        Ok(((), bundle))
+        Ok((report, bundle))
     };
     let failed = |error: InitError| {
         let why = if matches!(error, InitError::AlreadyInitialized) {

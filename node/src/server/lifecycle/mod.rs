@@ -111,7 +111,7 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
     };
     if identity.name != shared.config.storage.node_id {
         return Err(unusable(format!(
-            "it belongs to node_id {:?}, the configuration says {:?}",
+            "it belongs to node_id {:?}, the configuration says {:?}; a data directory keeps its node_id, also on another machine",
             identity.name, shared.config.storage.node_id
         )));
     }
@@ -174,51 +174,57 @@ async fn uninitialized(
     loop {
         let round = join_round(shared, &retrying);
         let outcome = tokio::select! {
-            () = stop.cancelled() => return Ok(Stage::Stopped),
-            order = orders.recv() => match order {
-                None => return Ok(Stage::Stopped),
-                Some(Order::Init {
-                    request,
-                    root_token,
-                    reply,
-                }) => {
-                    let made =
-                        initialize(shared, &configured, request, root_token, &reply).await;
-                    match reply_when_ready(shared, made, reply, Some(LOST_INIT)) {
-                        Some(stage) => return Ok(stage),
-                        None => continue,
-                    }
-                }
-                Some(Order::Restore {
-                    candidate,
-                    id,
-                    force,
-                    reply,
-                }) => {
-                    let made = restore(shared, &configured, &candidate, id, force).await;
-                    match reply_when_ready(shared, made, reply, None) {
-                        Some(stage) => return Ok(stage),
-                        None => continue,
-                    }
-                }
-                Some(Order::Join { request, reply }) => {
-                    match ordered_join(shared, request, reply, &mut retrying).await {
-                        Some(outcome) => outcome,
-                        None => continue,
-                    }
-                }
-            },
-            challenged = round => match challenged {
-                Err(why) => Err(why),
-                Ok(Challenged::Opened(opened)) => {
-                    join::finish(*opened, &shared.hsm, &shared.config.storage.path).await
-                }
-                Ok(Challenged::Locked(config)) => {
-                    wait_for_unseal_keys(shared, config);
-                    continue;
-                }
-            },
-        };
+                    () = stop.cancelled() => return Ok(Stage::Stopped),
+                    order = orders.recv() => match order {
+                        None => return Ok(Stage::Stopped),
+                        Some(Order::Init {
+                            request,
+                            root_token,
+                            reply,
+                        }) => {
+                            let made =
+                                initialize(shared, &configured, request, root_token, &reply).await;
+                            match reply_when_ready(shared, made, reply, Some(LOST_INIT)) {
+                                Some(stage) => return Ok(stage),
+                                None => continue,
+                            }
+                        }
+                        Some(Order::Restore {
+                            candidate,
+                            id,
+        options,
+                            reply,
+                        }) => {
+                            if options.verify_only {
+                                let checked = create::check_snapshot(shared, &candidate, options).await;
+                                // The client may be gone.
+                                drop(reply.send(checked.map(|(_, report)| report)));
+                                continue;
+                            }
+                            let made = restore(shared, &configured, &candidate, id, options).await;
+                            match reply_when_ready(shared, made, reply, None) {
+                                Some(stage) => return Ok(stage),
+                                None => continue,
+                            }
+                        }
+                        Some(Order::Join { request, reply }) => {
+                            match ordered_join(shared, request, reply, &mut retrying).await {
+                                Some(outcome) => outcome,
+                                None => continue,
+                            }
+                        }
+                    },
+                    challenged = round => match challenged {
+                        Err(why) => Err(why),
+                        Ok(Challenged::Opened(opened)) => {
+                            join::finish(*opened, &shared.hsm, &shared.config.storage.path).await
+                        }
+                        Ok(Challenged::Locked(config)) => {
+                            wait_for_unseal_keys(shared, config);
+                            continue;
+                        }
+                    },
+                };
         match outcome {
             Ok((identity, bundle)) => {
                 tracing::info!(raft_id = identity.raft_id, "joined the cluster");
@@ -375,7 +381,7 @@ async fn run(
         () = stop.cancelled() => Ok(Stage::Stopped),
         () = refuse(orders) => Ok(Stage::Stopped),
         why = running.raft.fatal() => Err(FatalError::Storage(why)),
-        why = feature_level::follow(&shared.config.storage.path, &running) => Err(FatalError::FeatureLevel(why)),
+        why = feature_level::follow(&shared.config.storage.path, &identity, &running) => Err(FatalError::FeatureLevel(why)),
         name = running.task_died() => Err(FatalError::Task(name)),
         why = running.raft.removed() => {
             shut_down(&running).await;

@@ -11,21 +11,21 @@ use crate::server::{
     shared::Shared,
 };
 
-/// Gives `stores` back once Raft may start on them. Until then the node is sealed, and `seal-status` says why.
+/// Gives `stores` back once Raft may start on them, and whether they were recovered. Until then the node is sealed, and `seal-status` says why.
 pub(super) async fn recover(
     shared: &Shared,
     bundle: &SealBundle,
     stores: Stores,
     (options, transport): (&Options, &Transport),
     stop: &CancellationToken,
-) -> Result<Stores, StartError> {
+) -> Result<(Stores, bool), StartError> {
     let waiting = |why: &str| {
         tracing::warn!("{why}");
         set_failed(shared, bundle, why);
     };
     let recovering = Box::pin(stores.recover(options, transport, waiting));
     let error = match stop.run_until_cancelled(recovering).await {
-        Some(Ok(())) => return Ok(stores),
+        Some(Ok(is_recovered)) => return Ok((stores, is_recovered)),
         Some(Err(error)) => StartError::Fatal(FatalError::DataDirectory {
             dir: shared.config.storage.path.clone(),
             why: format!("recovery with raft/peers.json: {error}"),

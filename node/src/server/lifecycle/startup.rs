@@ -113,7 +113,8 @@ pub(crate) async fn start(
     let recorded = feature_level::record(dir, bundle.config.level()).await;
     let recorded = recorded.map_err(unusable)?;
     let options = raft_options(config, identity.clone());
-    let stores = recover(shared, bundle, stores, (&options, &transport), stop).await?;
+    let (stores, is_recovered) =
+        recover(shared, bundle, stores, (&options, &transport), stop).await?;
     let raft = Raft::start(stores, options, Some(transport))
         .await
         .map_err(|error| unusable(chain(&error)))?;
@@ -165,11 +166,12 @@ pub(crate) async fn start(
         unseal_trial::mend(Arc::clone(shared)),
     );
     if shared.hsm.has_break_glass_key(&bundle.config) {
-        running.spawn_critical(
-            "auditing break-glass",
-            stop,
-            unseal::audit_break_glass(Arc::clone(&running)),
-        );
+        let audit = unseal::audit_start(Arc::clone(&running), "sys/unseal/break-glass");
+        running.spawn_critical("auditing break-glass", stop, audit);
+    }
+    if is_recovered {
+        let audit = unseal::audit_start(Arc::clone(&running), "sys/storage/raft/recover");
+        running.spawn_critical("auditing the recovery", stop, audit);
     }
     let rotate = rotation::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("rotation of keys", stop, rotate);

@@ -27,6 +27,7 @@ use strongroom_api::{
         UnsealTrial, Vitals,
     },
     request_id::RequestId,
+    restore::{RestoreOptions, SnapshotReport},
     rewrap::ValueCounts,
     seal_keys::PhysicalKey,
     storage::StorageError,
@@ -500,40 +501,33 @@ impl Node for NodePort {
     }
 
     async fn restore(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
-        let shared = Arc::clone(&self.0);
-        let is_leader = |running: &Running| running.raft.watch().borrow().is_ready_leader;
-        let work = match &**self.0.phase.load() {
-            Phase::Starting
-            | Phase::Uninitialized { .. }
-            | Phase::Joining { .. }
-            | Phase::Sealed { .. }
-            | Phase::Removed { .. } => return Err(sealed()),
-            Phase::Unsealed(running) if !is_leader(running) => {
-                return Err(SnapshotError::NotLeader);
-            }
-            Phase::Unsealed(running) => {
-                let running = Arc::clone(running);
-                tokio::spawn(async move { restore::restore(&shared, &running, file, force).await })
-            }
+        let options = RestoreOptions {
+            force,
+            ..RestoreOptions::default()
         };
-        // In a task of its own: a client that goes away must not stop it half way.
-        work.await.unwrap_or(Err(SnapshotError::Unknown))
+        self.restore_with(file, options).await.map(drop)
     }
 
-    async fn verify_snapshot(
+    async fn restore_with(
         &self,
         file: Stream,
-        force: bool,
-    ) -> Result<strongroom_api::restore::SnapshotReport, SnapshotError> {
-        let running = self.0.running();
-        if running.is_none() && !self.is_empty() {
-            return Err(sealed());
-        }
-        // In a task of its own: it holds the turn until it has stopped reading the file.
+        options: RestoreOptions,
+    ) -> Result<SnapshotReport, SnapshotError> {
         let shared = Arc::clone(&self.0);
-        let work = async move { restore::verify(&shared, running.as_deref(), file, force).await };
-        let failed = |error: tokio::task::JoinError| SnapshotError::Unavailable(chain(&error));
-        tokio::spawn(work).await.map_err(failed)?
+        // In a task of its own: a client that goes away must not stop it half way.
+        let work = if options.creates_cluster {
+            if !self.is_empty() {
+                return Err(SnapshotError::Unavailable(shared::HAS_CLUSTER.to_owned()));
+            }
+            tokio::spawn(async move { restore::create_cluster(&shared, file, options).await })
+        } else {
+            let running = shared.running().ok_or_else(sealed)?;
+            if !running.raft.role().is_ready_leader {
+                return Err(SnapshotError::NotLeader);
+            }
+            tokio::spawn(async move { restore::restore(&shared, &running, file, options).await })
+        };
+        work.await.unwrap_or(Err(SnapshotError::Unknown))
     }
 
     fn is_empty(&self) -> bool {
@@ -542,12 +536,12 @@ impl Node for NodePort {
     }
 
     async fn create_cluster(&self, file: Stream, force: bool) -> Result<(), SnapshotError> {
-        if !self.is_empty() {
-            return Err(SnapshotError::Unavailable(shared::HAS_CLUSTER.to_owned()));
-        }
-        let shared = Arc::clone(&self.0);
-        let work = tokio::spawn(async move { restore::create_cluster(&shared, file, force).await });
-        work.await.unwrap_or(Err(SnapshotError::Unknown))
+        let options = RestoreOptions {
+            creates_cluster: true,
+            force,
+            ..RestoreOptions::default()
+        };
+        self.restore_with(file, options).await.map(drop)
     }
 
     async fn forward_stream(

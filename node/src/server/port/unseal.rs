@@ -66,6 +66,10 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
     let running = shared.running();
     let is_locked = shared.hsm.health_for(Some(&config)) == Health::Locked;
     if running.is_none() && !is_locked {
+        // It has its keys, and the status says what else it waits for.
+        if shared.config.seal.is_opened_by_hand() && !shared.hsm.moves(&config) {
+            return Ok(());
+        }
         return Err(UnsealError::Refused(format!(
             "this node unseals itself and takes no unseal keys; it is sealed because: {}",
             shared.warnings(&shared.phase.load()).join("; ")
@@ -92,6 +96,13 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
         }
     };
     if !is_right {
+        // They may be the first of a snapshot's, whose threshold is higher.
+        if matches!(shared.restorer.unseal_keys.progress(), Some((1.., _)))
+            && !migrate
+            && running.is_some()
+        {
+            return Ok(());
+        }
         tracing::warn!("unseal keys were given that are not this cluster's");
         return refused(
             "invalid key: the keys that were given do not make up this cluster's; at least one is wrong, and all must be given again \
@@ -171,8 +182,8 @@ fn newest_config(running: &Running) -> Result<SealConfig, BundleError> {
     })
 }
 
-/// Tells the audit devices that this node was unsealed by the break-glass key, as soon as they can be known: their table is encrypted.
-pub(crate) async fn audit_break_glass(running: Arc<Running>) {
+/// Tells the audit devices of an `event` from before this node served, as soon as they can be known: their table is encrypted.
+pub(crate) async fn audit_start(running: Arc<Running>, event: &'static str) {
     let given_ms = clock::now_ms();
     loop {
         let Some(core) = running.core() else {
@@ -180,13 +191,10 @@ pub(crate) async fn audit_break_glass(running: Arc<Running>) {
             continue;
         };
         let deadline = Instant::now() + GRACE;
-        match core
-            .audit_event("sys/unseal/break-glass", given_ms, deadline)
-            .await
-        {
+        match core.audit_event(event, given_ms, deadline).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the use of the break-glass key is not in the audit log yet")
+                tracing::warn!(event, error = %chain(&error), "an event is not in the audit log yet")
             }
         }
         tokio::time::sleep_until(deadline.into()).await;

@@ -31,7 +31,10 @@ use crate::server::{
         wire,
     },
     net::member_call::CallError,
-    rotation::key_report::{Details, KeyQuery, KeyReport, Member, survey},
+    rotation::{
+        key_history,
+        key_report::{Details, KeyQuery, KeyReport, Member, survey},
+    },
     shared::{Running, Shared},
 };
 
@@ -47,18 +50,20 @@ pub(crate) async fn physical_keys(
 ) -> Result<Vec<PhysicalKey>, StorageError> {
     let served = running.served().ok_or(StoreError::Superseded)?;
     let view = View::read(running).await?;
-    let mut inventory = Inventory::new(&view, counts, &[]);
+    let history = key_history::load(served.core.storage()).await?;
+    let take = |members: &[Member]| Inventory::new(&view, &history, counts, members);
+    let mut inventory = take(&[]);
     // Snapshots are read and the HSMs are tried only if there is a key to decide about.
     if !inventory.has_retired_key() {
         let members = running.key_surveys.next(shared, running).await;
-        inventory = Inventory::new(&view, counts, &members);
+        inventory = take(&members);
     }
     if inventory.has_retired_key() {
         let query = KeyQuery {
             details_at: Some(running.raft.state().applied()),
             ..KeyQuery::default()
         };
-        inventory = Inventory::new(&view, counts, &survey(shared, running, &query).await);
+        inventory = take(&survey(shared, running, &query).await);
         served.core.storage().linearize(deadline).await?;
         if View::read(running).await? != view {
             let why = "the cluster's keys or members changed during the check; try again";
@@ -122,12 +127,15 @@ struct Inventory {
 }
 
 impl Inventory {
-    fn new(view: &View, counts: &ValueCounts, members: &[Member]) -> Self {
+    fn new(view: &View, history: &[KeyName], counts: &ValueCounts, members: &[Member]) -> Self {
         let mut inventory = Self {
             entries: Vec::new(),
             general: Vec::new(),
         };
         inventory.add_recorded(view);
+        for name in history {
+            inventory.with(name, |_| {});
+        }
         inventory.add_values(view, counts);
         if view.is_restoring {
             let why = "a snapshot is being restored, and may need this key";
@@ -288,8 +296,7 @@ impl Inventory {
             self.keep_all(ReasonCode::NodeCannotUnseal, why);
         }
         if details.is_restoring {
-            let why =
-                format!("{node} is restoring or verifying a snapshot, which may need this key");
+            let why = format!("{node} is restoring a snapshot, which may need this key");
             self.keep_all(ReasonCode::RestoreInProgress, why);
         }
     }

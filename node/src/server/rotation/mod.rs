@@ -12,6 +12,7 @@ pub(crate) mod feature_level;
 mod found;
 pub(crate) mod inventory;
 pub(crate) mod key_agreement;
+mod key_history;
 pub(crate) mod key_report;
 pub(crate) mod key_status;
 pub(crate) mod recovery;

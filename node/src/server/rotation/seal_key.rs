@@ -45,6 +45,7 @@ use crate::{
         rotation::{
             found::{members_without, say_what_is_there, take_operators_key},
             key_agreement::{Step, follow_configuration, give_up, is_abandoned, members_that_lost},
+            key_history,
             setback::Setback,
         },
         shared::{Running, Served, Shared},
@@ -105,6 +106,8 @@ async fn advance(
 ) -> Result<Option<String>, String> {
     let rows = Rows::read(running)?;
     let config = rows.config()?;
+    let recorded = key_history::record(served.core.storage(), &config).await;
+    recorded.map_err(failed)?;
     let seals = shared.hsm.seals();
     let unlike = || members_without(running, served, |found| found.seals == seals);
     if let Some(key) = config.prepared() {

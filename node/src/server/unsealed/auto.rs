@@ -176,7 +176,7 @@ fn write(snapshot: &Snapshot, path: &Path, runtime: &Handle) -> io::Result<()> {
 /// A snapshot of a schedule.
 pub(super) struct Kept {
     pub(super) path: PathBuf,
-    pub(super) at: u64,
+    at: u64,
     size: u64,
 }
 

@@ -14,7 +14,9 @@ use strongroom_seal::{
     config::{ConfigError, SealConfig},
 };
 
-use crate::server::{keys::bundle::SEAL_CONFIG, process::chain, shared::Running};
+use crate::server::{
+    keys::bundle::SEAL_CONFIG, process::chain, shared::Running, unsealed::startup_files,
+};
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -39,12 +41,23 @@ pub(crate) async fn record(dir: &Path, level: u32) -> Result<u32, String> {
 }
 
 /// Returns only when the node must exit, with the reason.
-pub(crate) async fn follow(dir: &Path, running: &Running) -> String {
+pub(crate) async fn follow(
+    dir: &Path,
+    identity: &strongroom_raft::Identity,
+    running: &Running,
+) -> String {
     let key = core_key(SEAL_CONFIG);
     // The count of restores and the log index of the row that `level` is from.
     let (mut seen, mut level) = (None, MIN_LEVEL);
     let mut last_error = String::new();
+    let mut scrubs = 0;
     loop {
+        let before = std::mem::replace(&mut scrubs, running.raft.integrity_stats().scrubs);
+        if before != scrubs
+            && let Err(error) = startup_files::rewrite(dir, identity, running).await
+        {
+            tracing::warn!(%error, "node.json and seal.json were not rewritten after the scrub");
+        }
         let restores = running.raft.state().restores();
         // A failed read means a restore or a shutdown; storage failures are reported by Raft.
         if let Ok(Some((index, json))) = running.raft.get_at(restores, &key).await

@@ -74,6 +74,7 @@ async fn learn(shared: &Shared, running: &Running, keys: &Keys) -> Result<(), St
     let stored = match SealBundle::from_state(&running.raft.state()) {
         // The node stops.
         Err(BundleError::State(StateError::Closed)) => return Ok(()),
+        Err(error @ BundleError::State(_)) => return Err(chain(&error)),
         stored => stored.map_err(|error| failed(chain(&error)))?,
     };
     let is_newer = |stored: &SealBundle| {

@@ -12,6 +12,7 @@ pub(crate) mod restore_checks;
 pub(crate) mod retained;
 pub(crate) mod save;
 pub(crate) mod serving;
+mod startup_files;
 pub(crate) mod stop;
 pub(crate) mod sweep;
 pub(crate) mod unseal_trial;

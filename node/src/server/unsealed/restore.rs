@@ -20,7 +20,7 @@ use std::{
 
 use strongroom_api::{
     ports::{ClusterError, SnapshotError, Stream},
-    restore::SnapshotReport,
+    restore::{RestoreOptions, SnapshotReport},
 };
 use strongroom_raft::RestoreEnd;
 use tokio::sync::oneshot;
@@ -51,12 +51,17 @@ pub(crate) async fn restore(
     shared: &Shared,
     running: &Running,
     upload: Stream,
-    force: bool,
-) -> Result<(), SnapshotError> {
-    let turn = shared.restorer.turn()?;
+    options: RestoreOptions,
+) -> Result<SnapshotReport, SnapshotError> {
+    let force = options.force;
+    let turn = shared.restorer.turn(options.verify_only)?;
     let candidate = Candidate::receive(upload, &shared.config.storage).await?;
     let checked = check(shared, running, &candidate, force).await;
-    checked.inspect_err(|error| tracing::info!(%error, "a restore was refused"))?;
+    if options.verify_only {
+        return checked;
+    }
+    let mut report =
+        checked.inspect_err(|error| tracing::info!(%error, "a restore was refused"))?;
     tracing::warn!(
         snapshot = %candidate.whole.meta.id,
         cluster = %candidate.whole.meta.strongroom.cluster_id,
@@ -67,40 +72,15 @@ pub(crate) async fn restore(
     let before = raft.state().restores();
     let steps = Box::pin(async {
         staging::stage(raft, turn.id, &candidate).await?;
-        commit(shared, running, turn.id, &candidate, force).await
+        report = commit(shared, running, turn.id, &candidate, force).await?;
+        Ok(())
     });
     let carried_out = staging::or_abort(raft, turn.id, steps).await;
-    if let Err(error) = &carried_out {
-        tracing::error!(%error, "the restore was not carried out");
-        return carried_out;
-    }
+    carried_out.inspect_err(|error| tracing::error!(%error, "the restore was not carried out"))?;
     tracing::warn!(snapshot = %candidate.whole.meta.id, "the snapshot is restored");
     let deadline = Instant::now() + SERVES;
     while Instant::now() < deadline && !serves_after(running, before) {
         tokio::time::sleep(PAUSE).await;
-    }
-    Ok(())
-}
-
-/// Runs the checks of a restore and changes nothing: on the leader, or on a node that is in no cluster.
-pub(crate) async fn verify(
-    shared: &Shared,
-    running: Option<&Running>,
-    upload: Stream,
-    force: bool,
-) -> Result<SnapshotReport, SnapshotError> {
-    if running.is_some_and(|running| !running.raft.role().is_ready_leader) {
-        return Err(SnapshotError::NotLeader);
-    }
-    let _turn = shared.restorer.turn()?;
-    let candidate = Candidate::receive(upload, &shared.config.storage).await?;
-    if let Some(running) = running {
-        return check(shared, running, &candidate, force).await;
-    }
-    let (hsm, report) = restore_checks::on_empty_node(shared, &candidate).await?;
-    candidate.check_format(&hsm).await?;
-    if !force {
-        candidate.check_seal(&hsm).await?;
     }
     Ok(report)
 }
@@ -128,7 +108,7 @@ async fn commit(
     id: Id,
     candidate: &Candidate,
     force: bool,
-) -> Result<(), SnapshotError> {
+) -> Result<SnapshotReport, SnapshotError> {
     let raft = &running.raft;
     let term = raft.role().term;
     for _ in 0..COMMIT_ATTEMPTS {
@@ -166,10 +146,7 @@ async fn commit(
         )
         .await?
         {
-            for warning in checked.report.warnings {
-                tracing::warn!("restoring a snapshot: {warning}");
-            }
-            return Ok(());
+            return Ok(checked.report);
         }
         tracing::info!("the cluster's keys have changed during the restore; checking again");
     }
@@ -204,15 +181,15 @@ async fn agree_on_level<'r>(
 pub(crate) async fn create_cluster(
     shared: &Shared,
     upload: Stream,
-    force: bool,
-) -> Result<(), SnapshotError> {
-    let turn = shared.restorer.turn()?;
+    options: RestoreOptions,
+) -> Result<SnapshotReport, SnapshotError> {
+    let turn = shared.restorer.turn(options.verify_only)?;
     let candidate = Candidate::receive(upload, &shared.config.storage).await?;
     let (reply, answer) = oneshot::channel();
     let order = Order::Restore {
         candidate: Box::new(candidate),
         id: turn.id,
-        force,
+        options,
         reply,
     };
     shared

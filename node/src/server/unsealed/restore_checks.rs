@@ -1,6 +1,9 @@
 //! The checks of a restore. They change nothing, so `snapshot-verify` runs the same ones.
 
-use strongroom_api::{ports::SnapshotError, restore::SnapshotReport};
+use strongroom_api::{
+    ports::SnapshotError,
+    restore::{RestoreOptions, SnapshotReport},
+};
 use strongroom_raft::{Expect, Op};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm, keyring::Keyring};
 
@@ -64,6 +67,7 @@ pub(crate) async fn in_cluster(
     };
     let mut warnings = member_proofs::decide(&members, allowance)?;
     warnings.extend(key_warning(&candidate.bundle.config, &current));
+    warnings.extend(seal_warning(&hsm, &candidate.bundle.config));
     Ok(Checked {
         hsm,
         keyring,
@@ -77,12 +81,44 @@ pub(crate) async fn in_cluster(
 pub(crate) async fn on_empty_node(
     shared: &Shared,
     candidate: &Candidate,
+    options: RestoreOptions,
 ) -> Result<(Hsm, SnapshotReport), SnapshotError> {
     let alone = |failures| [MemberProof::alone(&shared.config.storage.node_id, failures)];
-    match key_proof::prove(shared, &candidate.bundle, &candidate.wrappings()).await {
-        Ok(hsm) => Ok((hsm, report(candidate, &alone(Vec::new()), Vec::new()))),
-        Err(failures) => Err(member_proofs::refusal(&alone(failures))),
+    let (bundle, mut warnings) = (&candidate.bundle, Vec::new());
+    let hsm = match key_proof::prove(shared, bundle, &candidate.wrappings()).await {
+        Ok(hsm) => hsm,
+        Err(failures) => {
+            let refusal = member_proofs::refusal(&alone(failures));
+            let Ok(hsm) = key_proof::prove(shared, bundle, &candidate.core_wrappings()).await
+            else {
+                return Err(refusal);
+            };
+            hsm.mend().await;
+            let lost = hsm.count_unreadable(&bundle.config, &candidate.needs.needs);
+            if !options.allow_data_loss {
+                let SnapshotError::BadSnapshot(why) = refusal else {
+                    return Err(refusal);
+                };
+                return Err(bad(format!(
+                    "{why}; if that key is lost, -allow-data-loss restores the snapshot with {lost} unreadable value(s)"
+                )));
+            }
+            warnings.push(format!("{lost} value(s) are unreadable until their seal key is back; sys/sealwrap/rewrap names them"));
+            hsm
+        }
+    };
+    candidate.check_format(&hsm).await?;
+    if !options.force {
+        candidate.check_seal(&hsm).await?;
     }
+    warnings.extend(seal_warning(&hsm, &bundle.config));
+    Ok((hsm, report(candidate, &alone(Vec::new()), warnings)))
+}
+
+/// Names those of several seals that have not opened their part of the snapshot's active key.
+fn seal_warning(hsm: &Hsm, config: &SealConfig) -> Option<String> {
+    let seals = hsm.seals_away(config).join(", ");
+    (!seals.is_empty()).then(|| format!("these seals did not open the snapshot, so the data depends on the others until `fully_wrapped`: {seals}"))
 }
 
 /// The cluster's seal configuration and keyring, and the conditions that they are unchanged.
@@ -157,7 +193,7 @@ fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
     } else if is_by_hand {
         "after the restore, nodes are unsealed by the unseal keys of the snapshot's time"
     } else {
-        "after the restore, the cluster depends on the snapshot's seal keys again; check sys/sealwrap/keys before destroying any key"
+        "after the restore, the cluster depends on the snapshot's seal keys again: repeat any later `operator seal rotate`, and check sys/sealwrap/keys before destroying any key"
     };
     Some(warning.to_owned())
 }

@@ -4,6 +4,7 @@
 //!
 //! Invariants
 //! - A directory is on record before a snapshot is written there, so its files count after the schedule is changed or deleted.
+//! - A directory that is missing or was replaced is unknown, not empty.
 //! - The needs are read from the file itself, once for each version of it.
 //! - At most one thread reads, however often it is asked and however long a disk hangs.
 
@@ -43,6 +44,8 @@ const RETRY: Duration = Duration::from_secs(30);
 struct Location {
     path_prefix: String,
     file_prefix: String,
+    /// Of the directory when this node wrote there. A mount point has another one while its volume is not mounted.
+    inode: Option<u64>,
 }
 
 /// One snapshot file.
@@ -121,17 +124,22 @@ impl Location {
         Self {
             path_prefix: schedule.path_prefix.clone(),
             file_prefix: schedule.file_prefix.clone(),
+            inode: None,
         }
     }
 
-    /// The oldest first.
     fn files(&self) -> io::Result<Vec<PathBuf>> {
         let dir = Path::new(&self.path_prefix);
-        let mut found = match listed(dir, &self.file_prefix) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !dir.exists() => Vec::new(),
-            found => found.map_err(|error| about(&self.path_prefix, &error))?,
-        };
-        found.sort_by_key(|file| file.at);
+        let inode = dir.metadata().ok().map(|meta| meta.ino());
+        if self.inode.is_some() && self.inode != inode {
+            return Err(io::Error::other(format!(
+                "{} is missing, or is not the directory that they were written to; mount its volume, or if those snapshots are gone, \
+                 remove its entries from {LOCATIONS} in the node's data directory",
+                self.path_prefix
+            )));
+        }
+        let found =
+            listed(dir, &self.file_prefix).map_err(|error| about(&self.path_prefix, &error))?;
         Ok(found.into_iter().map(|file| file.path).collect())
     }
 }
@@ -142,7 +150,10 @@ pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
         tracing::warn!(%error, "the directories of earlier snapshot schedules are forgotten");
         BTreeSet::new()
     });
-    let location = Location::of(schedule);
+    let location = Location {
+        inode: Some(std::fs::metadata(&schedule.path_prefix)?.ino()),
+        ..Location::of(schedule)
+    };
     if locations.contains(&location) {
         return Ok(());
     }
@@ -168,7 +179,7 @@ fn scan(
     locations: &BTreeSet<Location>,
     scanned: &mut HashMap<PathBuf, Scanned>,
 ) -> io::Result<Vec<RetainedSnapshot>> {
-    let mut paths = Vec::new();
+    let mut paths = BTreeSet::new();
     for location in locations {
         paths.extend(location.files()?);
     }

@@ -1,5 +1,7 @@
 //! The [`Epoch`] of a log and of its vote.
 
+use std::io;
+
 use super::LogStore;
 use crate::{
     process::lock,
@@ -18,6 +20,19 @@ impl LogStore {
         let now = lock(&self.0.writer).now;
         let voted = Epoch::of(now.vote.map_or(0, |vote| vote.leader_id.term));
         voted != Epoch::of(now.last.map_or(0, |id| id.leader_id.term))
+    }
+
+    /// Whether the log ends before entry `id`, or has another one at its index. `false` if that index is purged.
+    pub(crate) async fn lacks(&self, id: LogId) -> io::Result<bool> {
+        if self.last().is_none_or(|last| last.index < id.index) {
+            return Ok(true);
+        }
+        let is_purged = || self.purged().is_some_and(|purged| id.index <= purged.index);
+        if is_purged() {
+            return Ok(false);
+        }
+        let found = self.read(id.index, id.index.saturating_add(1), 0).await?;
+        Ok(found.first().map(|entry| entry.log_id) != Some(id) && !is_purged())
     }
 
     /// The last entry that is recorded as committed. It may lag.

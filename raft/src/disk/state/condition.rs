@@ -1,7 +1,7 @@
 //! What is known to be wrong with one generation of the state.
 //!
 //! Invariants
-//! - Damage belongs to a generation: it is never cleared, and ends when the generation is replaced.
+//! - Damage belongs to a generation: it ends when that is replaced, or has passed a whole scrub.
 //! - It is recorded in the generation's own directory, so the record and the data are replaced in one step.
 //! - A state that may hold wrong rows is *withheld*: it is neither read nor written. A failed checksum cannot yield a wrong row, so such
 //!   a state serves what it can read.
@@ -69,6 +69,8 @@ impl Condition {
     /// Stops applying log entries to the generation.
     pub(super) fn halt(&self) {
         self.halted.store(true, Ordering::SeqCst);
+        // The damage may have been cleared since it was observed, and only a damaged state is repaired.
+        self.mark("a log entry could not be applied".to_owned());
     }
 
     /// Stops reading from and applying to the generation.
@@ -146,9 +148,34 @@ impl State {
         } else {
             DAMAGED_FILE
         };
-        let stopped = rocks::stop_compacting(&generation.db);
+        let stopped = rocks::set_compacting(&generation.db, false);
         let path = generation_dir(&self.dir, generation.number).join(name);
         write_atomically(&path, damage.reason.as_bytes()).and(stopped)
+    }
+
+    /// The number of the live generation, if it is damaged and can still be read.
+    pub(crate) fn damaged_generation(&self) -> Option<u64> {
+        let live = self.generation().ok()?;
+        live.condition.check_readable().ok()?;
+        live.condition.damage().map(|_| live.number)
+    }
+
+    /// Undoes [`State::record_damage`] for generation `number`, which has passed a scrub. `false`: it has halted in the middle of a
+    /// batch, and needs a restart. Blocks.
+    pub(crate) fn clear_damage(&self, number: u64) -> io::Result<bool> {
+        let generation = self.generation().map_err(io::Error::other)?;
+        if self.damaged_generation() != Some(number) {
+            return Ok(true);
+        }
+        match fs::remove_file(generation_dir(&self.dir, number).join(DAMAGED_FILE)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        rocks::set_compacting(&generation.db, true)?;
+        let mut damage = lock(&generation.condition.damage);
+        let is_running = !generation.condition.halted.load(Ordering::SeqCst);
+        damage.take_if(|damage| is_running && damage.kind == DamageKind::State);
+        Ok(is_running)
     }
 
     fn condition<T>(&self, read: impl FnOnce(&Condition) -> T) -> Option<T> {

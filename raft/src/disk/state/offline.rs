@@ -202,9 +202,11 @@ fn replay(
     base: &Base,
     changes: &mut Changes,
 ) -> io::Result<Option<String>> {
-    let why = |error: OpenError| match error {
-        OpenError::Damaged { why, .. } => why,
-        other => other.to_string(),
+    let why = |error: OpenError| {
+        if let OpenError::Damaged { why, .. } = error {
+            return why;
+        }
+        error.to_string()
     };
     let path = dir.join(LOG_DIR);
     let log = match ReadOnlyLog::open_after(&path, identity, base.position.applied) {

@@ -386,6 +386,10 @@ fn candidates(
 
 /// Links a file of this node's own state or snapshots; it may go away there at any moment.
 fn link_own(state: &State, file: &File, to: &Path) -> bool {
+    // A file may be bad on the disk and still intact in the page cache, from which its digest is read.
+    if state.damage().is_some() {
+        return false;
+    }
     let own = state
         .table_dirs()
         .into_iter()

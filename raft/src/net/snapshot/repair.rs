@@ -64,7 +64,7 @@ impl Receiver {
             // The source only logs the outcome.
             let answer = Answer::Vote((&offer.vote).into());
             drop(talk.send(answer_frame(answer)).await);
-            self.replace_state(offer.meta, received).await
+            Box::pin(self.replace_state(offer.meta, received)).await
         };
         let repaired = ended.run_until_cancelled(Box::pin(repairing)).await;
         repaired.ok_or_else(displaced)?
@@ -105,7 +105,7 @@ impl Receiver {
         {
             return Err(io::Error::other("the snapshot contradicts this node's log"));
         }
-        self.state.replace(meta, received).await?;
+        Box::pin(self.state.replace(meta, received)).await?;
         // An error means that Raft has stopped, which its owner learns elsewhere.
         drop(self.cluster.core.trigger().snapshot().await);
         Ok(())

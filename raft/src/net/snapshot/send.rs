@@ -14,7 +14,10 @@ use crate::{
     disk::state::snapshot::{Counters, Kept, add, blocking},
     net::{control::chain, error::PeerError, peer::Dialer, wire::Purpose},
     process::runtime::spawn_file_io,
-    types::{Vote, damage::is_guarded},
+    types::{
+        Vote,
+        damage::{damage_in, is_guarded},
+    },
 };
 
 /// Why a snapshot was not sent.
@@ -70,7 +73,12 @@ pub(super) async fn send_on(
     counters: &Counters,
 ) -> Result<Vote, SendError> {
     let path = kept.path.clone();
-    let files = blocking(move || files_of(&path)).await?;
+    let files = blocking(move || files_of(&path)).await;
+    let files = files.inspect_err(|error| {
+        if error.kind() == io::ErrorKind::NotFound || damage_in(error).is_some() {
+            kept.mark(error.to_string());
+        }
+    })?;
     let offer = Offer {
         vote,
         meta: kept.meta.clone(),

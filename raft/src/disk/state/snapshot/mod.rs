@@ -52,7 +52,11 @@ use crate::{
         SIMULATED, fail, lock,
         runtime::{Instant, spawn_blocking},
     },
-    types::{LogId, TypeConfig, damage::is_guarded, proto::LogIdProto},
+    types::{
+        LogId, TypeConfig,
+        damage::{DamageKind, is_guarded},
+        proto::LogIdProto,
+    },
 };
 
 /// Name of the threads that remove files.
@@ -351,9 +355,15 @@ fn make_live(state: &State, mut prepared: Prepared) -> io::Result<()> {
         let path = generation_dir(&state.dir, old.number);
         // Readers may still hold it, and nobody else waits for them.
         sweep_with(&state.helpers, move || {
-            let db = Arc::clone(&old.db);
+            let (db, damage) = (Arc::clone(&old.db), old.condition.damage());
             drop(old);
             close_unused(db)?;
+            // It is evidence of tampering, or else the majority was wrong.
+            if damage.is_some_and(|damage| damage.kind == DamageKind::Diverged) {
+                let kept = path.with_file_name("diverged");
+                remove_dir(&kept)?;
+                fs::rename(&path, kept)?;
+            }
             remove_dir(&path)?;
             fail::point("install-swept");
             Ok(())
