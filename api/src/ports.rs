@@ -1095,6 +1095,15 @@ pub trait Node: Send + Sync + 'static {
     ) -> Result<Vec<crate::seal_keys::PhysicalKey>, StorageError> {
         Ok(crate::seal_keys::unchecked(self.keys().await?, counts))
     }
+    /// Fails if another member may be able to read the value under this stored key, which this node cannot.
+    async fn confirm_unreadable(
+        &self,
+        _key: &[u8],
+        _deadline: Instant,
+    ) -> Result<(), ClusterError> {
+        let why = "this node cannot ask the other members";
+        Err(ClusterError::Refused(why.to_owned()))
+    }
     /// Cancels a change of the seal key that has not taken over, and returns warnings. Only the leader can.
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
         let why = "this node cannot cancel a change of the seal key";

@@ -56,7 +56,7 @@ pub use crate::{
         MemberStatus, Next, Options, Raft, Status, Usage, start::Transport, survey::MemberReport,
     },
     process::fail::{is_safeguard_disabled, point as fail_point},
-    recovery::peers_file,
+    recovery::{applied_peers_file, peers_file},
     types::{
         PeerInfo,
         command::{Applied, Command, CommandError, Expect, Op, Outcome},

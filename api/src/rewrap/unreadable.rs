@@ -101,16 +101,17 @@ impl Unreadable {
 
     /// The batch that deletes the value; `None`: it may be readable by now.
     pub(crate) async fn discard(&self, storage: &Storage) -> Result<Option<Batch>, StorageError> {
-        if self.has_changed(storage).await? {
+        let (key, in_use) = (self.stored_key()?, storage.barrier().keys_in_use());
+        if self.has_changed(storage).await? || storage.renew(&key, &in_use).await.is_ok() {
             return Ok(None);
         }
-        let (mut batch, key) = (Batch::default(), self.stored_key()?);
+        let mut batch = Batch::default();
         batch.check_stored(key.clone(), Expect::ModIndex(self.mod_index));
         batch.delete_stored(key);
         Ok(Some(batch))
     }
 
-    fn stored_key(&self) -> Result<Vec<u8>, StorageError> {
+    pub(crate) fn stored_key(&self) -> Result<Vec<u8>, StorageError> {
         let key = BASE64.decode(&self.key);
         key.map_err(|_| StorageError::Malformed("rewrap"))
     }

@@ -43,14 +43,17 @@ async fn discard(cx: At<'_>, request: DiscardRequest) -> Result<(), Failure> {
     let storage = cx.engine.core()?.storage();
     let progress = rewrap::status(storage).await?.progress.unwrap_or_default();
     let named = rewrap::unreadable::named(storage, &progress).await?;
-    let batch = match named.iter().find(|value| value.key == request.id) {
-        Some(value) => value.discard(storage).await?,
-        None => None,
+    let unknown = || {
+        Failure::bad(
+            "no unreadable value has this id; read sys/sealwrap/rewrap again when it is not running",
+        )
     };
-    let unknown =
-        "no unreadable value has this id; read sys/sealwrap/rewrap again when it is not running";
-    cx.engine
-        .commits(batch.ok_or_else(|| Failure::bad(unknown))?);
+    let value = named.iter().find(|value| value.key == request.id);
+    let value = value.ok_or_else(unknown)?;
+    let batch = value.discard(storage).await?.ok_or_else(unknown)?;
+    let (sys, key) = (cx.engine, value.stored_key()?);
+    sys.node.confirm_unreadable(&key, sys.deadline).await?;
+    sys.commits(batch);
     Ok(())
 }
 

@@ -422,6 +422,9 @@ impl Operator {
 
     /// Repeats `operator raft verify` until no node reports damage.
     fn verify(&mut self) -> Outcome {
+        if !self.site.can_verify {
+            return Ok(());
+        }
         self.site.wait("an undamaged cluster", |site| {
             match site.call(1, "POST", "sys/storage/raft/verify", None) {
                 Some(response) if response.json()["data"]["healthy"] == true => Ok(()),

@@ -36,6 +36,8 @@ pub(super) struct Site {
     pub(super) wrongly_released: Option<String>,
     /// A node whose log was damaged. It may refuse to start, and is then replaced.
     pub(super) damaged_log: Option<usize>,
+    /// False without the handling of corruption. The workload must then fail by its effects, not by a refused verification.
+    pub(super) can_verify: bool,
 }
 
 impl Site {
@@ -63,6 +65,7 @@ impl Site {
             destroyed: 0,
             wrongly_released: None,
             damaged_log: None,
+            can_verify: disabled_safeguard != Some("corruption"),
         }
     }
 

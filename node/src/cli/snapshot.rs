@@ -211,7 +211,15 @@ impl Restore {
             self.force, self.allow_data_loss
         );
         let response = cx.api()?.upload(&target, &self.file);
-        let response = response.map_err(|error| error.during(FAILED))?;
+        let response = response.map_err(|error| {
+            // Version 0.1.0 takes the file for the JSON body of an unknown endpoint.
+            if error.to_string().contains("JSON input") {
+                return error.during(
+                    "The node or its leader runs version 0.1.0, which cannot verify snapshots",
+                );
+            }
+            error.during(FAILED)
+        })?;
         let response: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let Some(nodes) = response.pointer("/data/nodes") else {
             let why = format!("{FAILED}: the server's response is not a report");

@@ -26,7 +26,12 @@ impl Run for Verify {
         let response = cx
             .api()?
             .call(Method::POST, "sys/storage/raft/verify", Some(&body))
-            .map_err(|error| error.during("Error verifying the storage"))?
+            .map_err(|error| {
+if error.status() == Some(http::StatusCode::NOT_FOUND) {
+return error.during("Error verifying the storage (version 0.1.0 cannot, and a damaged node forwards to its leader)");
+}
+error.during("Error verifying the storage")
+})?
             .unwrap_or_default();
         let result = response.get("data").unwrap_or(&Value::Null);
         if cx.format == Format::Table {

@@ -18,6 +18,16 @@ fn value(number: usize) -> String {
     format!("{number:04}").repeat(250)
 }
 
+/// Has `node` purge its log after 60 entries, and serve its metrics.
+pub(crate) fn purge_early(cluster: &mut Cluster, node: usize, more_settings: &str) {
+    cluster.configure(node, |config| {
+            config.storage_extra = format!(
+                "snapshot_interval = \"100ms\"\nsnapshot_threshold = 60\ntrailing_logs = 1\n{more_settings}"
+            );
+            config.listener_extra = "telemetry { unauthenticated_metrics_access = true }".into();
+        });
+}
+
 /// A cluster whose secrets are in table files and no longer in the log.
 pub(crate) fn filled(nodes: usize, more_settings: &str) -> Cluster {
     let mut cluster = Cluster::prepare(&Options {
@@ -26,12 +36,7 @@ pub(crate) fn filled(nodes: usize, more_settings: &str) -> Cluster {
         key_made_before: true,
     });
     for node in 1..=nodes {
-        cluster.configure(node, |config| {
-            config.storage_extra = format!(
-                "snapshot_interval = \"100ms\"\nsnapshot_threshold = 60\ntrailing_logs = 1\n{more_settings}"
-            );
-            config.listener_extra = "telemetry { unauthenticated_metrics_access = true }".into();
-        });
+        purge_early(&mut cluster, node, more_settings);
     }
     cluster.bring_up();
     cluster.mount_kv("kv", false);
@@ -45,7 +50,7 @@ pub(crate) fn filled(nodes: usize, more_settings: &str) -> Cluster {
     cluster
 }
 
-fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
+pub(crate) fn metric(cluster: &Cluster, node: usize, name: &str) -> f64 {
     let text = cluster
         .anonymous(node)
         .get("sys/metrics?format=prometheus")

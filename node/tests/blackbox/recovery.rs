@@ -429,6 +429,7 @@ fn a_fork_with_more_recoveries_does_not_take_over() {
     recover(&mut cluster, &[1], &[1]);
     write(&cluster.client(1), "kv/a", "kept");
     assert!(cluster.terminate(1).success());
+    (2..=3).for_each(|node| integrity::purge_early(&mut cluster, node, ""));
     for _ in 0..2 {
         (2..=3).for_each(|node| cluster.kill9(node));
         recover(&mut cluster, &[2, 3], &[1, 2, 3]);
@@ -439,7 +440,13 @@ fn a_fork_with_more_recoveries_does_not_take_over() {
     cluster.wait_unsealed(1);
     assert_eq!(read(&cluster.client(1), "kv/a").as_deref(), Some("kept"));
 
-    // Nor with the fork's file.
+    // Nor with the fork's file, although the fork has purged the entries that would show the difference.
+    for node in 2..=3 {
+        wait_for("the fork's log to be purged", TIMEOUT, || {
+            write(&cluster.client(node), "kv/a", "fork");
+            (integrity::metric(&cluster, node, "log_purged_index") > 50.0).then_some(())
+        });
+    }
     assert!(cluster.terminate(1).success());
     list_peers(&cluster, 1, &[(1, false), (2, false), (3, false)]);
     cluster.start_node(1);

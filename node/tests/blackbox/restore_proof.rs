@@ -263,7 +263,25 @@ fn the_last_backup_is_restored_without_a_lost_key(cluster: &mut Cluster, admin: 
         })
     };
     let value = json!({"id": wait_failed(lost)["unreadable"][0]["id"]});
-    let _ = admin.put("sys/sealwrap/discard", &value).expect(204);
+    for (has_key, status) in [(true, 400), (false, 204)] {
+        cluster.kill9(2);
+        cluster.wipe(2);
+        if !has_key {
+            cluster.token(2).remove_key(KEY_LABEL);
+        }
+        cluster.configure(2, |config| {
+            config.storage_extra = "retry_join_as_non_voter = true".to_owned()
+        });
+        cluster.start_node(2);
+        wait_for("node 2 to be asked", TIMEOUT, || {
+            let members = admin.get("sys/storage/raft/configuration").text();
+            members.contains("node-2").then_some(())?;
+            let response = admin.put("sys/sealwrap/discard", &value);
+            assert!(!has_key || response.status != 204);
+            let is_named = response.text().contains("node-2 may still have");
+            (response.status == status && is_named == has_key).then_some(())
+        });
+    }
     let _ = admin.put("sys/sealwrap/discard", &value).expect(400);
     wait_failed(lost - 1);
 }
@@ -431,6 +449,7 @@ fn a_restore_brings_back_unseal_keys_after_the_new_ones_were_lost() {
     let _ = post(&cluster, &client, "-verify", "old").expect(503);
     give_unseal_keys(&cluster);
     let _ = post(&cluster, &client, "-verify", "old").expect(200);
+    assert_eq!(cluster.seal_status(1)["initialized"], false);
     cluster.assert_no_panics();
 }
 

@@ -45,6 +45,7 @@ use crate::{
 
 /// Inside the log's directory, where Vault has it.
 const PEERS: &str = "peers.json";
+const APPLIED: &str = "peers.applied";
 /// Pause between two rounds of inquiries, and between two reads of the file.
 const POLL: Duration = Duration::from_millis(250);
 
@@ -52,6 +53,12 @@ const POLL: Duration = Duration::from_millis(250);
 #[must_use]
 pub fn peers_file(dir: &Path) -> PathBuf {
     dir.join(LOG_DIR).join(PEERS)
+}
+
+/// Exists after a recovery, until the owner of the node has recorded that and removes it.
+#[must_use]
+pub fn applied_peers_file(dir: &Path) -> PathBuf {
+    dir.join(LOG_DIR).join(APPLIED)
 }
 
 /// How a valid file was dealt with.
@@ -64,8 +71,7 @@ enum Decision {
 }
 
 impl Stores {
-    /// Carries out `raft/peers.json`, if there is one, and removes it. Call it before [`Raft::start`](crate::Raft::start). Returns whether
-    /// the node was recovered.
+    /// Carries out `raft/peers.json`, if there is one, and renames it to [`applied_peers_file`]. Call it before [`Raft::start`](crate::Raft::start).
     ///
     /// While the file is invalid, or other listed nodes are awaited, it waits without changing anything, and gives `waiting` each
     /// new reason. The file may be corrected or removed meanwhile. The future may be dropped.
@@ -77,7 +83,7 @@ impl Stores {
         options: &Options,
         transport: &Transport,
         mut waiting: impl FnMut(&str) + Send,
-    ) -> io::Result<bool> {
+    ) -> io::Result<()> {
         let recovery = Recovery {
             stores: self,
             path: self.log.path().join(PEERS),
@@ -98,7 +104,7 @@ impl Stores {
         };
         loop {
             let peers = match recovery.read() {
-                Ok(None) => return Ok(false),
+                Ok(None) => return Ok(()),
                 Ok(Some(peers)) => peers,
                 Err(why) => {
                     waiting(format!(
@@ -114,12 +120,13 @@ impl Stores {
                 Decision::Reread => continue,
                 Decision::Unneeded => {
                     tracing::info!("the cluster has a leader and the members of raft/peers.json");
-                    return recovery.remove_file().map(|()| false);
+                    return recovery.finish(std::fs::remove_file(&recovery.path));
                 }
                 Decision::Follow(epoch) => recovery.follow(epoch).await?,
                 Decision::Begin(epoch, membership) => recovery.begin(epoch, membership).await?,
             }
-            return recovery.remove_file().map(|()| true);
+            let applied = self.log.path().join(APPLIED);
+            return recovery.finish(std::fs::rename(&recovery.path, applied));
         }
     }
 }
@@ -180,7 +187,7 @@ impl Recovery<'_> {
                     } => match self.first_lacking(&committed).await? {
                         None => return Ok(Decision::Begin(after.next(random()), membership)),
                         Some(name) => Some(format!(
-                            "`{name}` has committed entries that this node lacks; recover from `{name}` without this node"
+                            "`{name}` has committed entries that are not in this node's log; list only one of the two"
                         )),
                     },
                 };
@@ -336,8 +343,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    fn remove_file(&self) -> io::Result<()> {
-        match std::fs::remove_file(&self.path) {
+    fn finish(&self, removed: io::Result<()>) -> io::Result<()> {
+        match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 let why = format!(
                     "the node is recovered, but the file could not be removed ({error}); remove it and start again"

@@ -74,6 +74,11 @@ pub(crate) async fn check_snapshot(
         });
         return Err(SnapshotError::Unavailable(SNAPSHOT_WAITS.to_owned()));
     }
+    let has_waited =
+        matches!(&**shared.phase.load(), Phase::Joining { why, .. } if why == SNAPSHOT_WAITS);
+    if has_waited && options.verify_only {
+        shared.set_phase(Phase::Uninitialized { why: None });
+    }
     restore_checks::on_empty_node(shared, candidate, options).await
 }
 

@@ -24,7 +24,10 @@ use crate::{
     server::{
         cluster::{gate::JoinGate, open_stores},
         keys::bundle::SealBundle,
-        lifecycle::{recovery::recover, stage::FatalError},
+        lifecycle::{
+            recovery::{self, recover},
+            stage::FatalError,
+        },
         net::{cluster_tls, cluster_tls::ClusterTls, forward, forward::Forwarder},
         port::{NodePort, member_calls, unseal},
         process::{
@@ -113,8 +116,7 @@ pub(crate) async fn start(
     let recorded = feature_level::record(dir, bundle.config.level()).await;
     let recorded = recorded.map_err(unusable)?;
     let options = raft_options(config, identity.clone());
-    let (stores, is_recovered) =
-        recover(shared, bundle, stores, (&options, &transport), stop).await?;
+    let stores = recover(shared, bundle, stores, (&options, &transport), stop).await?;
     let raft = Raft::start(stores, options, Some(transport))
         .await
         .map_err(|error| unusable(chain(&error)))?;
@@ -169,10 +171,8 @@ pub(crate) async fn start(
         let audit = unseal::audit_start(Arc::clone(&running), "sys/unseal/break-glass");
         running.spawn_critical("auditing break-glass", stop, audit);
     }
-    if is_recovered {
-        let audit = unseal::audit_start(Arc::clone(&running), "sys/storage/raft/recover");
-        running.spawn_critical("auditing the recovery", stop, audit);
-    }
+    let audit = recovery::audit(Arc::clone(shared), Arc::clone(&running));
+    running.spawn_critical("auditing a recovery", stop, audit);
     let rotate = rotation::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("rotation of keys", stop, rotate);
     let replace = seal_key::run(Arc::clone(shared), Arc::clone(&running));

@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 
 use crate::server::{
     net::member_call::{self, CallError, Handler},
-    rotation::key_report,
+    rotation::{discard, key_report},
     shared::Shared,
     unsealed::key_proof,
 };
@@ -29,6 +29,7 @@ async fn route(shared: &Arc<Shared>, name: &str, body: &[u8]) -> Result<Vec<u8>,
         key_proof::CALL => {
             member_call::json(body, |request| key_proof::respond(shared, request)).await
         }
+        discard::CALL => member_call::json(body, |key| discard::local(shared, &running, key)).await,
         _ => Err(CallError::Unsupported),
     }
 }

@@ -407,6 +407,12 @@ impl Node for NodePort {
         inventory::physical_keys(&self.0, &running, counts, deadline).await
     }
 
+    async fn confirm_unreadable(&self, key: &[u8], deadline: Instant) -> Result<(), ClusterError> {
+        let running = self.0.running().ok_or(ClusterError::NotLeader)?;
+        let confirmed = rotation::discard::confirm_unreadable(&self.0, &running, key, deadline);
+        confirmed.await.map_err(ClusterError::Refused)
+    }
+
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
         let running = self.0.running().ok_or(ClusterError::NotLeader)?;
         key_agreement::cancel(&self.0, &running).await

@@ -8,6 +8,7 @@
 //! - A key is in the log, wrapped, before anything is encrypted by it.
 
 pub(crate) mod cluster_ca;
+pub(crate) mod discard;
 pub(crate) mod feature_level;
 mod found;
 pub(crate) mod inventory;

@@ -22,17 +22,18 @@ impl LogStore {
         voted != Epoch::of(now.last.map_or(0, |id| id.leader_id.term))
     }
 
-    /// Whether the log ends before entry `id`, or has another one at its index. `false` if that index is purged.
+    /// Whether the log ends before entry `id`, or has another one at its index. If that index is purged, an entry of another recovered
+    /// epoch counts as lacking: it may be a fork's.
     pub(crate) async fn lacks(&self, id: LogId) -> io::Result<bool> {
-        if self.last().is_none_or(|last| last.index < id.index) {
-            return Ok(true);
-        }
-        let is_purged = || self.purged().is_some_and(|purged| id.index <= purged.index);
-        if is_purged() {
-            return Ok(false);
-        }
         let found = self.read(id.index, id.index.saturating_add(1), 0).await?;
-        Ok(found.first().map(|entry| entry.log_id) != Some(id) && !is_purged())
+        if let Some(entry) = found.first() {
+            return Ok(entry.log_id != id);
+        }
+        let epoch = Epoch::of(id.leader_id.term);
+        let purged = self.purged().filter(|purged| id.index <= purged.index);
+        Ok(purged.is_none_or(|purged| {
+            epoch != Epoch::default() && epoch != Epoch::of(purged.leader_id.term)
+        }))
     }
 
     /// The last entry that is recorded as committed. It may lag.
