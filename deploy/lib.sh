@@ -16,6 +16,8 @@ STRONGROOM_CERTBOT=$STRONGROOM_CACHE/certbot
 STRONGROOM_MOTO=$STRONGROOM_CACHE/moto
 HVAC_VERSION=2.4.0
 HVAC_SOURCE=$STRONGROOM_CACHE/hvac-$HVAC_VERSION
+# The test oracle; the same as `VERSION` in api/tests/oracle/harness/vault.rs.
+VAULT_VERSION=2.0.1
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
 # The one that is installed where there is none: the lints are those of this version.
@@ -204,6 +206,18 @@ ensure_mdbook() {
   ensure_packages "${BUILD_PACKAGES[@]}"
   ensure_rust
   ensure_cargo_tool mdbook mdbook "$version"
+}
+
+# Exports $STRONGROOM_TEST_VAULT, the path of real Vault: the one that is set already, or conda-forge's. Fails if there is neither.
+ensure_vault() {
+  local prefix=$STRONGROOM_TOOLS/vault-$VAULT_VERSION
+  [ -z "${STRONGROOM_TEST_VAULT:-}" ] || return 0
+  if [ ! -x "$prefix/bin/vault" ]; then
+    command -v micromamba >/dev/null || return 1
+    say "installing Vault $VAULT_VERSION into $prefix"
+    micromamba create -q -y -p "$prefix" -c conda-forge "vault=$VAULT_VERSION" >&2 || return 1
+  fi
+  export STRONGROOM_TEST_VAULT=$prefix/bin/vault
 }
 
 # What it takes to compile (RocksDB: a C++ compiler and libclang), and to have an HSM in software.

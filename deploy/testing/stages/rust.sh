@@ -8,7 +8,8 @@ ROOT_TESTS=(
   disk::a_full_disk
   disk::tests::a_disk_without_power_keeps_what_was_synced_and_nothing_else
 )
-# Ignored functions that are not tests: child processes of other tests, and a measurement. `slow-tests` runs every other ignored one.
+# Ignored functions that are not tests: child processes of other tests, and a measurement. `slow-tests` runs every other ignored one,
+# except those of `oracle`.
 NOT_TESTS=(
   crash::victim
   another_process
@@ -53,4 +54,15 @@ run_root_tests() {
 }
 
 prepare_slow_tests() { prepare_tests; }
-run_slow_tests() { nextest --run-ignored only -E "not $(any_of "${ROOT_TESTS[@]}" "${NOT_TESTS[@]}")"; }
+run_slow_tests() { nextest --run-ignored only -E "not $(any_of "${ROOT_TESTS[@]}" "${NOT_TESTS[@]}") and not binary(oracle)"; }
+
+prepare_oracle() {
+  ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
+  need_compiler
+  need_nextest
+}
+run_oracle() {
+  ensure_vault
+  unset STRONGROOM_ORACLE_RECORD
+  nextest --run-ignored only -E 'binary(oracle)'
+}
