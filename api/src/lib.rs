@@ -15,36 +15,48 @@
     )
 )]
 
-pub mod alarm;
 pub mod audit;
-pub mod autopilot;
-pub mod core;
 mod dispatch;
-pub mod engines;
 pub mod format0;
 pub mod http;
-pub mod integrity;
-mod leases;
-pub mod mounts;
-pub mod namespaces;
-mod pgp;
-pub mod places;
-pub mod policy;
-pub mod ports;
-mod quotas;
-pub mod reference;
-pub mod request_id;
-pub mod restore;
-pub mod rewrap;
-mod rights;
-pub mod rotation;
-pub mod seal_keys;
-pub mod seal_wrap;
+mod jobs;
+mod message;
+mod state;
 pub mod storage;
-mod sweep;
 mod sys;
-pub mod token;
-pub mod upgrade;
+
+/// What the API needs from the rest of the node, as traits; `node` implements them on its own types. Nothing here names `raft` or `seal`.
+pub mod ports {
+    mod barrier;
+    mod cluster;
+    mod diagnostics;
+    pub mod integrity;
+    mod join;
+    mod kms;
+    pub mod request_id;
+    pub mod restore;
+    mod seal;
+    mod seal_wrap;
+    mod snapshot;
+    mod store;
+    mod stream;
+    pub mod upgrade;
+
+    pub(crate) use self::request_id::RequestId;
+    pub use self::{
+        barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_wrap::*,
+        snapshot::*, store::*, stream::*,
+    };
+    pub use crate::sys::Node;
+}
+
+/// Re-encryption of everything that old keys protect.
+pub mod rewrap {
+    pub use crate::{
+        jobs::rewrap::step,
+        state::rewrap::{Progress, Status, ValueCounts, status, value_counts},
+    };
+}
 
 pub use strongroom_kit::{duration, made::augment_entropy};
 use zeroize::Zeroizing;
@@ -53,14 +65,14 @@ use self::ports::{Barrier, BarrierError, SealWrap, StoredBatch};
 pub use self::{
     http::{
         Certificates, Connection, ForwardedFor, HttpSettings, Limits, MetricsAccess, NOT_LEADER,
-        Payload, RequestBody, Service, drain, is_among,
+        Payload, RequestBody, Service, alarm, drain, is_among, places,
     },
-    sweep::Broom,
-    sys::{shares::SharesSuffice, snapshot_auto},
+    jobs::{seal_wrap, sweep::Broom},
+    message::VERSION,
+    ports::{integrity, request_id, restore, upgrade},
+    state::{autopilot, core, engines, mounts, namespaces, policy, rotation, seal_keys, token},
+    sys::{cluster::snapshot_auto, reference, seal::shares::SharesSuffice},
 };
-
-/// The version that clients see: that of the Vault API that this one is like, which they switch features by, and ours behind it.
-pub const VERSION: &str = concat!("1.20.0+strongroom.", env!("CARGO_PKG_VERSION"));
 
 /// Why the first entries of a cluster could not be made.
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +94,7 @@ pub async fn initial_writes(
 ) -> Result<(StoredBatch, Zeroizing<String>), FirstEntriesError> {
     let mut batch = storage::Batch::default();
     mounts::initial(&mut batch);
-    rights::changed(&mut batch);
+    state::rights::changed(&mut batch);
     let root_token = token::new_root(barrier, now_ms, root_token, &mut batch)?;
     let id = request_id::RequestId::random();
     let encrypted = storage::encrypt(barrier, wrap, batch, &id).await?;

@@ -8,12 +8,15 @@
 use serde_json::Value;
 use strongroom_kit::Operation;
 
+use super::ApiRequest;
 use crate::{
-    core::Core,
-    http::{error::ApiError, request::ApiRequest},
-    mounts::{Mount, MountTable},
-    namespaces::{self, Namespace},
-    rights::Caller,
+    message::error::ApiError,
+    state::{
+        core::Core,
+        mounts::{Mount, MountTable},
+        namespaces::{self, Namespace},
+        rights::Caller,
+    },
     sys,
 };
 

@@ -4,12 +4,14 @@ use std::sync::Arc;
 
 use strongroom_kit::{Cx, Request, Transaction, Where, Who};
 
-use super::{Facts, Trail, boundary, request};
+use super::{ApiRequest, Facts, boundary, context::request, trail::Trail};
 use crate::{
-    core::Core,
-    http::{error::ApiError, request::ApiRequest},
-    mounts::{Mount, MountRows, MountTable, Table},
-    ports::Node,
+    message::error::ApiError,
+    state::{
+        core::Core,
+        mounts::{Mount, MountRows, MountTable},
+    },
+    sys::Node,
 };
 
 /// Refuses the request if it is too much for a quota. What the quota says goes into its label.
@@ -83,7 +85,7 @@ async fn role(
     api: &ApiRequest,
     (mounts, mount, inside): (&MountTable, &Mount, &str),
 ) -> Result<String, ApiError> {
-    let Some(Table::Engine(table)) = mount.table() else {
+    let Some(table) = mount.engine() else {
         return Ok(String::new());
     };
     let rows = MountRows::new(core.storage(), mount);

@@ -4,13 +4,11 @@ use std::{borrow::Cow, net::SocketAddr, sync::OnceLock};
 
 use strongroom_kit::Answer;
 
+use super::ApiRequest;
 use crate::{
     audit::{Answered, Audit, Auth, AuthKey, Begun, Mount, Queued, Record, Wrapped, operation},
-    http::{error::ApiError, request::ApiRequest},
-    mounts,
-    namespaces::Namespace,
-    rights::Caller,
-    token::Issued,
+    message::error::ApiError,
+    state::{mounts, namespaces::Namespace, rights::Caller, token::Issued},
 };
 
 /// The facts about one request.
@@ -35,7 +33,7 @@ pub(super) struct Given<'a> {
     /// A token that it gives.
     pub(super) issued: Option<&'a Issued>,
     /// A token that it is wrapped in.
-    pub(super) wrapped: Option<&'a crate::http::response::Wrapped>,
+    pub(super) wrapped: Option<&'a crate::message::response::Wrapped>,
     /// Why there is none.
     pub(super) error: &'a str,
 }

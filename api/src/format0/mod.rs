@@ -19,15 +19,15 @@ use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
 
 use crate::{
-    autopilot::AutopilotConfig,
-    mounts::{self, Mount},
-    namespaces,
-    ports::{Barrier, BarrierError, SealWrap, StoredBatch},
-    request_id::RequestId,
-    rights,
+    ports::{Barrier, BarrierError, RequestId, SealWrap, StoredBatch},
+    state::{
+        autopilot::AutopilotConfig,
+        mounts::{self, Mount},
+        namespaces, rights,
+        token::{self, ROOT_POLICY, TokenEntry},
+    },
     storage::{self, Batch, Layer},
-    sys::snapshot_auto::{Outcome, Schedule},
-    token::{self, ROOT_POLICY, TokenEntry},
+    sys::cluster::snapshot_auto::{Outcome, Schedule},
 };
 
 /// The mount types of format 0.

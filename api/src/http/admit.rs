@@ -21,20 +21,17 @@ use zeroize::Zeroizing;
 
 use super::{
     RequestBody, Server,
-    client::{ClientAddr, Connection},
-    error::ApiError,
+    client::Connection,
     limits::{Seat, TOO_MANY_UNAUTHENTICATED},
+    places::Place,
     request::{self, Bounds},
     snapshot::drain,
 };
 use crate::{
-    core::Core,
     dispatch::{self, Facts},
-    mounts::AUTH,
-    namespaces,
-    places::Place,
+    message::{client::ClientAddr, error::ApiError},
     ports::Stream,
-    token::Remembered,
+    state::{core::Core, mounts::AUTH, namespaces, token::Remembered},
 };
 
 /// Largest body of a request without a valid token, bytes: a certificate for a join, keys for an init.

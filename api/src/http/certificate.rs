@@ -6,24 +6,17 @@
 //! - A load balancer's own certificate is never taken for its client's.
 //! - Another node's word is taken for the certificate of a request that it sends on; a client's never is.
 
-use std::sync::Arc;
-
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use rustls_pki_types::{CertificateDer, pem::PemObject as _};
 
-use super::{
-    client::{Connection, ForwardedFor, is_among},
-    error::ApiError,
-};
+use super::client::{Connection, ForwardedFor, is_among};
+use crate::message::{client::Certificates, error::ApiError};
 
 /// The chain, on a request from another node.
 static CHAIN: HeaderName = HeaderName::from_static("x-strongroom-client-certificates");
 /// Largest chain that is taken, bytes of its header.
 const MAX_CHAIN: usize = 48 << 10;
-
-/// The certificates that a client has shown, in DER, its own first; none: it has shown none.
-pub type Certificates = Arc<[Vec<u8>]>;
 
 /// Whose certificate a request comes with. The header of the nodes is taken from `headers` in any case.
 pub(super) fn of_request(
@@ -104,6 +97,8 @@ fn decode(value: &HeaderValue) -> Result<Certificates, ApiError> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     const PEM: &str = "-----BEGIN CERTIFICATE-----\nAAEC/+8=\n-----END CERTIFICATE-----\n";

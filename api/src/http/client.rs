@@ -6,42 +6,19 @@
 
 use std::{net::IpAddr, sync::Arc};
 
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName};
 use ipnet::IpNet;
 
-use super::{certificate::Certificates, error::ApiError};
-use crate::{
+use super::{
     alarm::Alarms,
     places::{Lost, Place},
 };
+use crate::message::{
+    client::{CLIENT, Certificates, ClientAddr},
+    error::ApiError,
+};
 
-/// The client's address, on a request from another node.
-pub(crate) static CLIENT: HeaderName = HeaderName::from_static("x-strongroom-client");
 const FORWARDED_FOR: &str = "x-forwarded-for";
-
-/// Address of a client, an IPv4 one always as such.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ClientAddr(IpAddr);
-
-impl ClientAddr {
-    /// As a node tells it another.
-    pub(super) fn header(self) -> Result<HeaderValue, ApiError> {
-        let text = self.0.to_string();
-        HeaderValue::from_str(&text).map_err(|error| ApiError::Internal(error.to_string()))
-    }
-
-    /// The bare address.
-    #[must_use]
-    pub fn ip(self) -> IpAddr {
-        self.0
-    }
-}
-
-impl From<IpAddr> for ClientAddr {
-    fn from(address: IpAddr) -> Self {
-        Self(address.to_canonical())
-    }
-}
 
 /// The connection that a request comes over. Clones are the same connection.
 #[derive(Clone)]

@@ -4,12 +4,14 @@
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 
-use super::{
-    Connection, Payload, RequestBody, Service,
-    error::{ApiError, OverHttp as _},
-    response::Answer,
+use super::{Connection, Payload, RequestBody, Service};
+use crate::{
+    message::{
+        error::{ApiError, OverHttp as _},
+        response::Answer,
+    },
+    state::web::Cors,
 };
-use crate::sys::web::Cors;
 
 const METHODS: &str = "DELETE,GET,OPTIONS,PATCH,POST,PUT,LIST";
 /// For so many seconds a browser need not ask again.

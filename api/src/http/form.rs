@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use serde_json::{Map, Value};
 
-use super::error::ApiError;
+use crate::message::error::ApiError;
 
 /// The parameters of a query string. One that is not valid UTF-8 is left out.
 pub(super) fn query(text: &str) -> Vec<(String, String)> {

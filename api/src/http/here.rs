@@ -11,8 +11,13 @@
 
 use std::sync::Arc;
 
-use super::{error::ApiError, request::ApiRequest, response::Answer, vault_index};
-use crate::{core::Core, dispatch, ports::Node};
+use super::read::vault_index;
+use crate::{
+    dispatch::{self, ApiRequest},
+    message::{error::ApiError, response::Answer},
+    state::core::Core,
+    sys::Node,
+};
 
 /// What came of an attempt.
 pub(super) enum Here {

@@ -21,8 +21,8 @@ use metrics::{
 };
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::error::ApiError;
-use crate::places::{Place, Places};
+use super::places::{Place, Places};
+use crate::message::error::ApiError;
 
 /// Requests in flight, of each kind: as many as one listener takes connections.
 const MAX_REQUESTS: usize = 8192;

@@ -24,11 +24,12 @@ use super::{
     Connection, RequestBody, Service,
     admit::Room,
     client,
-    error::ApiError,
-    request::{CONSISTENCY, NAMESPACE, REQUEST_ID},
-    response::Answer,
+    request::{NAMESPACE, REQUEST_ID},
 };
-use crate::ports::Stream;
+use crate::{
+    message::{error::ApiError, headers::CONSISTENCY, response::Answer},
+    ports::Stream,
+};
 
 /// What stands for itself in a path; the slash separates.
 const KEPT: &AsciiSet = &NON_ALPHANUMERIC
@@ -165,7 +166,7 @@ impl Pages {
             headers.insert(NAMESPACE, HeaderValue::from_str(asked.namespace).ok()?);
         }
         if asked.stale {
-            headers.insert(CONSISTENCY, HeaderValue::from_static("stale"));
+            headers.insert(&CONSISTENCY, HeaderValue::from_static("stale"));
         }
         if let Some(ttl) = asked.wrap_ttl {
             headers.insert("x-vault-wrap-ttl", HeaderValue::from(ttl));

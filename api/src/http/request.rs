@@ -4,19 +4,23 @@
 //! - Nothing a client sends is indexed or unwrapped; what does not decode is a 400 that says why.
 //! - No error text repeats content of a body: it may be a secret.
 
-use std::{fmt::Write as _, sync::Arc, time::Instant};
+use std::fmt::Write as _;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method, Uri, header};
+use http::{HeaderMap, Method, Uri, header};
 use serde_json::{Map, Value, error::Category};
+use strongroom_engines::identity::Shown;
+use strongroom_kit::{Operation, duration};
 use zeroize::Zeroizing;
 
-use strongroom_engines::identity::Shown;
-use strongroom_kit::{Fields, Operation, duration};
-
-use super::{Label, certificate::Certificates, client::ClientAddr, error::ApiError, form};
-use crate::{namespaces, request_id::RequestId, token::Remembered};
+use super::form;
+pub(super) use crate::message::fields::{boolean, first, token};
+use crate::{
+    message::{error::ApiError, headers::CONSISTENCY_NAME},
+    ports::RequestId,
+    state::namespaces,
+};
 
 /// Strings (keys and values) a body may hold; more is an attempt to make parsing expensive.
 const MAX_STRINGS: usize = 1_000;
@@ -33,62 +37,10 @@ const STRING_BYTES: usize = 1_024;
 const SMALL_CHANGE: usize = 16;
 /// Longest path, bytes.
 const MAX_PATH: usize = 8 << 10;
-
 /// Names the request through forwarding and retries; a client may set it for its own retries.
 pub(crate) const REQUEST_ID: &str = "x-strongroom-request-id";
-
 /// Names the namespace that the path begins in.
 pub(crate) const NAMESPACE: &str = "x-vault-namespace";
-
-/// A decoded request.
-#[derive(Clone)]
-pub(crate) struct ApiRequest {
-    pub(crate) operation: Operation,
-    /// Full path: the namespace that the header names, and the decoded path after `/v1/`; may end with a slash.
-    pub(crate) path: String,
-    /// How much of it the header has said: that much has to be a namespace.
-    pub(crate) header_len: usize,
-    /// Where it was sent, if it has been moved to the namespace of a token or lease.
-    pub(crate) moved_from: Option<crate::namespaces::Namespace>,
-    /// What body or query say.
-    pub(crate) fields: Fields,
-    /// The body as it came, for endpoints that take bytes; empty for others.
-    pub(crate) body: Bytes,
-    /// For the leader and for audit devices.
-    pub(crate) headers: HeaderMap,
-    /// `?help=1`.
-    pub(crate) wants_help: bool,
-    /// Seconds for which the answer shall be wrapped: `X-Vault-Wrap-TTL`.
-    pub(crate) wrap_ttl: Option<u64>,
-    pub(crate) token: Option<Zeroizing<String>>,
-    /// As it came, whether there is a token in it or something else.
-    pub(crate) authorization: Option<Zeroizing<String>>,
-    /// Whose token it is, as far as this node knew when the request came in: to be looked up again before anything is done.
-    pub(crate) caller: Option<Remembered>,
-    /// Codes of a second factor that came with a login: `X-Vault-MFA`.
-    pub(crate) second_factor: Shown,
-    /// Who sent it.
-    pub(crate) client: ClientAddr,
-    /// What it proves itself with.
-    pub(crate) certificates: Certificates,
-    /// `X-Vault-No-Request-Forwarding: true`.
-    pub(crate) no_forwarding: bool,
-    /// The listener that the client came through lets recovery shares stand in for a token.
-    pub(crate) shares_suffice: bool,
-    /// Its client has given it an id, to repeat it.
-    pub(crate) has_own_id: bool,
-    /// Names it in the log, and in the answer.
-    pub(crate) request_id: RequestId,
-    pub(crate) deadline: Instant,
-    pub(crate) label: Arc<Label>,
-}
-
-/// The first value of the header with this lower-case name.
-///
-/// A request has few headers, and most that are asked for are absent: a scan is quicker than parsing and hashing the name.
-pub(crate) fn first<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h HeaderValue> {
-    headers.get(headers.keys().find(|sent| sent.as_str() == name)?)
-}
 
 /// Whether the query asks what the endpoint does.
 pub(crate) fn wants_help(query: &[(String, String)]) -> bool {
@@ -158,15 +110,6 @@ fn asks_for_list(query: &[(String, String)]) -> Result<bool, ApiError> {
     match query.iter().find(|(key, _)| key == "list") {
         None => Ok(false),
         Some((_, value)) => boolean(value).ok_or(ApiError::BadParameter),
-    }
-}
-
-/// The spellings of a boolean that Vault's clients use.
-pub(crate) fn boolean(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
     }
 }
 
@@ -364,23 +307,6 @@ fn after_string(mut rest: &[u8]) -> &[u8] {
     }
 }
 
-/// The token, from Vault's header or a bearer authorisation.
-pub(crate) fn token(headers: &HeaderMap) -> Option<Zeroizing<String>> {
-    let own = first(headers, "x-vault-token")
-        .and_then(|value| value.to_str().ok())
-        .filter(|value| !value.is_empty());
-    let bearer = || {
-        let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-        let (scheme, token) = value.split_once(' ')?;
-        scheme
-            .eq_ignore_ascii_case("bearer")
-            .then(|| token.trim())
-            .filter(|token| !token.is_empty())
-    };
-    own.or_else(bearer)
-        .map(|token| Zeroizing::new(token.to_owned()))
-}
-
 /// The header by which clients of other protocols say who they are.
 pub(crate) fn authorization(headers: &HeaderMap) -> Option<Zeroizing<String>> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
@@ -440,9 +366,6 @@ pub(crate) enum Behind {
     Linearize,
 }
 
-/// Asks for a stale read, and marks the answer to one.
-pub(crate) const CONSISTENCY: &str = "x-strongroom-consistency";
-
 /// See [`Wanted`]; none of these headers is the usual case, and costs next to nothing.
 pub(crate) fn wanted(headers: &HeaderMap) -> Result<Wanted, ApiError> {
     let text = |name: &str| match first(headers, name) {
@@ -460,7 +383,7 @@ pub(crate) fn wanted(headers: &HeaderMap) -> Result<Wanted, ApiError> {
         "forward-active-node" => Behind::Linearize,
         _ => return Err(bad("X-Vault-Inconsistent")),
     };
-    let stale = match text(CONSISTENCY) {
+    let stale = match text(CONSISTENCY_NAME) {
         "" | "linearizable" => false,
         "stale" => true,
         _ => return Err(bad("X-Strongroom-Consistency")),
@@ -511,7 +434,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::http::error::OverHttp as _;
+    use crate::message::error::OverHttp as _;
 
     fn typed(content_type: &'static str) -> HeaderMap {
         HeaderMap::from_iter([(header::CONTENT_TYPE, HeaderValue::from_static(content_type))])

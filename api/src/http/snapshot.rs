@@ -17,19 +17,25 @@ use zeroize::Zeroizing;
 use super::{
     Server,
     admit::{Asks, must_be_heard_out},
-    client::{CLIENT, ClientAddr, Connection},
-    error::ApiError,
-    forwarded, hold, request,
-    response::Answer,
+    client::Connection,
+    forward::forwarded,
+    read::read,
+    request,
+    timeouts::{PAUSE, hold},
 };
 use crate::{
-    core::Core,
     dispatch,
-    ports::{Role, Stream},
-    request_id::RequestId,
-    restore::{RestoreOptions, WARNING_HEADER},
+    message::{
+        client::{CLIENT, ClientAddr},
+        error::ApiError,
+        response::Answer,
+    },
+    ports::{
+        RequestId, Role, Stream,
+        restore::{RestoreOptions, WARNING_HEADER},
+    },
+    state::{core::Core, token::Remembered},
     sys,
-    token::Remembered,
 };
 
 const SAVE: &str = "sys/storage/raft/snapshot";
@@ -115,7 +121,7 @@ impl Server {
                 tracing::warn!(%error, "a stale snapshot is requested, and may lack recent writes");
             }
         }
-        let fresh = super::read(&core, &wanted, until).await?;
+        let fresh = read(&core, &wanted, until).await?;
         self.may(asked, &core, admitted.caller.as_ref()).await?;
         let stream = self.node.snapshot().await?;
         Ok(fresh.mark(Answer::archive(stream)))
@@ -200,7 +206,7 @@ impl Server {
                     };
                 }
                 Role::NoLeader if Instant::now() >= until => return Err(ApiError::NoLeader),
-                Role::NoLeader => tokio::time::sleep(super::PAUSE).await,
+                Role::NoLeader => tokio::time::sleep(PAUSE).await,
             }
         }
     }

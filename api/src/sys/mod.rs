@@ -1,61 +1,43 @@
 //! `sys/…`: status and administration. One table of endpoints, to which each file here contributes.
 
-mod audits;
-mod capabilities;
-mod catalog;
-mod cluster;
-mod feature_level;
-mod host;
-pub(crate) mod leases;
-mod locked_users;
-mod loggers;
-pub(crate) mod managed_keys;
-pub(crate) mod metrics;
-mod mount_fields;
+pub(crate) mod access;
+pub(crate) mod cluster;
+mod diagnostics;
 pub(crate) mod mounts;
-mod namespaces;
-mod nodes;
-pub(crate) mod policies;
-mod quotas;
-mod remount;
-mod rotate;
-mod seal;
-mod seal_keys;
-pub(crate) mod second_factor;
-pub(crate) mod shares;
-pub mod snapshot_auto;
-mod status;
-mod streamed;
+mod node;
+pub mod reference;
+pub(crate) mod seal;
 mod system;
+mod table;
+mod token;
 mod tools;
-mod usage;
-mod verify;
-pub(crate) mod versions;
-pub(crate) mod web;
-pub(crate) mod wrapping;
 
 use std::sync::LazyLock;
 
 use strongroom_kit::{Endpoint, Endpoints};
 
-pub(crate) use self::system::{At, Made, Sys};
-use crate::http::error::ApiError;
+pub use self::node::Node;
+pub(crate) use self::{
+    system::{At, Made, Sys},
+    table::Table,
+};
+use crate::message::error::ApiError;
 
 /// What every namespace has. An endpoint belongs here only if all that it reads and changes is of [`Sys::namespace`].
 fn of_every_namespace() -> Vec<Endpoint<Sys>> {
     let parts = [
-        mounts::endpoints(),
-        remount::endpoints(),
-        policies::endpoints(),
-        capabilities::endpoints(),
-        wrapping::endpoints(),
-        leases::endpoints(),
+        mounts::endpoints::endpoints(),
+        mounts::remount::endpoints(),
+        access::policies::endpoints(),
+        access::capabilities::endpoints(),
+        access::wrapping::endpoints(),
+        mounts::leases::endpoints(),
         tools::endpoints(),
-        locked_users::endpoints(),
-        catalog::endpoints(),
-        second_factor::endpoints(),
-        namespaces::endpoints(),
-        usage::counters(),
+        access::locked_users::endpoints(),
+        mounts::catalog::endpoints(),
+        access::second_factor::endpoints(),
+        access::namespaces::endpoints(),
+        diagnostics::usage::counters(),
     ];
     parts.into_iter().flatten().collect()
 }
@@ -68,26 +50,26 @@ pub(crate) static NAMESPACE_TABLE: LazyLock<Endpoints<Sys>> =
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     let parts = [
         of_every_namespace(),
-        status::endpoints(),
-        cluster::endpoints(),
-        feature_level::endpoints(),
-        verify::endpoints(),
-        nodes::endpoints(),
-        shares::generate_root::endpoints(),
-        shares::rekey::endpoints(),
-        audits::endpoints(),
-        snapshot_auto::endpoints(),
-        usage::endpoints(),
-        host::endpoints(),
-        loggers::endpoints(),
-        versions::endpoints(),
-        seal::endpoints(),
-        rotate::endpoints(),
-        seal_keys::endpoints(),
-        web::endpoints(),
-        streamed::endpoints(),
-        quotas::endpoints(),
-        managed_keys::endpoints(),
+        seal::status::endpoints(),
+        cluster::members::endpoints(),
+        cluster::feature_level::endpoints(),
+        cluster::verify::endpoints(),
+        cluster::nodes::endpoints(),
+        seal::shares::generate_root::endpoints(),
+        seal::shares::rekey::endpoints(),
+        access::audits::endpoints(),
+        cluster::snapshot_auto::endpoints(),
+        diagnostics::usage::endpoints(),
+        diagnostics::host::endpoints(),
+        diagnostics::loggers::endpoints(),
+        cluster::versions::endpoints(),
+        seal::seal_node::endpoints(),
+        seal::rotate::endpoints(),
+        seal::seal_keys::endpoints(),
+        access::web::endpoints(),
+        cluster::streamed::endpoints(),
+        access::quotas::endpoints(),
+        mounts::managed_keys::endpoints(),
     ];
     let about = "What the system says of itself and lets be changed";
     Endpoints::new("system", about, parts.into_iter().flatten())

@@ -8,15 +8,17 @@ use std::{
 use strongroom_kit::{Cx, Failure, Kept, Text, Transaction};
 use zeroize::Zeroizing;
 
+use super::Node;
 use crate::{
-    core::Core,
-    mounts::{MountRows, MountTable},
-    namespaces::{self, Namespace},
-    ports::Node,
-    request_id::RequestId,
-    rights::Caller,
+    ports::RequestId,
+    state::{
+        core::Core,
+        mounts::{MountRows, MountTable},
+        namespaces::{self, Namespace},
+        rights::Caller,
+        token::{Issued, Remembered, TokenEntry},
+    },
     storage::Batch,
-    token::{Issued, Remembered, TokenEntry},
 };
 
 /// See the module's description.

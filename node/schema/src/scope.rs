@@ -122,7 +122,7 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api SAVE",
     "api VERIFY",
     "api/console/",
-    "api/src/sys/metrics.rs",
+    "api/src/http/metrics.rs",
     // X.509.
     "api/engines/src/transit/certificates.rs",
 ];
@@ -189,7 +189,7 @@ pub(crate) const NOT_ENCODINGS: &[&str] = &[
     "api/pki/src/asn1.rs",
     "api/src/http/certificate.rs",
     "api/src/http/form.rs",
-    "api/src/sys/shares/",
+    "api/src/sys/seal/shares/",
     "raft/src/disk/manifest.rs",
     "raft/src/recovery/peers.rs",
     // Only in memory.
@@ -214,7 +214,7 @@ pub(crate) const WORDS: &[(&str, &[&str])] = &[
     ("database plugins", &["database Kind::ALL"]),
     ("policy capabilities", &["api NAMES", "api shorthand"]),
     ("policy keywords", &["api rule"]),
-    ("policy template parameters", &["api/src/policy/subject.rs"]),
+    ("policy template parameters", &["api/src/state/policy/subject.rs"]),
     ("transit key types", &["engines Kind::ALL"]),
 ];
 

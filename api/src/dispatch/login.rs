@@ -1,0 +1,101 @@
+//! Turns the grant of an auth method into a token.
+
+use strongroom_engines::identity::{self, Verdict, Waiting};
+use strongroom_kit::{Grant, Text, Transaction};
+
+use super::commit::Finish;
+use crate::{
+    message::error::ApiError,
+    state::{
+        mounts::{MountRows, gather},
+        token::{self, Issued, Login},
+    },
+    storage::Batch,
+    sys::access::second_factor,
+};
+
+/// What becomes of a login that an auth method has granted.
+pub(super) enum Entry {
+    Let {
+        issued: Box<Issued>,
+        /// Policies that the token has because of whose it is.
+        policies: Vec<String>,
+    },
+    /// For a second factor; what the answer shows in the place of a token.
+    Waits(Text),
+    Refused(String),
+}
+
+impl Finish<'_> {
+    /// Makes the token of a login, unless that needs a second factor. Returns whether rights have changed, too.
+    pub(super) async fn log_in(
+        &self,
+        grant: &Grant,
+        batch: &mut Batch,
+    ) -> Result<(Entry, bool), ApiError> {
+        let (mut entity_id, mut changed, mut policies) = (String::new(), false, Vec::new());
+        if let Some(alias) = &grant.alias {
+            let found = self.mounts.of(&self.mount.namespace).get("identity/");
+            let identities = found.ok_or(ApiError::Internal("no identity store".to_owned()))?;
+            let rows = MountRows::new(self.storage, identities);
+            let store = Transaction::new(&rows);
+            let (accessor, groups) = (&self.mount.accessor, &grant.group_aliases);
+            let found = identity::of_login(&store, self.now_ms, accessor, alias, groups).await?;
+            if let Some(standing) = identity::standing(&store, &found.entity_id).await? {
+                if standing.entity.disabled {
+                    return Err(ApiError::not_allowed());
+                }
+                if let Some(stopped) = self.second_factor(&store, grant, &standing).await? {
+                    batch.append(gather(&rows, store.finish()));
+                    return Ok((stopped, found.changed_rights));
+                }
+                policies = standing.policies;
+                policies.retain(|name| name != token::ROOT_POLICY);
+            }
+            (entity_id, changed) = (found.entity_id, found.changed_rights);
+            batch.append(gather(&rows, store.finish()));
+        }
+        // Whoever disables the method ends the tokens that it has given out, and would miss this one.
+        self.mounts.stays(batch);
+        let login = Login {
+            grant,
+            mount: self.mount,
+            path: &self.api.path,
+            entity_id,
+            now_ms: self.now_ms,
+        };
+        let issued = Box::new(token::log_in(self.storage, login, batch)?);
+        Ok((Entry::Let { issued, policies }, changed))
+    }
+
+    /// What stops a login that needs a second factor: that there is none yet, or a wrong one.
+    pub(super) async fn second_factor(
+        &self,
+        store: &Transaction<'_>,
+        grant: &Grant,
+        who: &identity::Standing,
+    ) -> Result<Option<Entry>, ApiError> {
+        let (mount, now) = (self.mount, self.now_ms / 1000);
+        let demands = identity::demands(store, who, &mount.accessor, &mount.kind).await?;
+        if demands.is_empty() {
+            return Ok(None);
+        }
+        let shown = &self.api.second_factor;
+        if !shown.is_empty() {
+            let verdict = identity::check(store, &demands, &who.entity.id, shown, now).await?;
+            return Ok(match verdict {
+                Verdict::Right => None,
+                Verdict::Wrong(why) => Some(Entry::Refused(why)),
+            });
+        }
+        let login = Waiting {
+            grant: grant.clone(),
+            accessor: mount.accessor.clone(),
+            path: self.api.path.clone(),
+            entity_id: who.entity.id.clone(),
+            until: 0,
+        };
+        let id = identity::wait(store, login, now).await?;
+        second_factor::required(&id, &demands).map(|auth| Some(Entry::Waits(auth)))
+    }
+}

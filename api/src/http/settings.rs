@@ -1,0 +1,39 @@
+//! The settings of one listener.
+
+use std::time::Duration;
+
+use super::{ForwardedFor, Limits, MetricsAccess};
+use crate::sys::seal::shares::SharesSuffice;
+
+/// Limits of one listener.
+#[derive(Clone, Debug)]
+pub struct HttpSettings {
+    /// Largest request body, bytes.
+    pub max_request_size: usize,
+    /// Longest time a request may take.
+    pub max_request_duration: Duration,
+    /// Who may read `sys/metrics`.
+    pub metrics: MetricsAccess,
+    /// What recovery shares can do here without a token.
+    pub shares_suffice: SharesSuffice,
+    /// Whose word is taken for a client's address.
+    pub forwarded_for: ForwardedFor,
+    /// Whether browsers get the console: `ui`.
+    pub has_console: bool,
+    /// Shared by all listeners of a node.
+    pub limits: Limits,
+}
+
+impl Default for HttpSettings {
+    fn default() -> Self {
+        Self {
+            max_request_size: 32 << 20,
+            max_request_duration: Duration::from_secs(90),
+            metrics: MetricsAccess::default(),
+            shares_suffice: SharesSuffice::default(),
+            forwarded_for: ForwardedFor::default(),
+            has_console: false,
+            limits: Limits::default(),
+        }
+    }
+}

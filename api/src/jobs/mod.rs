@@ -1,0 +1,7 @@
+//! The leader's background work. What is left to do is stored, so the next leader continues it.
+
+mod namespace_removal;
+pub(crate) mod rewrap;
+pub mod seal_wrap;
+pub(crate) mod sweep;
+mod workers;

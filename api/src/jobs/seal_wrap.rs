@@ -1,0 +1,179 @@
+//! Seal wrap that is turned on or off for a mount which has data: by a tune, or by `disable_sealwrap`.
+//!
+//! The change holds for what is written from then on. The leader converts the rest, a bounded number of values at a time; a new leader looks
+//! from the mount's start, which needs no HSM for what is done.
+//!
+//! Invariants
+//! - A mount that was ever changed reads values with and without the layer, so no order of events makes one unreadable.
+//! - A value is replaced only if it still is the one that was read, and the mount is as it was.
+//! - All values are converted: only the engine knows which of them are secrets.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use crate::{
+    ports::{Expect, RequestId, StoreError},
+    state::{
+        core::Core,
+        mounts::{Change, Mount, MountError, MountTable, seal_wrap::Changed},
+        rewrap::unreadable::Unreadable,
+    },
+    storage::{Batch, Layer, StorageError},
+};
+
+/// Values that a step looks at.
+const TOGETHER: usize = 64;
+/// What encryption and an envelope add to a value, bytes, about.
+const OVERHEAD: usize = 512;
+
+/// How far the leader is.
+#[derive(Default)]
+pub struct Converter {
+    /// The mount's UUID, its change, and the count of restores that `after` is about.
+    of: (String, u64, u64),
+    /// The last stored key that was looked at.
+    after: Option<Bytes>,
+    /// Others have written what the last step wanted to.
+    thwarted: bool,
+}
+
+impl Converter {
+    /// Takes one bounded step; `false`: there is nothing to do. Only the leader can. `disabled`: its `disable_sealwrap`.
+    ///
+    /// # Errors
+    /// The next step goes on, whoever leads then.
+    pub async fn step(
+        &mut self,
+        core: &Core,
+        disabled: bool,
+        deadline: Instant,
+    ) -> Result<bool, StorageError> {
+        let table = core.mounts().current(core.storage()).await?;
+        for mount in table.mounts.values() {
+            if mount.tainted || !mount.may_change_seal_wrap() || !mount.is_supported() {
+                continue;
+            }
+            let changed = mount.seal_wrap_changed.unwrap_or_default();
+            let must_switch = if disabled {
+                mount.data_layer() == Layer::SealWrapped
+            } else {
+                changed.suspended
+            };
+            if must_switch {
+                rewrite(core, mount, deadline, |mount| mount.note_change(disabled)).await?;
+            } else if !changed.converting {
+                continue;
+            } else if !self.convert(core, &table, mount, deadline).await? {
+                let done = Changed {
+                    converting: false,
+                    ..changed
+                };
+                rewrite(core, mount, deadline, |mount| {
+                    mount.seal_wrap_changed = Some(done)
+                })
+                .await?;
+                tracing::info!(
+                    kind = mount.kind,
+                    "the values of a mount have followed its seal wrap"
+                );
+            }
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// `false`: all values have been looked at.
+    async fn convert(
+        &mut self,
+        core: &Core,
+        table: &MountTable,
+        mount: &Mount,
+        deadline: Instant,
+    ) -> Result<bool, StorageError> {
+        let storage = core.storage();
+        let count = mount.seal_wrap_changed.unwrap_or_default().count;
+        let of = (
+            mount.uuid.clone(),
+            count,
+            storage.barrier().keys_in_use().restores,
+        );
+        if self.of != of {
+            *self = Self {
+                of,
+                ..Self::default()
+            };
+        }
+        let limit = if self.thwarted { 1 } else { TOGETHER };
+        let (mut batch, mut bytes, mut last) = (Batch::default(), 0, None);
+        for key in storage
+            .keys_after(&mount.folder(), self.after.as_deref(), limit)
+            .await?
+        {
+            let found = match storage.in_other_layer(&key, mount.data_layer()).await {
+                Ok(found) => found,
+                Err(error) => {
+                    if let Some(value) = Unreadable::diagnose(storage, &key, error).await? {
+                        tracing::warn!(
+                            error = value.error,
+                            "an unreadable value does not follow the seal wrap of its mount"
+                        );
+                    }
+                    None
+                }
+            };
+            if let Some((path, mut entry)) = found {
+                bytes += entry.value.len() + 2 * key.len() + OVERHEAD;
+                if bytes > storage.batch_bytes() && batch.changes() {
+                    break;
+                }
+                batch.check_stored(key.to_vec(), Expect::ModIndex(entry.mod_index));
+                batch.put(path, std::mem::take(&mut *entry.value), mount.data_layer());
+            }
+            last = Some(key);
+        }
+        self.thwarted = false;
+        if batch.changes() {
+            table.stays(&mut batch);
+            match storage
+                .commit_maintenance(batch, &RequestId::random(), deadline)
+                .await
+            {
+                Ok(_) => {}
+                Err(StorageError::Store(StoreError::CheckFailed)) => {
+                    self.thwarted = true;
+                    return Ok(true);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        self.after = last;
+        Ok(self.after.is_some())
+    }
+}
+
+/// Has `change` change `known`, unless somebody else has meanwhile.
+async fn rewrite(
+    core: &Core,
+    known: &Mount,
+    deadline: Instant,
+    change: impl Fn(&mut Mount),
+) -> Result<(), StorageError> {
+    let mut changed = known.clone();
+    change(&mut changed);
+    let decide = |table: &MountTable| {
+        let same = table
+            .mounts
+            .get(&known.path)
+            .filter(|mount| ***mount == *known);
+        Ok(same.map(|_| (changed.clone(), Change::Write)))
+    };
+    let outcome = core
+        .mounts()
+        .change(core.storage(), &RequestId::random(), deadline, decide)
+        .await;
+    outcome.map_err(|error| match error {
+        MountError::Storage(error) => error,
+        MountError::Refused(why) => StoreError::Fatal(why).into(),
+    })
+}

@@ -1,0 +1,35 @@
+//! What log lines and `sys/in-flight-req` show of a request.
+
+use std::{net::IpAddr, sync::OnceLock, time::Instant};
+
+use http::{Method, Uri};
+use tracing::{Span, field};
+use uuid::Uuid;
+
+use super::verdict::Verdict;
+
+/// What others are told of a request: log lines, and who asks what this node is at.
+pub(crate) struct Label {
+    pub(crate) method: Method,
+    /// Never logged: names of secrets are secrets.
+    pub(crate) uri: Uri,
+    pub(crate) began: Instant,
+    pub(crate) client: OnceLock<IpAddr>,
+    pub(crate) id: OnceLock<Uuid>,
+    /// What a quota says of it.
+    pub(crate) verdict: OnceLock<Verdict>,
+    /// Type of the engine it went to: the mount's path is the user's.
+    pub(crate) mount: OnceLock<&'static str>,
+}
+
+impl Label {
+    /// Where what is logged about the request is logged in. Made only then: most requests log nothing.
+    pub(crate) fn span(&self) -> Span {
+        tracing::info_span!(
+            "request",
+            id = self.id.get().map(field::display),
+            method = %self.method,
+            mount = self.mount.get(),
+        )
+    }
+}

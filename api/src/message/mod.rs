@@ -1,0 +1,14 @@
+//! The parts of requests and responses that every layer above storage uses: errors, the response envelope, headers.
+
+pub(crate) mod client;
+pub mod error;
+pub(crate) mod fields;
+pub(crate) mod headers;
+pub(crate) mod in_flight;
+pub(crate) mod label;
+pub(crate) mod pgp;
+pub mod response;
+pub(crate) mod verdict;
+
+/// The version that clients see: that of the Vault API that this one is like, which they switch features by, and ours behind it.
+pub const VERSION: &str = concat!("1.20.0+strongroom.", env!("CARGO_PKG_VERSION"));

@@ -1,0 +1,202 @@
+//! Initialization, unsealing, and the status of the seal and its keys.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+/// A key of the HSM's that the cluster has, or had.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SealKeyStatus {
+    /// Name of the seal that has it.
+    pub seal: String,
+    /// What wrapped values name it by.
+    pub version: u32,
+    /// Its label in the HSM.
+    pub label: String,
+    /// Its id there, in hex.
+    pub id: String,
+    /// `prepared`, `active` or `decrypt-only`.
+    pub state: &'static str,
+    /// Whether this software has made it.
+    pub is_generated: bool,
+}
+
+/// Every key of the cluster, for its operators.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterKeys {
+    /// Those of the HSM.
+    pub seal: Vec<SealKeyStatus>,
+    /// Terms of the barrier's, ascending, and when each was installed, milliseconds since the Unix epoch. The last one is active.
+    pub barrier: Vec<(u32, u64)>,
+    /// Nodes that still need an older key of the HSM's to unseal themselves.
+    pub behind: Vec<String>,
+    /// When the break-glass key last got the cluster a new seal key, milliseconds since the Unix epoch.
+    pub break_glass_used_ms: Option<u64>,
+    /// Why a new seal key has not taken over yet, or why it is not known that every member is configured for the active one.
+    pub waits_for: Option<String>,
+}
+
+/// What came of having the HSM open the cluster's keys again on a node that is unsealed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnsealTrial {
+    /// Why they did not open; `None`: the node could unseal itself again.
+    pub why: Option<String>,
+    /// Since when it has been so, milliseconds since the Unix epoch.
+    pub since_ms: u64,
+    /// When it was tried last, the same.
+    pub tried_ms: u64,
+    /// Each seal, if there are several.
+    pub seals: Vec<SealTrial>,
+}
+
+/// What came of having one of several seals open its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SealTrial {
+    /// As in the configuration.
+    pub name: String,
+    /// Why it did not; `None`: it did.
+    pub why: Option<String>,
+    /// Since when it has been so, milliseconds since the Unix epoch.
+    pub since_ms: u64,
+}
+
+/// Body of `GET sys/seal-status` (field names are Vault's).
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+#[allow(missing_docs)]
+pub struct SealStatus {
+    #[serde(rename = "type")]
+    pub seal_type: String,
+    pub initialized: bool,
+    pub sealed: bool,
+    /// Shares that are needed: of the unseal key if operators unseal the node, else of the recovery key.
+    pub t: u32,
+    /// Shares that were given out.
+    pub n: u32,
+    /// Unseal keys that were given so far.
+    pub progress: u32,
+    pub nonce: String,
+    pub version: String,
+    pub build_date: String,
+    pub migration: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    pub recovery_seal: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub recovery_seal_type: String,
+    pub storage_type: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub removed_from_cluster: bool,
+    /// Of several seals, one besides that of `type` is no HSM, and opens everything by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub opens_without_hsm: bool,
+    /// Why the node is sealed or its HSM is not well, for a person to read.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+/// Parameters of `sys/init`, already checked for type.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(default)]
+#[allow(missing_docs)]
+pub struct InitRequest {
+    pub secret_shares: Option<u32>,
+    pub secret_threshold: Option<u32>,
+    pub stored_shares: Option<u32>,
+    pub pgp_keys: Option<Vec<String>>,
+    pub recovery_shares: Option<u32>,
+    pub recovery_threshold: Option<u32>,
+    pub recovery_pgp_keys: Option<Vec<String>>,
+    pub root_token_pgp_key: Option<String>,
+    pub break_glass_shares: Option<u32>,
+    pub break_glass_threshold: Option<u32>,
+    pub break_glass_pgp_keys: Option<Vec<String>>,
+    /// The feature level that the cluster starts at. Defaults to the highest; a lower one lets nodes of an older version join.
+    pub feature_level: Option<u32>,
+}
+
+/// What `sys/unseal` is asked for.
+#[derive(Debug)]
+pub enum UnsealStep {
+    /// Takes one more share of the unseal key, or, to change the seal, of the key that operators have in shares.
+    Share {
+        /// It.
+        share: Zeroizing<Vec<u8>>,
+        /// Whether it is given in order to change the seal.
+        migrate: bool,
+    },
+    /// Forgets the shares that were given so far.
+    Reset,
+}
+
+/// Why an unseal key was not taken.
+#[derive(Debug, thiserror::Error)]
+pub enum UnsealError {
+    /// The text is for the caller.
+    #[error("{0}")]
+    Refused(String),
+    /// Not now.
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+/// Bytes of the recovery key. Each of several shares has one more.
+pub const RECOVERY_KEY_LEN: usize = 32;
+
+/// How the operators' key is shared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sharing {
+    /// Shares given out.
+    pub shares: u8,
+    /// How many of them are needed.
+    pub threshold: u8,
+}
+
+/// A new key for the operators, which counts for nothing yet. Wiped on drop.
+pub struct NewShares {
+    /// What the shares add up to.
+    pub key: Zeroizing<Vec<u8>>,
+    /// In Vault's layout (y…, x).
+    pub shares: Vec<Zeroizing<Vec<u8>>>,
+}
+
+/// What `sys/init` gives out, once. Wiped on drop.
+pub struct InitResult {
+    /// Shares of the recovery key, or of the unseal key if operators unseal the nodes; in Vault's layout (y…, x).
+    pub recovery_keys: Vec<Zeroizing<Vec<u8>>>,
+    /// Shares of the break-glass key, if one was asked for.
+    pub break_glass_keys: Vec<Zeroizing<Vec<u8>>>,
+    /// The root token.
+    pub root_token: Zeroizing<String>,
+}
+
+/// Why `sys/init` did not initialize.
+#[derive(Debug, thiserror::Error)]
+pub enum InitError {
+    /// The node belongs to an initialized cluster.
+    #[error("Vault is already initialized")]
+    AlreadyInitialized,
+    /// Another init is running, or the node is joining a cluster.
+    #[error("initialization or a join is in progress")]
+    InProgress,
+    /// The node at this address makes a cluster at this moment, or tries to. Nothing has changed here.
+    #[error(
+        "{0} is being initialized at the same time, so nothing was done here: initialize one node only, the others join it"
+    )]
+    Elsewhere(String),
+    /// The node at this address has just started and may belong to a cluster. Nothing has changed here.
+    #[error(
+        "{0} has just started and does not know yet whether it is in a cluster, so nothing was done here: try again"
+    )]
+    Undecided(String),
+    /// A parameter is wrong; the text is for the caller.
+    #[error("{0}")]
+    BadRequest(String),
+    /// The HSM refused or does not answer; the text is for the caller and holds no secret.
+    #[error("{0}")]
+    Hsm(String),
+    /// Anything else; details are in the log.
+    #[error("initialization failed: {0}")]
+    Failed(String),
+}

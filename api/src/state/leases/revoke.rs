@@ -1,0 +1,376 @@
+//! Settles debts: revokes the secrets of leases that have ended.
+//!
+//! Invariants
+//! - A debt stays until its engine says that nothing is left, or an operator that it does not matter.
+//! - What cannot be revoked holds up no other revocation: it is tried again by itself, each time later.
+
+use std::{
+    collections::HashSet,
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use futures_util::{StreamExt as _, stream};
+use metrics::counter;
+use strongroom_kit::Failure;
+
+use super::{AGAIN, DEBTS, DUE, Debt, Errand, UNREADABLE_RETRY_MS, errand, json, name};
+use crate::{
+    message::error::ApiError,
+    ports::{Expect, RequestId},
+    state::{
+        core::Core,
+        token::{self, EXPIRY},
+    },
+    storage::{Batch, Layer, MAX_LISTED, Storage, StorageError},
+};
+
+/// Debts of one mount that are settled at a time.
+pub(super) const TOGETHER: usize = 8;
+/// Debts that are looked at in one step.
+const STEP: usize = 100;
+/// Times that a settlement is decided anew because something of the mount has changed.
+const ATTEMPTS: usize = 8;
+/// Seconds until the second attempt; then twice as many each time, up to [`LONGEST`].
+const FIRST: u64 = 10;
+const LONGEST: u64 = 600;
+/// For one debt: longer than its engine may take, and the commit.
+const PART: Duration = Duration::from_secs(45);
+/// Longest error text that is kept, characters.
+const MAX_ERROR: usize = 240;
+
+/// How it went with a debt.
+#[derive(Debug)]
+pub(crate) enum Settled {
+    /// Nothing is left.
+    Yes,
+    /// The other system refuses this one.
+    Refused(Failure),
+    /// It answers nobody.
+    Away(Failure),
+}
+
+/// What time it is, for work that takes longer than a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Clock {
+    began_ms: u64,
+    began: Instant,
+    /// Until when the whole may take; `None`: each part has its own time.
+    until: Option<Instant>,
+}
+
+impl Clock {
+    /// It is `now_ms` now.
+    pub(crate) fn new(now_ms: u64, until: Option<Instant>) -> Self {
+        Self {
+            began_ms: now_ms,
+            began: Instant::now(),
+            until,
+        }
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        let passed = self.began.elapsed().as_millis();
+        self.began_ms + u64::try_from(passed).unwrap_or_default()
+    }
+
+    /// For one part.
+    pub(crate) fn deadline(&self) -> Instant {
+        self.until.unwrap_or_else(|| Instant::now() + PART)
+    }
+}
+
+impl Debt {
+    pub(super) fn place(&self) -> String {
+        format!("{}/{}/{}", self.mount, self.system, name(&self.id))
+    }
+}
+
+async fn read(storage: &Storage, place: &str) -> Result<Option<(Debt, u64)>, StorageError> {
+    let stored = storage
+        .get(&format!("{DEBTS}/{place}"), Layer::Barrier)
+        .await?;
+    let Some(stored) = stored else {
+        return Ok(None);
+    };
+    let debt = strongroom_kit::record::decode(&stored.value);
+    let debt = debt.map_err(|_| StorageError::Malformed("debt"))?;
+    Ok(Some((debt, stored.mod_index)))
+}
+
+/// Tries to settle the debt at this place, and writes down how that went.
+pub(crate) async fn settle(
+    core: &Core,
+    place: &str,
+    now_ms: u64,
+    deadline: Instant,
+) -> Result<Settled, ApiError> {
+    let storage = core.storage();
+    for _ in 0..ATTEMPTS {
+        let found = match read(storage, place).await {
+            Err(error @ StorageError::Malformed(_)) => {
+                tracing::warn!(%error, "a revocation is postponed");
+                let mut batch = Batch::default();
+                retry_at(place, now_ms + UNREADABLE_RETRY_MS, &mut batch);
+                commit(storage, batch, deadline).await?;
+                return Ok(Settled::Refused(error.into()));
+            }
+            found => found?,
+        };
+        let Some((debt, mod_index)) = found else {
+            let mut batch = Batch::default();
+            batch.delete(format!("{DUE}/{place}"));
+            commit(storage, batch, deadline).await?;
+            return Ok(Settled::Yes);
+        };
+        let (mut batch, settled) = match revoke(core, &debt, now_ms, deadline).await {
+            Ok(batch) => (batch, Settled::Yes),
+            // Not the other system's doing: here and now nothing can be settled.
+            Err(
+                error @ (Failure::NotLeader
+                | Failure::NoLeader
+                | Failure::Sealed
+                | Failure::OutcomeUnknown),
+            ) => return Err(error),
+            Err(Failure::Overtaken) => continue,
+            Err(error @ Failure::Away(_)) => (Batch::default(), Settled::Away(error)),
+            Err(error) => (Batch::default(), Settled::Refused(error)),
+        };
+        batch.check(format!("{DEBTS}/{place}"), Expect::ModIndex(mod_index));
+        match &settled {
+            Settled::Yes => forget(place, &mut batch),
+            Settled::Refused(_) | Settled::Away(_) => {
+                postpone(place, debt, &settled, now_ms, &mut batch)?;
+            }
+        }
+        match commit(storage, batch, deadline).await {
+            // Something of the mount has changed, or somebody else has settled it.
+            Err(ApiError::Overtaken) => continue,
+            committed => committed?,
+        }
+        let outcome = match &settled {
+            Settled::Yes => "done",
+            Settled::Refused(_) => "refused",
+            Settled::Away(_) => "away",
+        };
+        counter!("strongroom.leases_taken_back_total", "outcome" => outcome).increment(1);
+        return Ok(settled);
+    }
+    Err(ApiError::Overtaken)
+}
+
+async fn revoke(
+    core: &Core,
+    debt: &Debt,
+    now_ms: u64,
+    deadline: Instant,
+) -> Result<Batch, Failure> {
+    let mounts = core.mounts().current(core.storage()).await?;
+    // One that is being removed can still do it, and has to.
+    let Some(mount) = mounts.with_uuid(&debt.mount) else {
+        tracing::warn!("the engine that would have to revoke a lease is gone");
+        return Ok(Batch::default());
+    };
+    let internal = debt.internal.clone().into();
+    let errand = Errand::TakeBack(&internal);
+    let (_, batch) = errand::run(core, (&*mounts, &**mount), errand, now_ms, deadline).await?;
+    Ok(batch)
+}
+
+fn forget(place: &str, batch: &mut Batch) {
+    batch.delete(format!("{DEBTS}/{place}"));
+    batch.delete(format!("{DUE}/{place}"));
+}
+
+/// Takes a debt out of its queue until `due_ms`.
+fn retry_at(place: &str, due_ms: u64, batch: &mut Batch) {
+    let again = format!("{EXPIRY}/{}/{AGAIN}{}", token::bucket(due_ms), name(place));
+    batch.put(again, place.as_bytes().to_vec(), Layer::Barrier);
+    batch.delete(format!("{DUE}/{place}"));
+}
+
+/// Writes down what was said. Refused, it is tried again later; if the system is away, as soon as that answers.
+fn postpone(
+    place: &str,
+    mut debt: Debt,
+    settled: &Settled,
+    now_ms: u64,
+    batch: &mut Batch,
+) -> Result<(), ApiError> {
+    let (Settled::Refused(error) | Settled::Away(error)) = settled else {
+        return Ok(());
+    };
+    if let Settled::Refused(_) = settled {
+        let pause = FIRST
+            .saturating_mul(1 << debt.attempts.min(16))
+            .min(LONGEST);
+        retry_at(place, now_ms + pause * 1000, batch);
+    }
+    debt.attempts = debt.attempts.saturating_add(1);
+    debt.error = error.to_string().chars().take(MAX_ERROR).collect();
+    tracing::warn!(
+        attempts = debt.attempts,
+        "the secret of a lease could not be revoked; it will be tried again"
+    );
+    batch.put(format!("{DEBTS}/{place}"), json(&debt)?, Layer::Barrier);
+    Ok(())
+}
+
+async fn commit(storage: &Storage, batch: Batch, deadline: Instant) -> Result<(), ApiError> {
+    if batch.changes() {
+        storage
+            .commit_maintenance(batch, &RequestId::random(), deadline)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Settles what is due in a queue, `<mount's UUID>/<other system>`, several at a time. Stops when that system answers nobody: the rest is
+/// due as before. `tries`: one of them, whichever, to see whether it answers again.
+pub(crate) async fn settle_due(
+    core: &Core,
+    queue: &str,
+    clock: Clock,
+    tries: bool,
+) -> Result<Settled, ApiError> {
+    let due = format!("{DUE}/{queue}");
+    loop {
+        let mut names = core.storage().some_of(&due, STEP).await?;
+        if tries && !names.is_empty() {
+            // Not always the same, should it be the only one that does not work.
+            let moment = usize::try_from(clock.now_ms()).unwrap_or_default();
+            names = vec![names.swap_remove(moment % names.len())];
+        }
+        if names.is_empty() {
+            return Ok(Settled::Yes);
+        }
+        let places = names.into_iter().map(|name| format!("{queue}/{name}"));
+        let outcomes = settle_these(core, places.collect(), clock).await?;
+        for (_, outcome) in outcomes {
+            if let away @ Settled::Away(_) = outcome {
+                return Ok(away);
+            }
+        }
+        if tries {
+            return Ok(Settled::Yes);
+        }
+    }
+}
+
+/// How each of them went; the first to find that the system answers nobody is the last that is begun.
+async fn settle_these(
+    core: &Core,
+    places: Vec<String>,
+    clock: Clock,
+) -> Result<Vec<(String, Settled)>, ApiError> {
+    let one = |place: String| async move {
+        let settled = settle(core, &place, clock.now_ms(), clock.deadline()).await;
+        (place, settled)
+    };
+    let work = stream::iter(places.into_iter().map(one));
+    let mut work = pin!(work.buffer_unordered(TOGETHER).fuse());
+    let (mut settled, mut overtaken) = (Vec::new(), Vec::new());
+    loop {
+        let (place, outcome) = match work.next().await {
+            // Those that write to the same place, as certificates to their list, go one by one at the end.
+            Some((place, Err(ApiError::Overtaken))) => {
+                overtaken.push(place);
+                continue;
+            }
+            Some(done) => done,
+            None => match overtaken.pop() {
+                Some(place) => one(place).await,
+                None => break,
+            },
+        };
+        let outcome = outcome?;
+        let is_away = matches!(outcome, Settled::Away(_));
+        settled.push((place, outcome));
+        if is_away {
+            break;
+        }
+    }
+    Ok(settled)
+}
+
+/// Folders of folders, as `<one>/<other>`.
+async fn queues(storage: &Storage, folder: &str) -> Result<Vec<String>, StorageError> {
+    let mut queues = Vec::new();
+    for mount in storage.some_of(folder, MAX_LISTED).await? {
+        let mount = mount.trim_end_matches('/');
+        for system in storage.list(&format!("{folder}/{mount}")).await? {
+            queues.push(format!("{mount}/{}", system.trim_end_matches('/')));
+        }
+    }
+    Ok(queues)
+}
+
+/// Queues in which something is due.
+pub(crate) async fn due_queues(storage: &Storage) -> Result<Vec<String>, StorageError> {
+    queues(storage, DUE).await
+}
+
+/// Whether the mount with this UUID has something to revoke.
+pub(crate) async fn owes(storage: &Storage, mount: &str) -> Result<bool, StorageError> {
+    Ok(storage.count(&format!("{DEBTS}/{mount}"), 1).await? > 0)
+}
+
+/// Debts of `mount`, or all, that `is_wanted` says; at most `most`.
+pub(crate) async fn debts(
+    storage: &Storage,
+    mount: Option<&str>,
+    most: usize,
+    is_wanted: impl Fn(&Debt) -> bool + Send + Sync,
+) -> Result<Vec<Debt>, ApiError> {
+    let mut found = Vec::new();
+    for queue in queues(storage, DEBTS).await? {
+        if mount.is_some_and(|mount| !queue.starts_with(mount)) {
+            continue;
+        }
+        for name in storage.list(&format!("{DEBTS}/{queue}")).await? {
+            if found.len() >= most {
+                return Ok(found);
+            }
+            let debt = read(storage, &format!("{queue}/{name}")).await?;
+            found.extend(debt.map(|(debt, _)| debt).filter(&is_wanted));
+        }
+    }
+    Ok(found)
+}
+
+/// Settles these debts now. `by_force`: what cannot be revoked is forgotten.
+///
+/// # Errors
+/// What the engine said, if something is left. It is tried again without anybody asking.
+pub(crate) async fn settle_now(
+    core: &Core,
+    debts: &[Debt],
+    by_force: bool,
+    clock: Clock,
+) -> Result<(), Failure> {
+    let mut places: Vec<_> = debts.iter().map(Debt::place).collect();
+    let (mut failure, mut settled_ones) = (None, HashSet::new());
+    // By force no system is waited for again and again.
+    for (place, settled) in settle_these(core, places.clone(), clock).await? {
+        match settled {
+            Settled::Yes => {
+                settled_ones.insert(place);
+            }
+            Settled::Refused(error) | Settled::Away(error) => {
+                failure.get_or_insert(error);
+            }
+        }
+    }
+    if !by_force {
+        return failure.map_or(Ok(()), Err);
+    }
+    places.retain(|place| !settled_ones.contains(place));
+    for some in places.chunks(STEP) {
+        let mut batch = Batch::default();
+        for place in some {
+            forget(place, &mut batch);
+        }
+        commit(core.storage(), batch, clock.deadline()).await?;
+    }
+    Ok(())
+}

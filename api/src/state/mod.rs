@@ -1,0 +1,19 @@
+//! What an unsealed node knows: [`core::Core`] and the stored records behind it. No handlers.
+
+pub(crate) mod attempts;
+pub mod autopilot;
+pub mod core;
+pub mod engines;
+pub(crate) mod leases;
+pub(crate) mod managed_keys;
+pub mod mounts;
+pub mod namespaces;
+pub(crate) mod password_policy;
+pub mod policy;
+pub(crate) mod quotas;
+pub(crate) mod rewrap;
+pub(crate) mod rights;
+pub mod rotation;
+pub mod seal_keys;
+pub mod token;
+pub(crate) mod web;

@@ -1,0 +1,189 @@
+//! A mount's own data as its engine sees them, and the batch that a transaction on them becomes.
+
+use std::{
+    collections::HashSet,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use async_trait::async_trait;
+use strongroom_kit::{
+    Failure, Gathered, Lease, Rows, Stored,
+    store::{Parse, Parsed},
+};
+
+use super::Mount;
+use crate::{
+    message::error::ApiError,
+    ports::Expect,
+    state::{leases::Early, namespaces::Namespace, password_policy::password_policy},
+    storage::{Batch, KnownKeys, Layer, Storage},
+};
+
+/// A mount's own data, as its engine sees them.
+pub(crate) struct MountRows<'a> {
+    storage: &'a Storage,
+    namespace: Namespace,
+    folder: String,
+    wrapped: Layer,
+    /// Whether that has always been so.
+    is_unchanged: bool,
+    early: Option<&'a Early<'a>>,
+    /// Only for a request that is expected to write.
+    known: Option<Mutex<KnownKeys>>,
+}
+
+impl<'a> MountRows<'a> {
+    pub(crate) fn new(storage: &'a Storage, mount: &Mount) -> Self {
+        Self {
+            storage,
+            namespace: mount.namespace.clone(),
+            folder: mount.folder(),
+            wrapped: mount.data_layer(),
+            is_unchanged: mount.seal_wrap_changed.is_none(),
+            early: None,
+            known: None,
+        }
+    }
+
+    /// The same for a request that is expected to write: see [`MountRows::batch`].
+    pub(crate) fn writing(mut self) -> Self {
+        self.known = Some(Mutex::default());
+        self
+    }
+
+    /// An empty batch, which need not encrypt the names again of what was read here.
+    pub(crate) fn batch(&self) -> Batch {
+        let known = self.known().map(|mut known| std::mem::take(&mut *known));
+        Batch::knowing(known.unwrap_or_default())
+    }
+
+    fn known(&self) -> Option<MutexGuard<'_, KnownKeys>> {
+        let known = self.known.as_ref()?;
+        Some(known.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The same for a request that may have something committed before its end.
+    pub(crate) fn committing(mut self, early: &'a Early<'a>) -> Self {
+        self.early = Some(early);
+        self
+    }
+
+    /// The whole path of something in the mount.
+    pub(crate) fn at(&self, path: &str) -> String {
+        [self.folder.as_str(), "/", path].concat()
+    }
+
+    /// What protects a value at rest.
+    pub(crate) fn layer(&self, wrapped: bool) -> Layer {
+        if wrapped {
+            self.wrapped
+        } else {
+            Layer::Barrier
+        }
+    }
+}
+
+#[async_trait]
+impl Rows for MountRows<'_> {
+    async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, ApiError> {
+        let must_be_wrapped = self.is_unchanged && self.layer(wrapped) == Layer::SealWrapped;
+        let layer = must_be_wrapped.then_some(Layer::SealWrapped);
+        let path = self.at(path);
+        let key = self.storage.stored_key(&path)?;
+        let found = self.storage.read(&path, &key, layer).await?;
+        if let Some(mut known) = self.known() {
+            known.add(path, key);
+        }
+        Ok(found.map(|entry| Stored {
+            value: entry.value,
+            written_at: entry.mod_index,
+        }))
+    }
+
+    async fn parsed(
+        &self,
+        path: &str,
+        parse: Parse,
+        is_fixed: bool,
+    ) -> Result<Option<(Parsed, u64)>, ApiError> {
+        let path = self.at(path);
+        let (found, key) = self.storage.parsed(&path, parse, is_fixed).await?;
+        if let Some(mut known) = self.known() {
+            known.add(path, key.to_vec());
+        }
+        Ok(found)
+    }
+
+    async fn list(&self, folder: &str) -> Result<Vec<String>, ApiError> {
+        Ok(match folder {
+            "" => self.storage.list(&self.folder).await?,
+            folder => self.storage.list(&self.at(folder)).await?,
+        })
+    }
+
+    fn feature_level(&self) -> u32 {
+        self.storage.feature_level()
+    }
+
+    async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
+        password_policy(self.storage, &self.namespace, name).await
+    }
+
+    async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
+        match self.early {
+            Some(early) => early.commit(gather(self, gathered), lease).await,
+            None => Err(Failure::NotLeader),
+        }
+    }
+}
+
+/// A sealed node knows none.
+pub(crate) struct NoMounts;
+
+impl strongroom_kit::Mounts for NoMounts {
+    fn by_accessor(&self, _accessor: &str) -> Option<(String, String)> {
+        None
+    }
+}
+
+#[async_trait]
+impl strongroom_kit::Identities for NoMounts {
+    async fn fill(&self, _entity_id: &str, _template: &str) -> Result<Option<String>, ApiError> {
+        Ok(None)
+    }
+}
+
+/// What a handler wants written, on the condition that what it has read is as it was.
+pub(crate) fn gather(rows: &MountRows<'_>, gathered: Gathered) -> Batch {
+    let mut batch = rows.batch();
+    let mut writes = gathered.writes;
+    // A few paths are compared sooner than hashed.
+    let all_differ = match writes.as_slice() {
+        [] | [_] => true,
+        [one, other] => one.path != other.path,
+        _ => false,
+    };
+    if !all_differ {
+        // The last one to each path counts; in a command removals come last, whatever their place.
+        let mut later = HashSet::new();
+        writes.reverse();
+        writes.retain(|write| later.insert(write.path.clone()));
+    }
+    for (path, written_at) in gathered.reads {
+        let expect = written_at.map_or(Expect::Absent, Expect::ModIndex);
+        batch.check(rows.at(&path), expect);
+    }
+    for write in writes {
+        let path = rows.at(&write.path);
+        match write.value {
+            Some(mut value) => {
+                let value = std::mem::take(&mut *value);
+                batch.put(path, value, rows.layer(write.wrapped));
+            }
+            None => {
+                batch.delete(path);
+            }
+        }
+    }
+    batch
+}

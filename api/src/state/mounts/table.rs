@@ -1,0 +1,488 @@
+//! The mount table in memory, and how it follows the stored one.
+//!
+//! Invariant: a table shares all that is unchanged with the one before it, so a change costs about the same among ten mounts and ten thousand.
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::Instant,
+};
+
+use arc_swap::ArcSwap;
+use rpds::RedBlackTreeMapSync as Map;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::Kept;
+
+use super::{Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, parse, put};
+use crate::{
+    audit,
+    message::error::ApiError,
+    ports::{Expect, RequestId, StoreError},
+    state::{quotas::Quotas, web::Web},
+    storage::{Batch, Layer, Storage, StorageError},
+};
+
+/// Where settings are stored that every request depends on: audit devices, quotas, and what browsers may do.
+const SETTINGS: [&str; 3] = ["sys/audit", "sys/quotas", "sys/web"];
+/// Attempts at a change that others keep overtaking.
+const ATTEMPTS: usize = 16;
+
+/// Every mount, and some settings, as of one version: what every request needs to know.
+#[derive(Clone, Debug, Default)]
+pub struct MountTable {
+    /// Log index of the last change.
+    pub version: u64,
+    /// By full path, of all namespaces.
+    pub mounts: Map<String, Arc<Mount>>,
+    by_uuid: Map<String, Arc<Mount>>,
+    by_accessor: Map<String, Arc<Mount>>,
+    /// The `sys/` mount of each namespace but the root, by the namespace's path.
+    pub(crate) namespaces: Map<String, Arc<Mount>>,
+    /// What is stored about auditing, and the log index of its last write.
+    pub(crate) audit: (u64, Arc<audit::Table>),
+    /// The same about quotas.
+    pub(crate) quotas: (u64, Arc<Quotas>),
+    /// The same about browsers.
+    pub(crate) web: (u64, Arc<Web>),
+}
+
+impl MountTable {
+    /// The mount that answers for `path` (without the leading `/v1/`), and the path inside it.
+    #[must_use]
+    pub fn route<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
+        match self.holder(path) {
+            Some(found) => Some(found),
+            None => Some((self.mounts.get(&[path, "/"].concat())?, "")),
+        }
+    }
+
+    /// The mount whose path begins `path`, and the rest.
+    fn holder<'p>(&self, path: &'p str) -> Option<(&Arc<Mount>, &'p str)> {
+        memchr::memchr_iter(b'/', path.as_bytes()).find_map(|at| {
+            let (folder, inside) = path.split_at_checked(at + 1)?;
+            Some((self.mounts.get(folder)?, inside))
+        })
+    }
+
+    /// The mounts at and below `folder`, in the order of their paths.
+    pub(crate) fn below<'t>(
+        &'t self,
+        folder: &str,
+    ) -> impl Iterator<Item = &'t Arc<Mount>> + use<'t> {
+        let folder = folder.to_owned();
+        let after = self.mounts.range(folder.clone()..);
+        let below = after.take_while(move |(path, _)| path.starts_with(&folder));
+        below.map(|(_, mount)| mount)
+    }
+
+    /// The mount with this UUID, also while it is being removed.
+    pub(crate) fn with_uuid(&self, uuid: &str) -> Option<&Arc<Mount>> {
+        self.by_uuid.get(uuid)
+    }
+
+    /// The same by accessor.
+    pub(crate) fn with_accessor(&self, accessor: &str) -> Option<&Arc<Mount>> {
+        self.by_accessor.get(accessor)
+    }
+
+    fn insert(&mut self, mount: Mount) {
+        let mount = Arc::new(mount);
+        if mount.kind == "system" && !mount.namespace.is_root() {
+            self.namespaces
+                .insert_mut(mount.namespace.path().to_owned(), Arc::clone(&mount));
+        }
+        self.by_uuid
+            .insert_mut(mount.uuid.clone(), Arc::clone(&mount));
+        self.by_accessor
+            .insert_mut(mount.accessor.clone(), Arc::clone(&mount));
+        self.mounts.insert_mut(mount.path.clone(), mount);
+    }
+
+    fn remove(&mut self, uuid: &str) {
+        let Some(mount) = self.with_uuid(uuid).cloned() else {
+            return;
+        };
+        if mount.kind == "system" {
+            self.namespaces.remove_mut(mount.namespace.path());
+        }
+        self.by_uuid.remove_mut(uuid);
+        self.by_accessor.remove_mut(&mount.accessor);
+        self.mounts.remove_mut(&mount.path);
+    }
+
+    /// Of a namespace that is being deleted, all mounts but `sys/` go out of routing.
+    fn taint_deleted(&mut self) {
+        let deleted = self
+            .namespaces
+            .iter()
+            .filter(|(_, system)| system.state.tainted);
+        let inside: Vec<_> = deleted
+            .flat_map(|(folder, _)| self.below(folder))
+            .filter(|mount| mount.kind != "system" && !mount.tainted)
+            .map(|mount| Mount::clone(mount))
+            .collect();
+        for mount in inside {
+            self.insert(Mount {
+                tainted: true,
+                ..mount
+            });
+        }
+    }
+
+    /// Has `batch` applied only if no mount has changed since.
+    pub(crate) fn stays(&self, batch: &mut Batch) {
+        let expect = match self.version {
+            0 => Expect::Absent,
+            version => Expect::ModIndex(version),
+        };
+        batch.check(VERSION, expect);
+    }
+
+    /// Adds to `batch` that some mounts are written and some removed, if no mount has changed since.
+    pub(crate) fn rewrite(
+        &self,
+        written: &[&Mount],
+        removed: &[&Mount],
+        batch: &mut Batch,
+    ) -> Result<(), StorageError> {
+        for mount in written {
+            if mount.version != ENTRY_VERSION {
+                return Err(StorageError::Malformed("mount"));
+            }
+            put(batch, mount);
+        }
+        batch.deletes(removed.iter().map(|mount| mount.stored_path()));
+        let all = written.iter().chain(removed);
+        let last = LastChange {
+            after: self.version,
+            uuids: all.map(|mount| mount.uuid.clone()).collect(),
+        };
+        let json = serde_json::to_vec(&last);
+        let json = json.map_err(|_| StorageError::Malformed("mount table"))?;
+        self.stays(batch);
+        batch.put(VERSION, json, Layer::Barrier);
+        Ok(())
+    }
+
+    /// Whether another mount has the accessor of `new`. Accessors are short, and quotas and engines' connections go by them.
+    pub(crate) fn has_accessor_of(&self, new: &Mount) -> bool {
+        self.with_accessor(&new.accessor)
+            .is_some_and(|mount| mount.uuid != new.uuid)
+    }
+
+    /// The mount that `path` would collide with.
+    #[must_use]
+    pub fn conflict(&self, path: &str) -> Option<&Arc<Mount>> {
+        let around = self.holder(path).map(|(mount, _)| mount);
+        around.or_else(|| self.below(path).next())
+    }
+}
+
+/// Why a mount was not changed.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MountError {
+    /// The text is for the caller.
+    #[error("{0}")]
+    Refused(String),
+    /// See [`StorageError`].
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+/// The table in memory, read again when its version has changed.
+#[derive(Default)]
+pub struct Mounts {
+    table: ArcSwap<MountTable>,
+    /// Stored key of [`VERSION`], which every request asks for.
+    version_key: OnceLock<Vec<u8>>,
+    limits: LeaseLimits,
+}
+
+impl Mounts {
+    /// A table that is read when it is first asked for.
+    #[must_use]
+    pub fn new(limits: LeaseLimits) -> Self {
+        Self {
+            limits,
+            ..Self::default()
+        }
+    }
+
+    /// What holds where a mount says nothing.
+    pub(crate) fn limits(&self) -> LeaseLimits {
+        self.limits
+    }
+
+    /// The table as of this node's state; linearize first.
+    pub async fn current(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
+        let version = self.version(storage).await?;
+        let cached = self.table.load_full();
+        if cached.version == version && version != 0 {
+            return Ok(cached);
+        }
+        Box::pin(self.read_anew(storage)).await
+    }
+
+    async fn read_anew(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
+        for _ in 0..ATTEMPTS {
+            let version = self.version(storage).await?;
+            // Another request may have been quicker.
+            let cached = self.table.load_full();
+            if cached.version == version && version != 0 {
+                return Ok(cached);
+            }
+            let (mut table, uuids) = match changed_since(storage, cached.version).await? {
+                Some(uuids) => (MountTable::clone(&cached), uuids),
+                None => (MountTable::default(), storage.list(FOLDER).await?),
+            };
+            for uuid in &uuids {
+                table.remove(uuid);
+            }
+            for uuid in &uuids {
+                if let Some(entry) = storage
+                    .get(&format!("{FOLDER}/{uuid}"), Layer::Barrier)
+                    .await?
+                {
+                    table.insert(parse(&entry, self.limits)?);
+                }
+            }
+            table.taint_deleted();
+            let audit = read_settings(storage, &cached.audit).await?;
+            let quotas = read_settings(storage, &cached.quotas).await?;
+            let web = read_settings(storage, &cached.web).await?;
+            // Only what was read without a change in between is a table that existed.
+            if self.version(storage).await? == version {
+                let table = Arc::new(MountTable {
+                    version,
+                    audit,
+                    quotas,
+                    web,
+                    ..table
+                });
+                self.table.store(Arc::clone(&table));
+                return Ok(table);
+            }
+        }
+        Err(StoreError::Busy.into())
+    }
+
+    /// The table as this node knew it last: for what makes no difference if it is old.
+    pub(crate) fn known(&self) -> Arc<MountTable> {
+        self.table.load_full()
+    }
+
+    /// Log index of the last change; 0 before the first.
+    async fn version(&self, storage: &Storage) -> Result<u64, StorageError> {
+        let key = self.version_key(storage)?;
+        Ok(storage.mod_index(key).await?.unwrap_or(0))
+    }
+
+    /// Stored key whose last write is the last change of the table: [`MountTable::version`] is its log index.
+    pub fn version_key(&self, storage: &Storage) -> Result<&[u8], StorageError> {
+        Ok(match self.version_key.get() {
+            Some(key) => key,
+            None => {
+                let key = storage.stored_key(VERSION)?;
+                self.version_key.get_or_init(|| key)
+            }
+        })
+    }
+
+    /// Decides a change on the current table and commits it, again if another change came first.
+    ///
+    /// `decide` gives the mount to write and whether to remove it instead; `None` changes nothing. Success says that the change
+    /// has been made once, not that the table still has it: `request_id` may be that of a repetition, which changes nothing.
+    pub async fn change(
+        &self,
+        storage: &Storage,
+        request_id: &RequestId,
+        deadline: Instant,
+        decide: impl Fn(&MountTable) -> Result<Option<(Mount, Change)>, MountError>,
+    ) -> Result<(), MountError> {
+        let mut request_id = request_id.clone();
+        for _ in 0..ATTEMPTS {
+            let table = self.current(storage).await?;
+            let decided = decide(&table)?;
+            if let Some((mount, _)) = &decided
+                && let Some(stored) = table.with_uuid(&mount.uuid)
+            {
+                let supported = stored.check_supported();
+                supported.map_err(|error| MountError::Refused(error.to_string()))?;
+            }
+            if let Some((mount, _)) = decided.as_ref().filter(|(mount, _)| !mount.tainted) {
+                mount.check_size()?;
+            }
+            let mut batch = Batch::default();
+            table.stays(&mut batch);
+            match &decided {
+                Some((mount, Change::Write)) => put(&mut batch, mount),
+                Some((mount, Change::Upgrade { now_ms })) => {
+                    put(&mut batch, mount);
+                    let rows = MountRows::new(storage, mount);
+                    let mut write = strongroom_engines::kv_upgrade(*now_ms);
+                    if let Some(value) = &mut write.value {
+                        let layer = rows.layer(write.wrapped);
+                        batch.put(rows.at(&write.path), std::mem::take(&mut **value), layer);
+                    }
+                }
+                Some((mount, Change::Remove)) => {
+                    batch.delete(mount.stored_path());
+                }
+                // Committed all the same: a late copy of the request must not find anything to change either.
+                None => {}
+            }
+            if let Some((mount, _)) = &decided {
+                let last = LastChange {
+                    after: table.version,
+                    uuids: vec![mount.uuid.clone()],
+                };
+                let json = serde_json::to_vec(&last);
+                let json = json.map_err(|_| StorageError::Malformed("mount table"))?;
+                batch.put(VERSION, json, Layer::Barrier);
+            }
+            match storage.commit(batch, &request_id, deadline).await {
+                Ok(_) => return Ok(()),
+                Err(StorageError::Store(StoreError::CheckFailed)) => {
+                    request_id = request_id.again();
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(StorageError::Store(StoreError::Busy).into())
+    }
+}
+
+/// What the last change was about.
+#[derive(Serialize, Deserialize)]
+struct LastChange {
+    /// Log index of the change before it.
+    after: u64,
+    /// The mounts'; none: settings have changed.
+    uuids: Vec<String>,
+}
+
+/// UUIDs of the mounts that the last change was about, if `known` is the version before it.
+async fn changed_since(storage: &Storage, known: u64) -> Result<Option<Vec<String>>, StorageError> {
+    let version = storage.get(VERSION, Layer::Barrier).await?;
+    let last = version
+        .and_then(|version| strongroom_kit::record::decode::<LastChange>(&version.value).ok());
+    Ok(last
+        .filter(|last| last.after == known && known != 0)
+        .map(|last| last.uuids))
+}
+
+/// Settings of one kind, if they are not as they were `known`.
+async fn read_settings<T: Kept + Default>(
+    storage: &Storage,
+    known: &(u64, Arc<T>),
+) -> Result<(u64, Arc<T>), StorageError> {
+    let path = format!("sys/{}", T::FOLDER);
+    let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
+        return Ok((0, Arc::default()));
+    };
+    if stored.mod_index == known.0 {
+        return Ok(known.clone());
+    }
+    let settings = strongroom_kit::record::decode(&stored.value);
+    let settings = settings.map_err(|_| StorageError::Malformed(T::FOLDER))?;
+    Ok((stored.mod_index, Arc::new(settings)))
+}
+
+/// Adds to a batch, if it changes settings, what makes every node look at them.
+pub(crate) fn follow_settings(table: &MountTable, batch: &mut Batch) -> Result<(), ApiError> {
+    if !SETTINGS.iter().any(|path| batch.writes(path)) {
+        return Ok(());
+    }
+    Ok(table.rewrite(&[], &[], batch)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::namespaces;
+
+    fn table(paths: &[&str]) -> MountTable {
+        let mut table = MountTable::default();
+        for path in paths {
+            table.insert(Mount::new(path, "kv", ""));
+        }
+        table
+    }
+
+    #[test]
+    fn a_removed_mount_is_found_only_in_the_older_table() {
+        let old = table(&["a/", "b/"]);
+        let (mount, _) = old.route("a/x").unwrap();
+        let mut new = old.clone();
+        new.remove(&mount.uuid);
+        for (table, is_there) in [(&old, true), (&new, false)] {
+            let found = [
+                table.conflict("a/"),
+                table.with_uuid(&mount.uuid),
+                table.with_accessor(&mount.accessor),
+            ];
+            assert_eq!(found.map(|found| found.is_some()), [is_there; 3]);
+            assert!(table.route("b/x").is_some());
+        }
+    }
+
+    #[test]
+    fn routes_to_the_mount_that_holds_the_path() {
+        let table = table(&["kv/", "kv-a/", "sys/", "team/kv/"]);
+        for (path, want) in [
+            ("kv/app", Some(("kv/", "app"))),
+            ("kv/a/b", Some(("kv/", "a/b"))),
+            ("kv", Some(("kv/", ""))),
+            ("kv/", Some(("kv/", ""))),
+            ("kv-a/x", Some(("kv-a/", "x"))),
+            ("kv-b/x", None),
+            ("team/kv/x", Some(("team/kv/", "x"))),
+            ("team/other", None),
+            ("team", None),
+            ("zzz/x", None),
+            ("", None),
+        ] {
+            let got = table
+                .route(path)
+                .map(|(m, inside)| (m.path.as_str(), inside));
+            assert_eq!(got, want, "{path:?}");
+        }
+    }
+
+    #[test]
+    fn paths_inside_or_around_a_mount_conflict() {
+        let table = table(&["team/kv/"]);
+        for (path, conflicts) in [
+            ("team/kv/", true),
+            ("team/", true),
+            ("team/kv/sub/", true),
+            ("team/kv2/", false),
+            ("other/", false),
+        ] {
+            assert_eq!(table.conflict(path).is_some(), conflicts, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_tenants_mounts_count_together() {
+        let paths: Vec<_> = (0..4095).map(|number| format!("a/b/{number}/")).collect();
+        let table = table(&paths.iter().map(String::as_str).collect::<Vec<_>>());
+        for (path, more, fits) in [
+            ("a", 1, true),
+            ("a", 2, false),
+            ("a/c", 4, false),
+            ("ab", 4, true),
+        ] {
+            let namespace = namespaces::ROOT.child(path, "id".to_owned());
+            assert_eq!(table.check_room(&namespace, more).is_ok(), fits, "{path}");
+        }
+    }
+}
+
+impl From<MountError> for ApiError {
+    fn from(error: MountError) -> Self {
+        match error {
+            MountError::Refused(why) => Self::BadRequest(why),
+            MountError::Storage(error) => error.into(),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Stored password policies.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Failure, Kept, table::is_name};
+
+use super::namespaces::Namespace;
+use crate::storage::{Layer, Storage, StorageError};
+
+/// How passwords are made that engines give out.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct PasswordPolicy {
+    /// Length and characters, in HCL or JSON; as it is or in base64.
+    pub(crate) policy: String,
+}
+
+impl Kept for PasswordPolicy {
+    const FOLDER: &str = "policy-password";
+}
+
+/// The password policy of this name, for engines.
+pub(crate) async fn password_policy(
+    storage: &Storage,
+    namespace: &Namespace,
+    name: &str,
+) -> Result<Option<String>, Failure> {
+    if !is_name(name) {
+        return Ok(None);
+    }
+    let path = namespace.stored(format!("sys/{}/{name}", PasswordPolicy::FOLDER));
+    let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
+        return Ok(None);
+    };
+    let policy: PasswordPolicy = strongroom_kit::record::decode(&stored.value)
+        .map_err(|_| StorageError::Malformed("password policy"))?;
+    Ok(Some(policy.policy))
+}

@@ -1,0 +1,131 @@
+//! The answer to "may this seal key be destroyed?", for each physical key.
+//!
+//! Invariant: a key may be destroyed only if there is no [`Reason`] against it, and whatever is unknown is a reason.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::rewrap::ValueCounts;
+use crate::ports::ClusterKeys;
+
+/// A key in an HSM, a static key, a transit key, or one set of unseal keys.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct PhysicalKey {
+    /// Name of the seal that uses it, or used it last.
+    pub seal: String,
+    /// Type of that seal: `pkcs11`, `static`, `transit` or `shamir`.
+    #[serde(rename = "type")]
+    pub seal_type: String,
+    /// The label in the HSM, the ID of a static key, the path of a transit key, or `unseal-key`.
+    pub label: String,
+    /// `CKA_ID` in hex; for unseal keys, the number of rekeys before them; otherwise empty.
+    pub id: String,
+    /// What the key is used for.
+    pub purpose: KeyPurpose,
+    /// Where the key is in its life cycle.
+    pub state: KeyState,
+    /// The active version of the seal key if that uses this key, otherwise the last one that did; `null`: none on record.
+    pub version: Option<u32>,
+    /// Stored values that needed the key at the end of the last rewrap; `null`: not counted.
+    pub values: Option<u64>,
+    /// Whether the cluster and its scheduled snapshots can do without the key.
+    pub may_destroy: bool,
+    /// Why not.
+    pub reasons: Vec<Reason>,
+}
+
+/// What a key is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum KeyPurpose {
+    /// It encrypts.
+    Encryption,
+    /// It authenticates what another HSM key encrypts.
+    Hmac,
+}
+
+/// Where a key is in its life cycle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum KeyState {
+    /// A node's configuration names it, and the cluster has not used it.
+    Configured,
+    /// It was replaced or cancelled.
+    DecryptOnly,
+    /// It is about to become active.
+    Prepared,
+    /// It protects new values.
+    Active,
+}
+
+/// Why a key must be kept.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+pub struct Reason {
+    /// For programs.
+    pub code: ReasonCode,
+    /// For people.
+    pub message: String,
+}
+
+/// The kind of a reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ReasonCode {
+    /// The key is active.
+    Active,
+    /// The key is about to become active.
+    Prepared,
+    /// The former unseal keys are the recovery keys now.
+    RecoveryKey,
+    /// Stored values need the key.
+    Values,
+    /// The values that need the key have not been counted.
+    ValuesUnknown,
+    /// An enabled seal of a node names the key as its current one.
+    NodeConfiguration,
+    /// A node names the key as `previous_key` or in a disabled seal, and may fail to start without it.
+    StillConfigured,
+    /// A node has not stored the current keys on its disk.
+    NodeBehind,
+    /// A node could not unseal with the current keys.
+    NodeCannotUnseal,
+    /// A node did not report.
+    NodeUnreachable,
+    /// A node runs a version that cannot report.
+    NodeUnsupported,
+    /// A scheduled snapshot needs the key.
+    Snapshot,
+    /// What a scheduled snapshot needs is unknown.
+    SnapshotUnknown,
+    /// A snapshot is being restored.
+    RestoreInProgress,
+    /// Keys or members changed during the check.
+    ClusterChanged,
+}
+
+/// For a node that only lists its keys, and cannot ask other members.
+pub(crate) fn unchecked(keys: ClusterKeys, counts: &ValueCounts) -> Vec<PhysicalKey> {
+    let each = keys.seal.into_iter().map(|key| PhysicalKey {
+        seal_type: key.seal.clone(),
+        seal: key.seal,
+        label: key.label,
+        id: key.id,
+        purpose: KeyPurpose::Encryption,
+        state: match key.state {
+            "active" => KeyState::Active,
+            "decrypt-only" => KeyState::DecryptOnly,
+            _ => KeyState::Prepared,
+        },
+        version: Some(key.version),
+        values: counts.of_version(key.version),
+        may_destroy: false,
+        reasons: vec![Reason {
+            code: ReasonCode::NodeUnsupported,
+            message: "this node cannot check what needs the key".to_owned(),
+        }],
+    });
+    each.collect()
+}

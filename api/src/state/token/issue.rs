@@ -1,0 +1,267 @@
+//! New tokens: of a login, or to wrap an answer in.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use strongroom_kit::{Grant, Lifetime, Secret, Text, answer, fields::Texts, made};
+use zeroize::Zeroizing;
+
+use super::{
+    DEFAULT_POLICY, ENTRY_VERSION, RANDOM_CHARS, ROOT_POLICY, TokenEntry, WRAPPING_POLICY, id,
+    known::seal_batch, new_token, put,
+};
+use crate::{
+    message::error::ApiError,
+    state::{mounts::Mount, namespaces::Namespace},
+    storage::{Batch, Storage},
+};
+
+/// A token as `auth` in an answer shows it.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Auth {
+    client_token: Secret,
+    accessor: String,
+    policies: Vec<String>,
+    token_policies: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    identity_policies: Vec<String>,
+    metadata: Option<Texts>,
+    lease_duration: u64,
+    renewable: bool,
+    entity_id: String,
+    token_type: &'static str,
+    orphan: bool,
+    mfa_requirement: Option<()>,
+    num_uses: u64,
+}
+
+/// What `auth` says of a token. `token` is empty for who knows its accessor only.
+pub(crate) fn auth(
+    entry: &TokenEntry,
+    token: &str,
+    identity_policies: &[String],
+) -> Result<Text, ApiError> {
+    let mut policies = [entry.policies.as_slice(), identity_policies].concat();
+    policies.sort_unstable();
+    policies.dedup();
+    answer::text(&Auth {
+        client_token: token.to_owned().into(),
+        accessor: entry.accessor.clone(),
+        policies,
+        token_policies: entry.policies.clone(),
+        identity_policies: identity_policies.to_vec(),
+        metadata: Some(entry.metadata.clone()).filter(|metadata| !metadata.is_empty()),
+        lease_duration: entry.ttl,
+        renewable: entry.renewable,
+        entity_id: entry.entity_id.clone(),
+        token_type: if entry.is_batch { "batch" } else { "service" },
+        orphan: entry.parent.is_empty(),
+        mfa_requirement: None,
+        num_uses: entry.num_uses,
+    })
+}
+
+/// A token that was made.
+pub(crate) struct Issued {
+    pub(crate) token: Zeroizing<String>,
+    pub(crate) entry: TokenEntry,
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Largest entry, bytes of JSON. Thousands are kept in memory, and a batch token holds all of it.
+const MAX_ENTRY: usize = 12_000;
+
+/// Makes a token for somebody: stores `entry` under a new one, or `wanted`. A batch token is not stored.
+pub(crate) fn issue(
+    storage: &Storage,
+    entry: TokenEntry,
+    wanted: Option<&str>,
+    batch: &mut Batch,
+) -> Result<Issued, ApiError> {
+    // Somebody could else pass off as wrapped what was not.
+    if entry.policies.iter().any(|name| name == WRAPPING_POLICY) {
+        return Err(ApiError::BadRequest(format!(
+            "cannot assign policy {WRAPPING_POLICY:?}"
+        )));
+    }
+    if answer::text(&entry)?.len() > MAX_ENTRY {
+        return Err(ApiError::bad(
+            "the token's policies and metadata are too long",
+        ));
+    }
+    store(storage, entry, wanted, batch)
+}
+
+fn store(
+    storage: &Storage,
+    mut entry: TokenEntry,
+    wanted: Option<&str>,
+    batch: &mut Batch,
+) -> Result<Issued, ApiError> {
+    entry.version = ENTRY_VERSION;
+    let token = if entry.is_batch {
+        Zeroizing::new(seal_batch(storage, &entry)?)
+    } else {
+        entry.accessor = made::base62(RANDOM_CHARS)?.to_string();
+        let token = match wanted {
+            Some(wanted) => Zeroizing::new(wanted.to_owned()),
+            None => new_token()?,
+        };
+        let barrier = storage.barrier();
+        put(barrier, &id(barrier, &token), &entry, batch)?;
+        token
+    };
+    Ok(Issued {
+        token,
+        entry,
+        warnings: Vec::new(),
+    })
+}
+
+/// Policies as they are stored: in small letters, sorted, each once. Who has `root` needs no other.
+pub(crate) fn policies(wanted: &[String], with_default: bool) -> Vec<String> {
+    let names = wanted.iter().map(|name| name.trim().to_lowercase());
+    let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
+    if names.iter().any(|name| name == ROOT_POLICY) {
+        return vec![ROOT_POLICY.to_owned()];
+    }
+    if with_default {
+        names.push(DEFAULT_POLICY.to_owned());
+    }
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+/// A login that an auth method has granted.
+pub(crate) struct Login<'a> {
+    pub(crate) grant: &'a Grant,
+    /// The method's.
+    pub(crate) mount: &'a Mount,
+    /// Where the request went.
+    pub(crate) path: &'a str,
+    /// Whose login it is; empty: nobody's.
+    pub(crate) entity_id: String,
+    pub(crate) now_ms: u64,
+}
+
+/// Makes the token of a login.
+pub(crate) fn log_in(
+    storage: &Storage,
+    login: Login<'_>,
+    batch: &mut Batch,
+) -> Result<Issued, ApiError> {
+    let (grant, mount) = (login.grant, login.mount);
+    let wanted = &grant.token;
+    let policies = policies(&wanted.policies, !wanted.no_default_policy);
+    if policies.iter().any(|policy| policy == ROOT_POLICY) {
+        return Err(ApiError::bad("auth methods cannot create root tokens"));
+    }
+    let is_batch = match mount.config.token_type.as_str() {
+        "batch" => true,
+        "service" => false,
+        mounts => match wanted.r#type.as_str() {
+            "batch" => true,
+            "service" => false,
+            "default-batch" => true,
+            _ => mounts == "default-batch",
+        },
+    };
+    let (ttl, warning) = Lifetime {
+        ttl: wanted.ttl.0,
+        max_ttl: wanted.max_ttl.0,
+        explicit_max_ttl: wanted.explicit_max_ttl.0,
+        period: if is_batch { 0 } else { wanted.period.0 },
+        ..mount.lifetime()
+    }
+    .ttl()?;
+    let source = mount
+        .local_path()
+        .trim_start_matches("auth/")
+        .trim_end_matches('/');
+    let display_name = match grant.display_name.as_str() {
+        "" => source.to_owned(),
+        name => format!("{source}-{name}"),
+    };
+    let bound_cidrs = networks(&wanted.bound_cidrs)?;
+    let mut entry = TokenEntry {
+        policies,
+        namespace: mount.namespace.clone(),
+        path: login.path.to_owned(),
+        display_name,
+        metadata: grant.metadata.clone(),
+        issued_ms: login.now_ms,
+        creation_ttl: ttl,
+        max_ttl: wanted.max_ttl.0,
+        explicit_max_ttl: wanted.explicit_max_ttl.0,
+        period: wanted.period.0,
+        num_uses: if is_batch { 0 } else { wanted.num_uses },
+        renewable: !is_batch,
+        is_batch,
+        entity_id: login.entity_id,
+        bound_cidrs,
+        internal: grant.internal.clone(),
+        ..TokenEntry::default()
+    };
+    entry.live(ttl, login.now_ms);
+    let mut issued = issue(storage, entry, None, batch)?;
+    issued.warnings.extend(warning);
+    Ok(issued)
+}
+
+/// Networks, or addresses, as clients write them.
+pub(crate) fn networks(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> {
+    let parse = |text: &String| {
+        let address = || {
+            text.parse::<std::net::IpAddr>()
+                .ok()
+                .map(ipnet::IpNet::from)
+        };
+        text.parse().ok().or_else(address)
+    };
+    let networks: Option<Vec<_>> = texts.iter().map(parse).collect();
+    networks.ok_or_else(|| {
+        ApiError::bad("an address or network of the token's bound CIDRs is not valid")
+    })
+}
+
+/// A token that is good for nothing but reading what is wrapped in it, once.
+pub(crate) fn wrapping(
+    storage: &Storage,
+    namespace: &Namespace,
+    path: &str,
+    ttl: u64,
+    now_ms: u64,
+    batch: &mut Batch,
+) -> Result<Issued, ApiError> {
+    let mut entry = TokenEntry {
+        policies: vec![WRAPPING_POLICY.to_owned()],
+        namespace: namespace.clone(),
+        path: path.to_owned(),
+        display_name: "token".to_owned(),
+        issued_ms: now_ms,
+        creation_ttl: ttl,
+        explicit_max_ttl: ttl,
+        num_uses: 1,
+        ..TokenEntry::default()
+    };
+    entry.live(ttl, now_ms);
+    store(storage, entry, None, batch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policies_are_stored_in_one_form() {
+        for (wanted, with_default, want) in [
+            (&["B ", "a", "b", ""][..], true, &["a", "b", "default"][..]),
+            (&["b"], false, &["b"]),
+            (&[], true, &["default"]),
+            (&["a", "ROOT"], true, &["root"]),
+        ] {
+            let wanted: Vec<_> = wanted.iter().map(|name| (*name).to_owned()).collect();
+            assert_eq!(policies(&wanted, with_default), want);
+        }
+    }
+}

@@ -1,0 +1,378 @@
+//! Tokens: how they look, how they are stored, how they end.
+//!
+//! A service token has an entry in storage, which can be changed and taken away. A batch token is its own entry, encrypted: it costs no
+//! write, and lasts until its time or its parent's is over.
+//!
+//! Invariants
+//! - A token's stored name is an HMAC of it under a key of the keyring, so that reading the storage gives no token.
+//! - A token that carries the policy `root` is sealed by the HSM itself, in a folder of its own, and no other is accepted: an attacker
+//!   who has seen the keys in a node's memory and can write to its disk still cannot make one.
+//! - A token is dead on every node from the moment at which its entry, or that of one it descends from, is gone or out of time. What it
+//!   leaves behind is cleared away by the leader ([`sweep`](crate::sweep)).
+
+mod entry;
+pub(crate) mod issue;
+mod known;
+
+use std::time::Instant;
+
+use strongroom_kit::made;
+use zeroize::Zeroizing;
+
+pub use self::entry::TokenEntry;
+pub(crate) use self::{
+    entry::time,
+    issue::{Issued, Login, auth, log_in, wrapping},
+    known::{Remembered, Tokens},
+};
+use super::{core::Core, namespaces::Namespace, rights};
+use crate::{
+    message::error::ApiError,
+    ports::{Barrier, BarrierError, Expect, RequestId, StoreError},
+    storage::{Batch, Layer, Storage, StorageError},
+};
+
+/// Vault's prefix of service tokens; some clients check it together with the length of 28.
+const PREFIX: &str = "hvs.";
+/// The same of batch tokens.
+const BATCH_PREFIX: &str = "hvb.";
+const RANDOM_CHARS: usize = 24;
+/// Characters of a token.
+pub(crate) const TOKEN_LEN: usize = PREFIX.len() + RANDOM_CHARS;
+/// The policy that may do everything.
+pub const ROOT_POLICY: &str = "root";
+/// The policy that every token has unless somebody says otherwise.
+const DEFAULT_POLICY: &str = "default";
+/// The policy of tokens that answers are wrapped in.
+pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
+const ENTRY_VERSION: u32 = 1;
+const ORDINARY: &str = "sys/token/id";
+const ROOT: &str = "sys/token/root";
+/// Each namespace has its own; tokens themselves are found from anywhere.
+const ACCESSORS: &str = "sys/token/accessor";
+/// A name here says that the token has, or had, children.
+const FAMILIES: &str = "sys/token/family";
+/// Below the parent's id, the children's.
+pub(crate) const CHILDREN: &str = "sys/token/child";
+/// Tokens by the path that made them: `<path>/h<id>`.
+pub(crate) const LEASES: &str = "sys/lease";
+/// Tokens that are gone and may have left something behind: children, secrets of their own.
+pub(crate) const ENDED: &str = "sys/token/ended";
+/// `<bucket>/h<id>`: what ends in that bucket of time.
+pub(crate) const EXPIRY: &str = "sys/expiry";
+/// What one command ends.
+const TOGETHER: usize = 100;
+/// Seconds of a bucket.
+pub(crate) const BUCKET: u64 = 8;
+
+/// Name of the bucket for what ends at `expires_ms`: in order, of one length.
+pub(crate) fn bucket(expires_ms: u64) -> String {
+    format!("{:010x}", expires_ms / 1000 / BUCKET)
+}
+
+/// A new service token.
+pub(crate) fn new_token() -> Result<Zeroizing<String>, ApiError> {
+    let random = made::base62(RANDOM_CHARS)?;
+    Ok(Zeroizing::new(format!("{PREFIX}{}", &*random)))
+}
+
+/// Makes the first root token, `wanted` if that is given, and the writes that store it.
+pub(crate) fn new_root(
+    barrier: &dyn Barrier,
+    now_ms: u64,
+    wanted: Option<&str>,
+    batch: &mut Batch,
+) -> Result<Zeroizing<String>, ApiError> {
+    let token = match wanted {
+        Some(wanted) => Zeroizing::new(wanted.to_owned()),
+        None => new_token()?,
+    };
+    let entry = TokenEntry {
+        version: ENTRY_VERSION,
+        accessor: made::base62(RANDOM_CHARS)?.to_string(),
+        policies: vec![ROOT_POLICY.to_owned()],
+        issued_ms: now_ms,
+        display_name: "root".to_owned(),
+        path: "auth/token/root".to_owned(),
+        ..TokenEntry::default()
+    };
+    put(barrier, &id(barrier, &token), &entry, batch)?;
+    Ok(token)
+}
+
+/// What names a token in the storage.
+pub(crate) fn id(barrier: &dyn Barrier, token: &str) -> String {
+    salted(barrier, "token", token.as_bytes())
+}
+
+/// Name of what belongs to the token that `accessor` stands for.
+pub(crate) fn owner(barrier: &dyn Barrier, accessor: &str) -> String {
+    salted(barrier, "accessor", accessor.as_bytes())
+}
+
+fn salted(barrier: &dyn Barrier, purpose: &'static str, value: &[u8]) -> String {
+    hex::encode(barrier.hmac(purpose, value))
+}
+
+fn path(id: &str, is_root: bool) -> (String, Layer) {
+    if is_root {
+        (format!("{ROOT}/{id}"), Layer::HsmSealed)
+    } else {
+        (format!("{ORDINARY}/{id}"), Layer::Barrier)
+    }
+}
+
+fn accessor_path(barrier: &dyn Barrier, namespace: &Namespace, accessor: &str) -> String {
+    namespace.stored(format!("{ACCESSORS}/{}", owner(barrier, accessor)))
+}
+
+/// Where the token's lease is found: Vault's id of it.
+pub(crate) fn lease_id(entry: &TokenEntry, id: &str) -> String {
+    // The path of a folder that was listed, and wrapped, ends in a slash.
+    format!("{}/h{id}", entry.path.trim_end_matches('/'))
+}
+
+/// Where it is found that the token's time is over; `None`: it never is.
+fn due(entry: &TokenEntry, id: &str) -> Option<String> {
+    let ends = entry.expires_ms;
+    (ends != 0).then(|| format!("{EXPIRY}/{}/h{id}", bucket(ends)))
+}
+
+/// Writes the entry of a token that was `old`, and what it is found by.
+pub(crate) fn replace(
+    barrier: &dyn Barrier,
+    id: &str,
+    old: &TokenEntry,
+    entry: &TokenEntry,
+    batch: &mut Batch,
+) -> Result<(), ApiError> {
+    let was_due = due(old, id);
+    batch.deletes(was_due.filter(|was_due| due(entry, id).as_ref() != Some(was_due)));
+    put(barrier, id, entry, batch)
+}
+
+/// Writes a new token's entry, and what it is found by.
+pub(crate) fn put(
+    barrier: &dyn Barrier,
+    id: &str,
+    entry: &TokenEntry,
+    batch: &mut Batch,
+) -> Result<(), ApiError> {
+    let json = serde_json::to_vec(entry);
+    let json = json.map_err(|_| ApiError::Internal("a token entry is no JSON".to_owned()))?;
+    let (at, layer) = path(id, entry.is_root());
+    batch.put(at, json, layer);
+    let by_accessor = accessor_path(barrier, &entry.namespace, &entry.accessor);
+    batch.put(by_accessor, id.as_bytes().to_vec(), Layer::Barrier);
+    if let Some(due) = due(entry, id) {
+        batch.put(due, Vec::new(), Layer::Barrier);
+        let lease = format!("{LEASES}/{}", lease_id(entry, id));
+        batch.put(lease, Vec::new(), Layer::Barrier);
+    }
+    if !entry.parent.is_empty() {
+        let child = format!("{CHILDREN}/{}/{id}", entry.parent);
+        batch.put(child, Vec::new(), Layer::Barrier);
+    }
+    Ok(())
+}
+
+/// Makes sure that who ends the token `parent` knows of its children: whatever else it is, its end and its first child cannot pass
+/// each other unnoticed.
+pub(crate) async fn found_family(
+    storage: &Storage,
+    parent: &str,
+    batch: &mut Batch,
+) -> Result<(), ApiError> {
+    let family = format!("{FAMILIES}/{parent}");
+    let key = storage.stored_key(&family)?;
+    if storage.mod_index(&key).await?.is_none() {
+        batch.check(&family, Expect::Absent);
+        batch.put(family, Vec::new(), Layer::Barrier);
+    }
+    Ok(())
+}
+
+/// Takes a token out of the storage: it is worth nothing from then on, nor is any below it. Returns whether there may be any: then what is
+/// known of rights has to be asked for anew.
+pub(crate) async fn end(
+    storage: &Storage,
+    id: &str,
+    entry: &TokenEntry,
+    batch: &mut Batch,
+) -> Result<bool, ApiError> {
+    let barrier = storage.barrier();
+    batch.delete(path(id, entry.is_root()).0);
+    batch.delete(accessor_path(barrier, &entry.namespace, &entry.accessor));
+    batch.delete(format!("{LEASES}/{}", lease_id(entry, id)));
+    batch.deletes(due(entry, id));
+    if !entry.parent.is_empty() {
+        batch.delete(format!("{CHILDREN}/{}/{id}", entry.parent));
+    }
+    let has_family = has_family(storage, id, batch).await?;
+    batch.delete(format!("{FAMILIES}/{id}"));
+    // With its namespace in front, in whose cubbyhole its secrets are.
+    let owner = entry.namespace.full(&owner(barrier, &entry.accessor));
+    batch.put(format!("{ENDED}/{id}"), owner.into_bytes(), Layer::Barrier);
+    Ok(has_family)
+}
+
+/// Ends every root token but that with the id `keep`, and what is below them. Returns how many there were.
+pub(crate) async fn end_other_roots(
+    core: &Core,
+    keep: &str,
+    deadline: Instant,
+) -> Result<usize, ApiError> {
+    let (storage, mut ended) = (core.storage(), 0);
+    loop {
+        // Again and again: with one of them others may just have been made.
+        let mut others = storage.some_of(ROOT, TOGETHER + 1).await?;
+        others.retain(|id| id != keep);
+        if others.is_empty() {
+            core.sweep_soon();
+            return Ok(ended);
+        }
+        let mut batch = Batch::default();
+        for id in &others {
+            match read(storage, id).await {
+                Ok(Some(found)) => {
+                    end(storage, id, &found.entry, &mut batch).await?;
+                }
+                Ok(None) => {}
+                // Nobody can use it, and it must not keep the others alive.
+                Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
+                    batch.delete(path(id, true).0);
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        rights::changed(&mut batch);
+        let id = RequestId::random();
+        match storage.commit_maintenance(batch, &id, deadline).await {
+            Ok(_) => ended += others.len(),
+            // A family has grown meanwhile.
+            Err(StorageError::Store(StoreError::CheckFailed)) if Instant::now() < deadline => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
+/// Whether there may be tokens below this one. `batch` is applied only if that stays so.
+pub(crate) async fn has_family(
+    storage: &Storage,
+    id: &str,
+    batch: &mut Batch,
+) -> Result<bool, StorageError> {
+    let family = format!("{FAMILIES}/{id}");
+    let key = storage.stored_key(&family)?;
+    let written = storage.mod_index(&key).await?;
+    batch.check(family, written.map_or(Expect::Absent, Expect::ModIndex));
+    Ok(written.is_some())
+}
+
+/// Makes sure that no other token has, or had a moment ago, the name of a new one that somebody has chosen.
+pub(crate) async fn is_free(
+    storage: &Storage,
+    id: &str,
+    batch: &mut Batch,
+) -> Result<bool, StorageError> {
+    // What an ended one has left is cleared away soon.
+    for at in [path(id, false).0, path(id, true).0, format!("{ENDED}/{id}")] {
+        let key = storage.stored_key(&at)?;
+        if storage.mod_index(&key).await?.is_some() {
+            return Ok(false);
+        }
+        batch.check(at, Expect::Absent);
+    }
+    Ok(true)
+}
+
+/// Ids of up to `most` of the tokens directly below `id`.
+pub(crate) async fn children(
+    storage: &Storage,
+    id: &str,
+    most: usize,
+) -> Result<Vec<String>, StorageError> {
+    storage.some_of(&format!("{CHILDREN}/{id}"), most).await
+}
+
+/// The id of the token that `accessor` stands for.
+pub(crate) async fn id_behind(
+    storage: &Storage,
+    namespace: &Namespace,
+    accessor: &str,
+) -> Result<Option<String>, StorageError> {
+    read_id(
+        storage,
+        &accessor_path(storage.barrier(), namespace, accessor),
+    )
+    .await
+}
+
+async fn read_id(storage: &Storage, path: &str) -> Result<Option<String>, StorageError> {
+    let Some(stored) = storage.get(path, Layer::Barrier).await? else {
+        return Ok(None);
+    };
+    let id = String::from_utf8(stored.value.to_vec());
+    id.map(Some)
+        .map_err(|_| StorageError::Malformed("accessor"))
+}
+
+/// How many service tokens a namespace has, counted up to `most`.
+pub(crate) async fn count(
+    storage: &Storage,
+    namespace: &Namespace,
+    most: usize,
+) -> Result<usize, StorageError> {
+    storage
+        .count(&namespace.stored(ACCESSORS.to_owned()), most)
+        .await
+}
+
+/// The accessors of all tokens of a namespace.
+pub(crate) async fn accessors(
+    storage: &Storage,
+    namespace: &Namespace,
+) -> Result<Vec<String>, StorageError> {
+    let mut accessors = Vec::new();
+    let folder = namespace.stored(ACCESSORS.to_owned());
+    for salted in storage.list(&folder).await? {
+        // A token may be revoked in between.
+        if let Some(id) = read_id(storage, &format!("{folder}/{salted}")).await?
+            && let Some(found) = read(storage, &id).await?
+        {
+            accessors.push(found.entry.accessor);
+        }
+    }
+    Ok(accessors)
+}
+
+/// An entry, and where it was read.
+pub(crate) struct Read {
+    pub(crate) entry: TokenEntry,
+    /// Its path.
+    pub(crate) at: String,
+    /// Log index of its last write.
+    pub(crate) mod_index: u64,
+}
+
+/// The entry of the token with this id.
+pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Read>, StorageError> {
+    for is_root in [false, true] {
+        let (at, layer) = path(id, is_root);
+        let Some(stored) = storage.get(&at, layer).await? else {
+            continue;
+        };
+        let entry: TokenEntry = strongroom_kit::record::decode(&stored.value)
+            .map_err(|_| StorageError::Malformed("token"))?;
+        // Else somebody who has the barrier's keys and a disk would have made a root token.
+        if entry.version != ENTRY_VERSION || entry.is_root() != is_root {
+            return Err(StorageError::Malformed("token"));
+        }
+        return Ok(Some(Read {
+            entry,
+            at,
+            mod_index: stored.mod_index,
+        }));
+    }
+    Ok(None)
+}

@@ -1,0 +1,218 @@
+//! Commits a batch once for each request ID, together with its response.
+
+use std::{
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    time::Instant,
+};
+
+use zeroize::Zeroizing;
+
+use super::{Batch, Encrypted, Storage, StorageError, encrypt};
+use crate::ports::{Committed, Expect, Remembered, RequestId, StoreError, StoredBatch};
+
+/// Bytes of values after which a background job ends its command, unless `max_entry_size` is low.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// What a request that is carried out without leading was decided on, and how its write went.
+#[derive(Debug, Default)]
+pub struct Guard {
+    /// Stored keys and the log index of their last write when they were looked at.
+    looked_at: Vec<(Vec<u8>, u64)>,
+    /// One of them had changed, so that nothing was written.
+    overtaken: AtomicBool,
+    /// Log index of the write.
+    committed: AtomicU64,
+}
+
+impl Guard {
+    /// A guard of what was looked at: stored keys and the log index of their last write.
+    #[must_use]
+    pub fn new(looked_at: Vec<(Vec<u8>, u64)>) -> Self {
+        Self {
+            looked_at,
+            ..Self::default()
+        }
+    }
+
+    /// Whether a write was refused because something that was looked at had changed.
+    #[must_use]
+    pub fn was_overtaken(&self) -> bool {
+        self.overtaken.load(Ordering::Relaxed)
+    }
+
+    /// Log index of the write; 0 before it.
+    #[must_use]
+    pub fn committed(&self) -> u64 {
+        self.committed.load(Ordering::Relaxed)
+    }
+}
+
+impl Storage {
+    /// Encrypts and replicates `batch`; returns its log index.
+    ///
+    /// The same `request_id` is applied once, however often it comes: a request that commits more than once derives an id for
+    /// each time, see [`RequestId::step`].
+    ///
+    /// # Errors
+    /// `CheckFailed`: decide again, under [`RequestId::again`]. A handler that has committed nothing before leaves that to whoever
+    /// called it.
+    pub async fn commit(
+        &self,
+        batch: Batch,
+        request_id: &RequestId,
+        deadline: Instant,
+    ) -> Result<u64, StorageError> {
+        let committed = self.commit_once(batch, request_id, &[], deadline).await?;
+        Ok(committed.index)
+    }
+
+    /// As [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and removal of many entries. They may exceed
+    /// `max_entry_size`, because no client could make them smaller and they would fail forever.
+    pub(crate) async fn commit_maintenance(
+        &self,
+        batch: Batch,
+        request_id: &RequestId,
+        deadline: Instant,
+    ) -> Result<u64, StorageError> {
+        let storage = Self {
+            is_maintenance: true,
+            ..self.clone()
+        };
+        storage.commit(batch, request_id, deadline).await
+    }
+
+    /// Bytes after which a background job ends its command. Half as much again still fits `max_entry_size`.
+    pub(crate) fn batch_bytes(&self) -> usize {
+        BATCH_BYTES.min(self.store.max_entry_size() / 2)
+    }
+
+    /// As [`Storage::commit`], for a request that makes something up: `answer`, at most 32 KiB less what encryption adds, is remembered
+    /// with the outcome. With the log index comes `Some` if the request was carried out before: nothing of `batch` was written, and the
+    /// client is to get that first answer instead of this one.
+    ///
+    /// # Errors
+    /// As [`Storage::commit`]; `Unknown` also when the first answer cannot be read any more, because a restore has replaced the keys.
+    pub async fn commit_with(
+        &self,
+        batch: Batch,
+        request_id: &RequestId,
+        answer: &[u8],
+        deadline: Instant,
+    ) -> Result<(u64, Option<Zeroizing<Vec<u8>>>), StorageError> {
+        let committed = self
+            .commit_once(batch, request_id, answer, deadline)
+            .await?;
+        let first = match committed.first {
+            Some(stored) => Some(self.open_answer(request_id, &stored).await?),
+            None => None,
+        };
+        Ok((committed.index, first))
+    }
+
+    /// What came of the command that is named `request_id`, as far as this node has applied; see [`Store::outcome`].
+    ///
+    /// # Errors
+    /// `Unknown`: it was applied, and its answer cannot be read any more; see [`Storage::commit_with`].
+    pub async fn outcome(
+        &self,
+        request_id: &RequestId,
+    ) -> Result<Option<Remembered<Zeroizing<Vec<u8>>>>, StorageError> {
+        Ok(match self.store.outcome(request_id.bytes()).await? {
+            Some(Remembered::Applied { index, answer }) => Some(Remembered::Applied {
+                index,
+                answer: self.open_answer(request_id, &answer).await?,
+            }),
+            Some(Remembered::CheckFailed) => Some(Remembered::CheckFailed),
+            None => None,
+        })
+    }
+
+    async fn open_answer(
+        &self,
+        request_id: &RequestId,
+        stored: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, StorageError> {
+        if stored.is_empty() {
+            return Ok(Zeroizing::default());
+        }
+        let opened = self.decrypt(&answer_path(request_id), stored).await;
+        // Requests are remembered through a restore, which may have brought other keys, and longer than a key that was retired.
+        opened.map_err(|_unreadable| StoreError::Unknown.into())
+    }
+
+    async fn commit_once(
+        &self,
+        batch: Batch,
+        request_id: &RequestId,
+        answer: &[u8],
+        deadline: Instant,
+    ) -> Result<Committed, StorageError> {
+        // Before anything is encrypted: the keys may be replaced meanwhile.
+        let seal_key = self.barrier.keys_in_use().seal_key;
+        let condition = self.barrier.condition();
+        let encrypted = encrypt(&*self.barrier, &*self.wrap, batch, request_id).await?;
+        let Encrypted {
+            mut batch,
+            unwrapped,
+        } = encrypted;
+        if !answer.is_empty() {
+            let sealed = self.barrier.encrypt(&answer_path(request_id), answer)?;
+            batch.answer = sealed.into();
+        }
+        if !(batch.puts.is_empty() && batch.answer.is_empty()) {
+            batch.checks.extend(condition);
+        }
+        let mut envelopes = 0;
+        for (key, value) in &batch.puts {
+            if unwrapped.contains_key(key) {
+                self.refuse_older(value, seal_key)?;
+                envelopes += 1;
+            }
+        }
+        let committed = match self.send(batch, deadline).await {
+            // It may have been the keys, and whoever decides again needs the new ones.
+            Err(StoreError::CheckFailed) if self.guard.is_none() => {
+                self.barrier.catch_up().await?;
+                return Err(StoreError::CheckFailed.into());
+            }
+            sent => sent?,
+        };
+        request_id.mark_changed();
+        // Just written is often read next: saves the HSM a decryption. Only what is surely there: a repeated request was applied with
+        // the first copy's envelopes, and of two values for one key only one counts. Who reads next seldom comes to the same follower.
+        if committed.first.is_none() && envelopes == unwrapped.len() && self.guard.is_none() {
+            for (key, ciphertext) in unwrapped {
+                self.keep_unwrapped(key, committed.index, &ciphertext);
+            }
+        }
+        Ok(committed)
+    }
+
+    async fn send(
+        &self,
+        mut batch: StoredBatch,
+        deadline: Instant,
+    ) -> Result<Committed, StoreError> {
+        let Some(guard) = &self.guard else {
+            if self.is_maintenance {
+                return self.store.commit_maintenance(batch, deadline).await;
+            }
+            return self.store.commit(batch, deadline).await;
+        };
+        let looked_at = guard.looked_at.iter();
+        let checks = looked_at.map(|(key, index)| (key.clone(), Expect::ModIndex(*index)));
+        batch.checks.extend(checks);
+        let committed = self.store.commit_anywhere(batch, deadline).await;
+        match &committed {
+            Ok(committed) => guard.committed.store(committed.index, Ordering::Relaxed),
+            Err(StoreError::CheckFailed) => guard.overtaken.store(true, Ordering::Relaxed),
+            Err(_) => {}
+        }
+        committed
+    }
+}
+
+/// What the answer of a command is bound to; nothing is stored there.
+fn answer_path(request_id: &RequestId) -> String {
+    format!("answers/{request_id}")
+}

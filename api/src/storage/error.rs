@@ -1,0 +1,21 @@
+//! Why a value was not read or written.
+
+use super::MAX_LISTED;
+use crate::ports::{BarrierError, StoreError};
+
+/// Why a value was not read or written.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StorageError {
+    /// See [`StoreError`].
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// See [`BarrierError`].
+    #[error(transparent)]
+    Barrier(#[from] BarrierError),
+    /// A stored entry does not parse.
+    #[error("a stored entry of kind `{0}` is malformed, or was written by a newer version")]
+    Malformed(&'static str),
+    /// A folder holds more names than one listing may return.
+    #[error("more than {MAX_LISTED} names")]
+    TooManyNames,
+}

@@ -1,0 +1,114 @@
+//! Listings of names and of stored keys.
+
+use std::{
+    ops::ControlFlow,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use bytes::Bytes;
+
+use super::{Storage, StorageError};
+
+/// Names one listing may return; more is refused rather than cut off.
+pub const MAX_LISTED: usize = 1_000_000;
+
+/// What a listing has found so far.
+#[derive(Default)]
+struct Found {
+    names: Vec<String>,
+    error: Option<StorageError>,
+}
+
+impl Storage {
+    /// Names directly under `folder` as of one moment, sorted; a name with a trailing slash is a folder.
+    ///
+    /// # Errors
+    /// `TooManyNames` past [`MAX_LISTED`].
+    pub async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
+        let names = self.some_of(folder, MAX_LISTED + 1).await?;
+        if names.len() > MAX_LISTED {
+            return Err(StorageError::TooManyNames);
+        }
+        Ok(names)
+    }
+
+    /// Up to `most` of them, whichever: for who comes again until there are none.
+    pub async fn some_of(&self, folder: &str, most: usize) -> Result<Vec<String>, StorageError> {
+        let prefix = self.barrier.prefix(folder)?;
+        let found = Arc::new(Mutex::new(Found::default()));
+        let (wanted, barrier) = (Arc::clone(&found), Arc::clone(&self.barrier));
+        let folder = folder.to_owned();
+        let visit = move |key: &[u8]| {
+            // Whoever asked has gone.
+            if Arc::strong_count(&wanted) == 1 {
+                return ControlFlow::Break(());
+            }
+            let mut found = lock(&wanted);
+            match barrier.child(&folder, key) {
+                Ok(_) if found.names.len() >= most => {}
+                Ok(child) if child.is_folder => {
+                    found.names.push(child.name + "/");
+                    return ControlFlow::Continue(Some(child.skip_to));
+                }
+                Ok(child) => {
+                    found.names.push(child.name);
+                    return ControlFlow::Continue(None);
+                }
+                Err(error) => found.error = Some(error.into()),
+            }
+            ControlFlow::Break(())
+        };
+        self.store.walk(&prefix, Box::new(visit)).await?;
+        let Found { mut names, error } = std::mem::take(&mut *lock(&found));
+        if let Some(error) = error {
+            return Err(error);
+        }
+        names.sort_unstable();
+        names.dedup();
+        Ok(names)
+    }
+
+    /// How many values there are under `folder`, counted up to `most`.
+    pub async fn count(&self, folder: &str, most: usize) -> Result<usize, StorageError> {
+        let prefix = self.barrier.prefix(folder)?;
+        let counted = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&counted);
+        let visit = move |_: &[u8]| {
+            // Whoever asked has gone, or knows enough.
+            if Arc::strong_count(&count) == 1 || count.fetch_add(1, Ordering::Relaxed) + 1 >= most {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(None)
+        };
+        self.store.walk(&prefix, Box::new(visit)).await?;
+        Ok(counted.load(Ordering::Relaxed))
+    }
+
+    /// Up to `limit` stored keys of everything under `folder`, for removing it.
+    pub async fn stored_keys(
+        &self,
+        folder: &str,
+        limit: usize,
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let prefix = self.barrier.prefix(folder)?;
+        Ok(self.store.keys(&prefix, None, limit).await?)
+    }
+
+    /// Up to `limit` stored keys that sort after `after`, of everything under `folder` that is encrypted.
+    pub(crate) async fn keys_after(
+        &self,
+        folder: &str,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let prefix = self.barrier.prefix(folder)?;
+        Ok(self.store.keys(&prefix, after, limit).await?)
+    }
+}
+
+fn lock(found: &Mutex<Found>) -> MutexGuard<'_, Found> {
+    found.lock().unwrap_or_else(PoisonError::into_inner)
+}

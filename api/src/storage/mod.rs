@@ -1,0 +1,249 @@
+//! The one place where store, barrier and seal wrap meet: logical path and plaintext ⇄ stored key and bytes.
+//!
+//! In: logical paths (`core/mounts/…`), plaintext, a [`Layer`] per value. Out: plaintext with the log index it was
+//! written at; batches that are applied as a whole.
+//!
+//! Invariants
+//! - What leaves here for the store is ciphertext under an encrypted name.
+//! - The reader names the layer, never the stored bytes: else an attacker who knows the barrier's keys could take the HSM's layer
+//!   off a value by storing one without it.
+//! - A cached value has the log index it was written at. With its key that names one immutable value, and is compared with
+//!   what is stored, so an entry is never wrong and never needs to be invalidated. That nothing is stored is compared too.
+//! - Of seal-wrapped values only barrier ciphertext is cached. What is cached parsed holds no secret.
+
+mod batch;
+mod cache;
+mod commit;
+mod error;
+mod layer;
+mod list;
+mod reencrypt;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Instant,
+};
+
+use quick_cache::sync::Cache;
+use zeroize::Zeroizing;
+
+use self::cache::{CACHE_BYTES, Caches, FREQUENT_KEYS, PARSED_BYTES, cache};
+pub use self::{batch::Batch, commit::Guard, error::StorageError, layer::Layer, list::MAX_LISTED};
+pub(crate) use self::{
+    batch::{Encrypted, KnownKeys, PARTLY_WRAPPED, encrypt},
+    reencrypt::{Looked, Renewed},
+};
+use crate::ports::{Barrier, BarrierError, SealWrap, Store};
+
+/// A decrypted value and the log index it was written at.
+pub struct Entry {
+    /// Plaintext; wiped on drop.
+    pub value: Zeroizing<Vec<u8>>,
+    /// Log index of the write.
+    pub mod_index: u64,
+}
+
+/// Reads and writes decrypted values.
+#[derive(Clone)]
+pub struct Storage {
+    store: Arc<dyn Store>,
+    barrier: Arc<dyn Barrier>,
+    wrap: Arc<dyn SealWrap>,
+    caches: Arc<Caches>,
+    /// Set on a copy for a request that this node carries out without leading; see [`Storage::guarded`].
+    guard: Option<Arc<Guard>>,
+    feature_level: Arc<AtomicU32>,
+    /// Set on a copy for [`Storage::commit_maintenance`].
+    is_maintenance: bool,
+}
+
+impl Storage {
+    /// Storage on the node's replicated state.
+    pub fn new(store: Arc<dyn Store>, barrier: Arc<dyn Barrier>, wrap: Arc<dyn SealWrap>) -> Self {
+        let caches = Arc::new(Caches {
+            unwrapped: cache(CACHE_BYTES),
+            parsed: cache(PARSED_BYTES),
+            keys: Cache::new(FREQUENT_KEYS),
+        });
+        Self {
+            store,
+            barrier,
+            wrap,
+            caches,
+            guard: None,
+            is_maintenance: false,
+            feature_level: Arc::new(AtomicU32::new(strongroom_kit::feature::MIN_LEVEL)),
+        }
+    }
+
+    /// The [feature level](strongroom_kit::feature) that writes may use. A node that lags has a lower one, which every node can read.
+    #[must_use]
+    pub fn feature_level(&self) -> u32 {
+        self.feature_level.load(Ordering::Relaxed)
+    }
+
+    /// Lets writes use `level`. It never falls: a restore brings a new `Storage`.
+    pub fn raise_feature_level(&self, level: u32) {
+        self.feature_level.fetch_max(level, Ordering::Relaxed);
+    }
+
+    /// The same storage for one request on a node that need not lead: what it commits is applied only if everything in
+    /// `guard` is still as it was looked at, which is checked where the command is applied, so that it is as good as a
+    /// look on the leader at that moment.
+    #[must_use]
+    pub fn guarded(&self, guard: Arc<Guard>) -> Self {
+        Self {
+            guard: Some(guard),
+            ..self.clone()
+        }
+    }
+
+    /// Returns once reads here see every write acknowledged before the call.
+    pub async fn linearize(&self, deadline: Instant) -> Result<(), StorageError> {
+        Ok(self.store.linearize(deadline).await?)
+    }
+
+    /// Whether this node has applied `index`, waiting for it until `deadline`.
+    pub async fn wait_applied(&self, index: u64, deadline: Instant) -> bool {
+        self.store.wait_applied(index, deadline).await
+    }
+
+    /// Log index this node has applied.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.store.applied()
+    }
+
+    /// See [`Store::leading_term`].
+    #[must_use]
+    pub fn leading_term(&self) -> Option<u64> {
+        self.store.leading_term()
+    }
+
+    /// See [`Store::confirm_leader`].
+    pub async fn confirm_leader(&self, term: u64, deadline: Instant) -> Result<(), StorageError> {
+        Ok(self.store.confirm_leader(term, deadline).await?)
+    }
+
+    /// Log index that this node knows to be committed, applied here or not.
+    #[must_use]
+    pub fn committed(&self) -> u64 {
+        self.store.committed()
+    }
+
+    /// The barrier, for salts and facts.
+    #[must_use]
+    pub fn barrier(&self) -> &dyn Barrier {
+        &*self.barrier
+    }
+
+    /// The value at `path`, which was written with `layer`.
+    ///
+    /// # Errors
+    /// `HsmUnavailable` for a wrapped value that is not cached while the HSM is away; `Damaged` when it does not
+    /// authenticate, or has another layer.
+    pub async fn get(&self, path: &str, layer: Layer) -> Result<Option<Entry>, StorageError> {
+        self.read(path, &self.stored_key(path)?, Some(layer)).await
+    }
+
+    /// The same for a reader to whom the barrier is enough, and seal wrap as good.
+    pub(crate) async fn get_either(&self, path: &str) -> Result<Option<Entry>, StorageError> {
+        self.read(path, &self.stored_key(path)?, None).await
+    }
+
+    /// [`Storage::get`], or without a `layer` [`Storage::get_either`]. `key`: the stored key of `path`.
+    pub(crate) async fn read(
+        &self,
+        path: &str,
+        key: &[u8],
+        layer: Option<Layer>,
+    ) -> Result<Option<Entry>, StorageError> {
+        let is_wrapped = layer.is_some_and(|layer| layer != Layer::Barrier);
+        // Without the stored value, which the store may not have in memory any more.
+        if is_wrapped
+            && let Some((mod_index, ciphertext)) = self.caches.unwrapped.get(key)
+            && self.store.mod_index(key).await? == Some(mod_index)
+        {
+            let value = self.decrypt(path, &ciphertext).await?;
+            return Ok(Some(Entry { value, mod_index }));
+        }
+        let Some(stored) = self.store.get(key).await? else {
+            return Ok(None);
+        };
+        let mod_index = stored.mod_index;
+        let layer = layer.unwrap_or_else(|| self.layer_of(&stored.value));
+        let ciphertext = match layer {
+            Layer::Barrier => stored.value,
+            Layer::SealWrapped | Layer::HsmSealed => {
+                let cached = self.caches.unwrapped.get(key);
+                match cached.filter(|(index, _)| *index == mod_index) {
+                    Some((_, ciphertext)) => ciphertext,
+                    None => {
+                        let ciphertext = if layer == Layer::HsmSealed {
+                            self.wrap.hsm_open(path, &stored.value).await?
+                        } else {
+                            self.wrap.unwrap(path, &stored.value).await?
+                        };
+                        self.keep_unwrapped(key.to_vec(), mod_index, &ciphertext);
+                        if is_wrapped {
+                            self.release(key, ciphertext.len());
+                        }
+                        ciphertext
+                    }
+                }
+            }
+        };
+        let value = self.decrypt(path, &ciphertext).await?;
+        Ok(Some(Entry { value, mod_index }))
+    }
+
+    /// Decrypts what the barrier of any node has encrypted for `path`.
+    ///
+    /// # Errors
+    /// As [`Barrier::decrypt`] and [`Barrier::catch_up`].
+    pub async fn decrypt(
+        &self,
+        path: &str,
+        ciphertext: &[u8],
+    ) -> Result<Zeroizing<Vec<u8>>, BarrierError> {
+        match self.barrier.decrypt(path, ciphertext) {
+            // The key was replaced a moment ago.
+            Err(BarrierError::UnknownTerm(_)) => {
+                self.barrier.catch_up().await?;
+                self.barrier.decrypt(path, ciphertext)
+            }
+            opened => opened,
+        }
+    }
+
+    /// The stored key of `path`, for [`Storage::mod_index`].
+    pub fn stored_key(&self, path: &str) -> Result<Vec<u8>, StorageError> {
+        Ok(self.barrier.key(path)?)
+    }
+
+    /// Log index of the last write at a stored key, without decrypting anything: whatever was derived from the value of
+    /// that index is still true.
+    pub async fn mod_index(&self, stored_key: &[u8]) -> Result<Option<u64>, StorageError> {
+        Ok(self.store.mod_index(stored_key).await?)
+    }
+}
+
+impl Storage {
+    /// While a restore checks a snapshot, the HSM wraps by that snapshot's key. No walk would come back for such a value.
+    fn refuse_older(&self, fresh: &[u8], seal_key: u32) -> Result<(), BarrierError> {
+        if self.wrap.wrapped_by(fresh).is_some_and(|by| by < seal_key) {
+            let why = "the HSM has an older seal key open for a moment; try again";
+            return Err(BarrierError::HsmUnavailable(why.to_owned()));
+        }
+        Ok(())
+    }
+
+    fn layer_of(&self, stored: &[u8]) -> Layer {
+        self.wrap
+            .wrapped_by(stored)
+            .map_or(Layer::Barrier, |_| Layer::SealWrapped)
+    }
+}

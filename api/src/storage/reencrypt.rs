@@ -1,0 +1,134 @@
+//! Re-encryption of stored values, for rewrap and seal wrap conversion.
+
+use bytes::Bytes;
+
+use super::{Entry, Layer, Storage, StorageError};
+use crate::ports::{BarrierError, Expect, KeysInUse};
+
+/// A stored value that was encrypted anew, by the keys in use.
+pub(crate) struct Renewed {
+    pub(super) key: Vec<u8>,
+    /// Log index of the write whose value it holds.
+    pub(super) mod_index: u64,
+    /// [`Barrier::condition`] from before it was encrypted. The one that a commit adds is younger than the ciphertext.
+    pub(super) keyring: Option<(Vec<u8>, Expect)>,
+    pub(crate) value: Bytes,
+}
+
+/// What there is under a stored key.
+pub(crate) struct Looked {
+    /// Version of the HSM key that wraps it, once it is renewed; `None`: the barrier's key alone protects it.
+    pub(crate) wrapped_by: Option<u32>,
+    /// `None`: it is encrypted by the keys in use.
+    pub(crate) renewed: Option<Renewed>,
+    /// By this walk, a moment ago.
+    pub(crate) is_written: bool,
+}
+
+impl Looked {
+    /// Bytes that it adds to a command: the value, and its key in a check and in a put.
+    pub(crate) fn size(&self) -> usize {
+        const FRAMING: usize = 32;
+        let renewed = self.renewed.as_ref();
+        renewed.map_or(0, |renewed| {
+            renewed.value.len() + 2 * renewed.key.len() + FRAMING
+        })
+    }
+}
+
+/// What is known of a stored value without decrypting it.
+pub(crate) struct Header {
+    pub(crate) mod_index: u64,
+    /// Version of the seal key that wraps it.
+    pub(crate) wrapped_by: Option<u32>,
+    /// See [`SealWrap::lacks_key_for`].
+    pub(crate) lacks_key: bool,
+}
+
+impl Storage {
+    /// Looks at the value under a stored key and, if other keys than `keys` protect it, or not all seals, encrypts it by those in use, in the same layers. `None`:
+    /// there is none.
+    ///
+    /// # Errors
+    /// `Damaged`, `UnknownTerm`: nobody will ever read it.
+    pub(crate) async fn renew(
+        &self,
+        key: &[u8],
+        keys: &KeysInUse,
+    ) -> Result<Option<Looked>, StorageError> {
+        let Some(stored) = self.store.get(key).await? else {
+            return Ok(None);
+        };
+        let wrapped_by = self.wrap.wrapped_by(&stored.value);
+        let current = Looked {
+            wrapped_by,
+            renewed: None,
+            is_written: false,
+        };
+        let is_partial = self.wrap.is_partial(&stored.value);
+        let Some(path) = self.barrier.path(key)? else {
+            return Ok(None);
+        };
+        let (layer, ciphertext) = match wrapped_by {
+            None => (Layer::Barrier, stored.value),
+            Some(_) => match self.wrap.unwrap(&path, &stored.value).await {
+                Err(BarrierError::Damaged) => {
+                    let opened = self.wrap.hsm_open(&path, &stored.value).await?;
+                    (Layer::HsmSealed, opened)
+                }
+                opened => (Layer::SealWrapped, opened?),
+            },
+        };
+        let has_old_term = self.barrier.term(&ciphertext) != Some(keys.term);
+        if !has_old_term && !is_partial && wrapped_by.is_none_or(|by| by == keys.seal_key) {
+            return Ok(Some(current));
+        }
+        // Whatever its term: `keys` may not be the newest any more.
+        let plaintext = self.decrypt(&path, &ciphertext).await?;
+        let keyring = self.barrier.condition();
+        let ciphertext = Bytes::from(self.barrier.encrypt(&path, &plaintext)?);
+        let value = match layer {
+            Layer::Barrier => ciphertext,
+            Layer::SealWrapped => self.wrap.wrap(&path, &ciphertext).await?.into(),
+            Layer::HsmSealed => self.wrap.hsm_seal(&path, &ciphertext).await?.into(),
+        };
+        self.refuse_older(&value, keys.seal_key)?;
+        if self.wrap.is_partial(&value) {
+            let why = "one of the seals is away; this goes on when it is back, or was removed";
+            return Err(BarrierError::HsmUnavailable(why.to_owned()).into());
+        }
+        Ok(Some(Looked {
+            wrapped_by: self.wrap.wrapped_by(&value),
+            renewed: Some(Renewed {
+                key: key.to_vec(),
+                mod_index: stored.mod_index,
+                keyring,
+                value,
+            }),
+            is_written: false,
+        }))
+    }
+
+    /// The header of the value under a stored key.
+    pub(crate) async fn header(&self, key: &[u8]) -> Result<Option<Header>, StorageError> {
+        Ok(self.store.get(key).await?.map(|stored| Header {
+            mod_index: stored.mod_index,
+            wrapped_by: self.wrap.wrapped_by(&stored.value),
+            lacks_key: self.wrap.lacks_key_for(&stored.value),
+        }))
+    }
+
+    /// Path and value under a stored key, if it is seal-wrapped and `layer` is not that, or the other way round.
+    pub(crate) async fn in_other_layer(
+        &self,
+        key: &[u8],
+        layer: Layer,
+    ) -> Result<Option<(String, Entry)>, StorageError> {
+        let stored = self.store.get(key).await?;
+        let other = stored.filter(|stored| self.layer_of(&stored.value) != layer);
+        let Some(path) = other.and(self.barrier.path(key)?) else {
+            return Ok(None);
+        };
+        Ok(self.get_either(&path).await?.map(|entry| (path, entry)))
+    }
+}

@@ -1,0 +1,235 @@
+//! What tokens may do at paths, and why.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use strongroom_kit::{
+    AtTop, Data, Endpoint, Failure, Operation, Secret, fields::Texts, read, write,
+};
+
+use crate::{
+    state::{
+        mounts::MountTable,
+        policy::{Acl, Explanation, Policy, Subject},
+        rights::Standing,
+        token,
+    },
+    sys::{At, Sys},
+};
+
+/// Most paths in one question.
+const MAX_PATHS: usize = 1000;
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        write("capabilities",             of_token,    "What a token may do at paths").only_reads(),
+        write("capabilities-accessor",    of_accessor, "The same, for who knows its accessor").only_reads(),
+        write("capabilities-self",        own,         "What the caller's token may do at paths").only_reads(),
+        write("capabilities/explain",     explain,     "Why a token may, or may not, do something: which policy, which line").only_reads(),
+        read ("internal/ui/resultant-acl", resultant,  "All rules that hold for the caller's token"),
+    ]
+}
+
+/// What `explain` takes besides.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct AskedWhy {
+    /// Paths, without `/v1/`.
+    paths: Vec<String>,
+    /// The token; if there is none, the caller's.
+    token: Secret,
+    /// The token's accessor, for who does not know the token.
+    accessor: String,
+    /// Instead of a token: policies by name, with their texts. So a text can be tried before it counts.
+    policies: Texts,
+    /// What is to be done there: `read`, `list`, `create`, `update`, `patch` or `delete`.
+    operation: String,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Asked {
+    /// Paths, without `/v1/`.
+    paths: Vec<String>,
+    /// Older name of `paths`.
+    path: Vec<String>,
+    /// The token.
+    token: Secret,
+    /// The token's accessor.
+    accessor: String,
+}
+
+impl Asked {
+    fn paths(&self) -> Result<&[String], Failure> {
+        checked(if self.paths.is_empty() {
+            &self.path
+        } else {
+            &self.paths
+        })
+    }
+}
+
+fn checked(paths: &[String]) -> Result<&[String], Failure> {
+    if paths.is_empty() {
+        return Err(Failure::bad("paths must be supplied"));
+    }
+    if paths.len() > MAX_PATHS {
+        return Err(Failure::BadRequest(format!("more than {MAX_PATHS} paths")));
+    }
+    Ok(paths)
+}
+
+/// What a token's policies call a path of the request's namespace; `None`: it is out of their reach.
+fn in_policies(
+    cx: At<'_>,
+    mounts: &MountTable,
+    standing: &Standing,
+    (path, operation): (&str, Operation),
+) -> Option<String> {
+    let full = cx.engine.namespace.full(path.trim_start_matches('/'));
+    let path = standing.path(mounts.namespace_of(&full), &full, operation)?;
+    Some(path.into_owned())
+}
+
+async fn shown(
+    cx: At<'_>,
+    standing: &Standing,
+    paths: &[String],
+) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
+    let mounts = cx.engine.mounts().await?;
+    let at = |path: &str| match in_policies(cx, &mounts, standing, (path, Operation::List)) {
+        Some(path) => standing.acl.capabilities(&path),
+        None => vec!["deny"],
+    };
+    let mut shown: BTreeMap<_, _> = paths.iter().map(|path| (path.clone(), at(path))).collect();
+    if let [path] = paths {
+        shown.insert("capabilities".to_owned(), at(path));
+    }
+    Ok(AtTop(shown))
+}
+
+async fn own(
+    cx: At<'_>,
+    asked: Asked,
+) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
+    shown(cx, &cx.engine.caller()?.standing, asked.paths()?).await
+}
+
+async fn of_token(
+    cx: At<'_>,
+    asked: Asked,
+) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
+    let paths = asked.paths()?;
+    if asked.token.reveal().is_empty() {
+        return shown(cx, &cx.engine.caller()?.standing, paths).await;
+    }
+    let standing = standing_of(cx, &asked.token).await?;
+    shown(cx, &standing, paths).await
+}
+
+/// What a token of the caller's namespace, or of one below, may do. Of others it is not even said that they are valid.
+async fn standing_of(cx: At<'_>, token: &Secret) -> Result<Arc<Standing>, Failure> {
+    let (core, own) = (
+        cx.engine.core()?,
+        &cx.engine.caller()?.known.entry.namespace,
+    );
+    let holder = core.holder(token.reveal(), cx.request.now_ms).await?;
+    let holder = holder.filter(|holder| own.contains(&holder.known.entry.namespace));
+    let holder = holder.ok_or_else(|| Failure::listed("invalid token"))?;
+    Ok(holder.standing)
+}
+
+async fn of_accessor(
+    cx: At<'_>,
+    asked: Asked,
+) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
+    let paths = asked.paths()?;
+    let standing = behind(cx, &asked.accessor).await?;
+    shown(cx, &standing, paths).await
+}
+
+/// What was asked and what decides.
+#[derive(Serialize, JsonSchema)]
+struct Explained {
+    /// By path.
+    paths: BTreeMap<String, Explanation>,
+}
+
+async fn explain(cx: At<'_>, asked: AskedWhy) -> Result<Data<Explained>, Failure> {
+    let paths = checked(&asked.paths)?;
+    let operation = match asked.operation.as_str() {
+        "" | "read" => Operation::Read,
+        "list" => Operation::List,
+        "create" | "update" | "write" => Operation::Write,
+        "patch" => Operation::Patch,
+        "delete" => Operation::Delete,
+        _ => {
+            return Err(Failure::bad(
+                "operation must be read, list, create, update, patch or delete",
+            ));
+        }
+    };
+    if !asked.policies.is_empty() {
+        let acl = on_trial(&asked.policies)?;
+        let explain = |path: &String| (path.clone(), acl.explain(path, operation));
+        return Ok(Data(Explained {
+            paths: paths.iter().map(explain).collect(),
+        }));
+    }
+    let (standing, mounts) = (whose(cx, &asked).await?, cx.engine.mounts().await?);
+    let explain = |path: &String| match in_policies(cx, &mounts, &standing, (path, operation)) {
+        Some(meant) => (path.clone(), standing.acl.explain(&meant, operation)),
+        None => (path.clone(), Acl::default().explain(path, operation)),
+    };
+    Ok(Data(Explained {
+        paths: paths.iter().map(explain).collect(),
+    }))
+}
+
+/// What a token with these texts as its policies could do.
+fn on_trial(texts: &Texts) -> Result<Acl, Failure> {
+    let parse = |(name, text): (&String, &String)| match Policy::parse(name, text) {
+        Ok(policy) => Ok(Arc::new(policy)),
+        Err(error) => Err(Failure::BadRequest(format!(
+            "failed to parse policy: {error}"
+        ))),
+    };
+    let policies: Vec<_> = texts.iter().map(parse).collect::<Result<_, _>>()?;
+    Ok(Acl::new(&policies, &Subject::default()))
+}
+
+/// Whose rights are to be explained.
+async fn whose(cx: At<'_>, asked: &AskedWhy) -> Result<Arc<Standing>, Failure> {
+    if !asked.token.reveal().is_empty() {
+        return standing_of(cx, &asked.token).await;
+    }
+    if !asked.accessor.is_empty() {
+        return behind(cx, &asked.accessor).await;
+    }
+    Ok(Arc::clone(&cx.engine.caller()?.standing))
+}
+
+/// What the token of an accessor may do.
+async fn behind(cx: At<'_>, accessor: &str) -> Result<Arc<Standing>, Failure> {
+    let invalid = || Failure::listed("invalid accessor");
+    let core = cx.engine.core()?;
+    let id = token::id_behind(core.storage(), &cx.engine.namespace, accessor)
+        .await?
+        .ok_or_else(invalid)?;
+    let found = token::read(core.storage(), &id)
+        .await?
+        .ok_or_else(invalid)?;
+    core.standing_of(&found.entry, cx.request.now_ms)
+        .await?
+        .ok_or_else(invalid)
+}
+
+async fn resultant(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+    let acl = &cx.engine.caller()?.standing.acl;
+    let mut data = acl.resultant();
+    data.insert("root".to_owned(), json!(acl.is_root()));
+    Ok(Data(data))
+}

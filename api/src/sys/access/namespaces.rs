@@ -1,0 +1,341 @@
+//! `sys/namespaces`: the namespaces directly below the request's are made, changed, locked and deleted.
+//!
+//! Invariants
+//! - Each of these is one command, which holds only if the mount table is as it was: no namespace is half made, and none gets a child while
+//!   it is deleted.
+//!
+//! Source: answers as recorded from OpenBao 2.7.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use strongroom_kit::{
+    Answer, Data, Endpoint, Failure, Keys, Rights, Secret, Where, Who, delete, fields::Texts, list,
+    made, patch, read, store::warning, write,
+};
+
+use crate::{
+    state::{
+        mounts::{self, Mount, MountTable},
+        namespaces::{self, MAX_PATH, RESERVED},
+    },
+    storage::Batch,
+    sys::{At, Sys},
+};
+
+/// In a cluster. Each has four mounts at least, and every node keeps all mounts in memory.
+const MAX_NAMESPACES: usize = 10_000;
+/// Custom metadata of one, bytes of names and values together: in memory too.
+const MAX_METADATA: usize = 8 << 10;
+/// Characters of an id: enough that none ever comes twice, which would give life to old batch tokens.
+const ID_LEN: usize = 16;
+const KEY_LEN: usize = 24;
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use Where::Leader;
+    vec![
+        list  ("namespaces",                         all,     "The namespaces directly below this one"),
+        read  ("namespaces/{+path}",                 show,    "A namespace"),
+        write ("namespaces/{+path}",                 set,     "Makes a namespace, or replaces its metadata").runs(Leader),
+        patch ("namespaces/{+path}",                 change,  "Changes some metadata of a namespace").runs(Leader),
+        delete("namespaces/{+path}",                 remove,  "Deletes a namespace with all that is in it, and revokes its leases").runs(Leader),
+        write ("namespaces/api-lock/lock",           lock,    "Has this namespace, and those below it, refuse all requests").runs(Leader),
+        write ("namespaces/api-lock/lock/{+path}",   lock,    "The same for a namespace below this one").runs(Leader),
+        write ("namespaces/api-lock/unlock",         unlock,  "Has this namespace answer again").runs(Leader),
+        write ("namespaces/api-lock/unlock/{+path}", unlock,  "The same for a namespace below this one").runs(Leader),
+        read  ("internal/ui/namespaces",             visible, "The namespaces directly below this one in which the caller may do something").who(Who::Holder),
+    ]
+}
+
+/// A namespace as clients see it.
+#[derive(Serialize, JsonSchema)]
+struct Shown {
+    custom_metadata: Texts,
+    id: String,
+    locked: bool,
+    /// From the root namespace on.
+    path: String,
+    /// It is being deleted.
+    tainted: bool,
+    uuid: String,
+}
+
+impl Shown {
+    fn of(system: &Mount) -> Self {
+        Self {
+            custom_metadata: system.state.custom_metadata.clone(),
+            id: system.namespace.id().to_owned(),
+            locked: system.state.lock.is_some(),
+            path: system.namespace.path().to_owned(),
+            tainted: system.state.tainted,
+            uuid: system.uuid.clone(),
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Listed {
+    keys: Vec<String>,
+    key_info: BTreeMap<String, Shown>,
+}
+
+async fn all(cx: At<'_>, (): ()) -> Result<Data<Listed>, Failure> {
+    let (table, parent) = (cx.engine.mounts().await?, &cx.engine.namespace);
+    let named = |system: &Arc<Mount>| {
+        (
+            parent.local(system.namespace.path()).to_owned(),
+            Shown::of(system),
+        )
+    };
+    let key_info: BTreeMap<_, _> = table.children(parent).map(named).collect();
+    let Data(Keys { keys }) = Keys::of(key_info.keys().cloned().collect())?;
+    Ok(Data(Listed { keys, key_info }))
+}
+
+async fn visible(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    let (table, parent) = (cx.engine.mounts().await?, &cx.engine.namespace);
+    let standing = &cx.engine.caller()?.standing;
+    let alive = table
+        .children(parent)
+        .filter(|system| !system.state.tainted);
+    let paths = alive.map(|system| system.namespace.path());
+    let seen = paths.filter(|path| standing.sees_mount(path));
+    Keys::of(seen.map(|path| parent.local(path).to_owned()).collect())
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Named {
+    /// The namespace's name.
+    path: String,
+}
+
+/// The `sys/` mount of the child with this name.
+fn child(cx: At<'_>, table: &MountTable, name: &str) -> Result<Option<Mount>, Failure> {
+    let name = name.trim_end_matches('/');
+    if name.contains('/') {
+        return Err(Failure::bad("namespace name cannot contain /"));
+    }
+    let path = cx.engine.namespace.full(&[name, "/"].concat());
+    Ok(table
+        .namespaces
+        .get(&path)
+        .map(|system| Mount::clone(system)))
+}
+
+async fn show(cx: At<'_>, Named { path }: Named) -> Result<Data<Shown>, Failure> {
+    let found = child(cx, &*cx.engine.mounts().await?, &path)?;
+    Ok(Data(Shown::of(&found.ok_or(Failure::NotFound)?)))
+}
+
+/// Has a namespace's `sys/` mount written, and `others`.
+fn save(
+    cx: At<'_>,
+    table: &MountTable,
+    system: &Mount,
+    others: &[Mount],
+) -> Result<Data<Shown>, Failure> {
+    let was = table.system_of(&system.namespace);
+    if was.is_some_and(|was| was.state.tainted) {
+        return Err(Failure::bad(
+            "the namespace is being deleted; wait until it is gone",
+        ));
+    }
+    let metadata = system.state.custom_metadata.iter();
+    if metadata
+        .map(|(name, value)| name.len() + value.len())
+        .sum::<usize>()
+        > MAX_METADATA
+    {
+        return Err(Failure::BadRequest(format!(
+            "custom_metadata has at most {MAX_METADATA} bytes"
+        )));
+    }
+    let written: Vec<_> = others.iter().chain([system]).collect();
+    let mut batch = Batch::default();
+    table.rewrite(&written, &[], &mut batch)?;
+    cx.engine.commits(batch);
+    Ok(Data(Shown::of(system)))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Wanted {
+    /// The namespace's name.
+    path: String,
+    /// Kept with it, for people.
+    custom_metadata: Texts,
+}
+
+async fn set(cx: At<'_>, wanted: Wanted) -> Result<Data<Shown>, Failure> {
+    let is_given = |seal: &serde_json::Value| !seal.is_null() && seal != "";
+    if cx.request.fields.get("seal").is_some_and(is_given) {
+        return Err(Failure::bad("a namespace cannot have a seal of its own"));
+    }
+    let table = cx.engine.mounts().await?;
+    let (mut system, others) = match child(cx, &table, &wanted.path)? {
+        Some(system) => (system, Vec::new()),
+        None => {
+            let [system, others @ ..] = first_mounts(cx, &table, &wanted.path)?;
+            (system, others.into())
+        }
+    };
+    system.state.custom_metadata = wanted.custom_metadata;
+    save(cx, &table, &system, &others)
+}
+
+/// Those of a new child, if there can be one of this name.
+fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4], Failure> {
+    let refused = |why: String| Err(Failure::BadRequest(why));
+    if RESERVED.contains(&name) {
+        return refused(format!(
+            "\"{name}/\" is a reserved path and cannot be used as a namespace name"
+        ));
+    }
+    if !namespaces::is_name(name) {
+        return refused(format!(
+            "{name:?} cannot be used as a namespace name: take letters, digits and '_', with '-' and '.' between them"
+        ));
+    }
+    let parent = &cx.engine.namespace;
+    let namespace = parent.child(name, made::base62(ID_LEN)?.to_string());
+    if namespace.path().len() > MAX_PATH {
+        return refused(format!(
+            "the path of a namespace has at most {MAX_PATH} bytes"
+        ));
+    }
+    if table.namespaces.size() >= MAX_NAMESPACES {
+        return refused(format!("there are at most {MAX_NAMESPACES} namespaces"));
+    }
+    if let Some(existing) = table.conflict(namespace.path()) {
+        return refused(format!(
+            "new namespace conflicts with existing mount: {}",
+            existing.local_path()
+        ));
+    }
+    let mounts = mounts::built_in(&namespace);
+    table
+        .check_room(parent, mounts.len())
+        .map_err(Failure::BadRequest)?;
+    if mounts.iter().any(|mount| table.has_accessor_of(mount)) {
+        // It is decided again, with others.
+        return Err(Failure::Overtaken);
+    }
+    Ok(mounts)
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Changed {
+    /// The namespace's name.
+    path: String,
+    /// What is not named stays; `null` removes.
+    custom_metadata: serde_json::Map<String, serde_json::Value>,
+}
+
+async fn change(cx: At<'_>, changed: Changed) -> Result<Data<Shown>, Failure> {
+    let table = cx.engine.mounts().await?;
+    let found = child(cx, &table, &changed.path)?;
+    let mut system = found.ok_or_else(|| Failure::bad("namespace not found"))?;
+    let metadata = &mut system.state.custom_metadata;
+    for (name, value) in changed.custom_metadata {
+        match value.as_str() {
+            Some(text) => metadata.insert(name, text.to_owned()),
+            None if value.is_null() => metadata.remove(&name),
+            None => return Err(Failure::bad("custom_metadata values must be strings")),
+        };
+    }
+    save(cx, &table, &system, &[])
+}
+
+/// From this command on it answers no more and its tokens are dead; the leader does the rest ([`namespaces::remove`]).
+async fn remove(cx: At<'_>, Named { path }: Named) -> Result<Answer, Failure> {
+    let table = cx.engine.mounts().await?;
+    let Some(mut system) = child(cx, &table, &path)? else {
+        return warning("requested namespace does not exist");
+    };
+    if table.children(&system.namespace).next().is_some() {
+        return Err(Failure::bad(
+            "unable to delete namespace containing child namespaces",
+        ));
+    }
+    if !system.state.tainted {
+        system.state.tainted = true;
+        save(cx, &table, &system, &[])?;
+        cx.engine.changes_rights();
+    }
+    Answer::of(&serde_json::json!({ "status": "in-progress" }))
+}
+
+/// The `sys/` mount of the namespace that is to be locked or unlocked. Only the path names it, or it would do so past the policies.
+fn to_lock(cx: At<'_>, table: &MountTable) -> Result<Mount, Failure> {
+    let below = cx.request.path.splitn(4, '/').nth(3);
+    let below = below.map_or_else(String::new, |below| [below, "/"].concat());
+    let path = cx.engine.namespace.full(&below);
+    if path.is_empty() {
+        return Err(Failure::bad("root namespace cannot be locked/unlocked"));
+    }
+    let found = table
+        .namespaces
+        .get(&path)
+        .map(|system| Mount::clone(system));
+    found.ok_or_else(|| Failure::bad("requested namespace does not exist"))
+}
+
+#[derive(Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default)]
+struct Key {
+    /// What locking gave out. A token of a namespace above that has `sudo` here needs none.
+    unlock_key: Secret,
+}
+
+impl Key {
+    fn digest(&self) -> String {
+        hex::encode(Sha256::digest(self.unlock_key.reveal()))
+    }
+}
+
+/// Whether the caller can lift or replace a lock without its key. A namespace is locked when its own tokens are not trusted any more.
+fn overrides_lock(cx: At<'_>, table: &MountTable) -> Result<bool, Failure> {
+    let rights = cx.request.rights.unwrap_or_default();
+    Ok(rights.has(Rights::SUDO) && !table.is_locked(&cx.engine.caller()?.known.entry.namespace))
+}
+
+async fn lock(cx: At<'_>, (): ()) -> Result<Data<Key>, Failure> {
+    let table = cx.engine.mounts().await?;
+    let mut system = to_lock(cx, &table)?;
+    if system.state.lock.is_some() && !overrides_lock(cx, &table)? {
+        return Err(Failure::BadRequest(format!(
+            "cannot lock namespace {:?}: is already locked",
+            system.namespace.path()
+        )));
+    }
+    let key = Key {
+        unlock_key: made::base62(KEY_LEN)?.into(),
+    };
+    system.state.lock = Some(key.digest());
+    save(cx, &table, &system, &[])?;
+    Ok(Data(key))
+}
+
+async fn unlock(cx: At<'_>, key: Key) -> Result<Answer, Failure> {
+    let table = cx.engine.mounts().await?;
+    let mut system = to_lock(cx, &table)?;
+    let Some(digest) = system.state.lock.take() else {
+        return Err(Failure::BadRequest(format!(
+            "namespace {:?} is not locked",
+            system.namespace.path()
+        )));
+    };
+    let by_sudo = key.unlock_key.reveal().is_empty() && overrides_lock(cx, &table)?;
+    if !by_sudo && key.digest() != digest {
+        return Err(Failure::bad("incorrect unlock key"));
+    }
+    save(cx, &table, &system, &[])?;
+    if by_sudo {
+        return warning("Namespace unlocked using sudo capabilities");
+    }
+    Ok(Answer::default())
+}

@@ -1,0 +1,428 @@
+//! `sys/policy`, `sys/policies/…`: policies, and password policies, as they are written and kept.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use strongroom_kit::{
+    AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Secret, Transaction, delete, list, names,
+    password, read, remove, write,
+};
+
+use crate::state::{
+    password_policy::PasswordPolicy,
+    policy::{StoredPolicy, clean_name},
+};
+
+/// Paths are relative to `sys/`.
+#[rustfmt::skip]
+pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
+    vec![
+        list  ("policies/acl/{*name}",              all,                       "Names of all policies, or of those in a folder"),
+        read  ("policies/acl/{*name}",              show,                      "A policy"),
+        write ("policies/acl/{*name}",              change,                    "Makes or changes a policy").changes_rights(),
+        delete("policies/acl/{*name}",              delete_policy,             "Deletes a policy: its tokens may no longer do what it gave them").changes_rights(),
+        read  ("policy",                            all_old,                   "Names of all policies; older than policies/acl"),
+        list  ("policy/{*name}",                    all_old,                   "Names of all policies; older than policies/acl"),
+        read  ("policy/{*name}",                    show_old,                  "A policy; older than policies/acl"),
+        write ("policy/{*name}",                    change,                    "Makes or changes a policy; older than policies/acl").also(&[("rules", "policy")]).changes_rights(),
+        delete("policy/{*name}",                    delete_policy,             "Deletes a policy; older than policies/acl").changes_rights(),
+        list  ("policies/password",                 names::<PasswordPolicy>,   "Names of all password policies"),
+        read  ("policies/password/{name}",          show_password_policy,      "A password policy"),
+        write ("policies/password/{name}",          change_password_policy,    "Makes or changes a password policy"),
+        delete("policies/password/{name}",          remove::<PasswordPolicy>,  "Deletes a password policy"),
+        read  ("policies/password/{name}/generate", generate,                  "A new password"),
+    ]
+}
+
+/// OpenBao's, for what policies here do not do. Passed over, a policy would live longer than somebody thought, or be written over.
+const UNSUPPORTED: [&str; 5] = [
+    "allow_wildcards_in_identity_templates",
+    "cas",
+    "cas_required",
+    "expiration",
+    "ttl",
+];
+
+/// A policy to be written.
+#[derive(Deserialize, JsonSchema)]
+struct Written {
+    /// The name; capitals do not matter.
+    name: String,
+    /// What is allowed, in HCL or JSON; as it is or in base64.
+    #[serde(default)]
+    policy: String,
+    /// Whether what stands for `{{identity.…}}` in a path may hold slashes.
+    #[serde(default)]
+    allow_slashes_in_identity_templates: bool,
+}
+
+async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<(), Failure> {
+    let name = clean_name(&written.name);
+    let is_path = !name.is_empty() && name.split('/').all(|part| !part.is_empty());
+    if !is_path {
+        return Err(Failure::bad("policy name missing, or with an empty part"));
+    }
+    if matches!(name.as_str(), "root" | "response-wrapping") {
+        return Err(Failure::BadRequest(format!(
+            "cannot update {name:?} policy"
+        )));
+    }
+    for field in UNSUPPORTED {
+        let value = cx.request.fields.get(field).unwrap_or(&Value::Null);
+        if !matches!(value, Value::Null | Value::Bool(false)) {
+            return Err(Failure::BadRequest(format!("{field} is not supported")));
+        }
+    }
+    let policy = StoredPolicy {
+        policy: decoded(written.policy),
+        allow_slashes_in_identity_templates: written.allow_slashes_in_identity_templates,
+    };
+    if policy.policy.is_empty() {
+        return Err(Failure::bad("'policy' parameter not supplied or empty"));
+    }
+    let parsed = policy.parse(&name);
+    parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
+    cx.store.put(&name, &policy)
+}
+
+/// Vault takes a policy in base64 too.
+fn decoded(text: String) -> String {
+    let bytes = STANDARD.decode(text.trim()).ok();
+    bytes
+        .and_then(|bytes| String::from_utf8(bytes).ok())
+        .unwrap_or(text)
+}
+
+async fn delete_policy(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(), Failure> {
+    let name = clean_name(&name);
+    match name.as_str() {
+        "default" => Err(Failure::bad("cannot delete default policy")),
+        "root" | "response-wrapping" => Err(Failure::BadRequest(format!(
+            "cannot delete {name:?} policy"
+        ))),
+        _ => {
+            cx.store.remove::<StoredPolicy>(&name);
+            Ok(())
+        }
+    }
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Shown {
+    name: String,
+    #[serde(flatten)]
+    policy: StoredPolicy,
+}
+
+async fn show(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
+    let name = clean_name(&name);
+    let policy = StoredPolicy::load(cx.store, &name).await?;
+    let policy = policy.ok_or(Failure::NotFound)?;
+    Ok(Data(Shown { name, policy }))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ShownOld {
+    name: String,
+    /// The policy.
+    rules: String,
+}
+
+async fn show_old(cx: Cx<'_, impl Sync>, name: Name) -> Result<AtTop<ShownOld>, Failure> {
+    let Data(Shown { name, policy }) = show(cx, name).await?;
+    let rules = policy.policy;
+    Ok(AtTop(ShownOld { name, rules }))
+}
+
+async fn all(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Keys>, Failure> {
+    Keys::of(policies(cx.store, &clean_name(&name)).await?)
+}
+
+#[derive(Serialize, JsonSchema)]
+struct AllOld {
+    keys: Vec<String>,
+    /// The same.
+    policies: Vec<String>,
+}
+
+async fn all_old(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<AtTop<AllOld>, Failure> {
+    let Data(Keys { keys }) = all(cx, Name { name }).await?;
+    let policies = keys.clone();
+    Ok(AtTop(AllOld { keys, policies }))
+}
+
+/// Full names of all policies, or of those in `folder`. `root` comes last, as in Vault, and the one for wrapping tokens is not shown.
+async fn policies(store: &Transaction<'_>, folder: &str) -> Result<Vec<String>, Failure> {
+    let mut names = Vec::new();
+    let mut folders = vec![folder.to_owned()];
+    while let Some(folder) = folders.pop() {
+        let before = match folder.trim_end_matches('/') {
+            "" => String::new(),
+            folder => format!("{folder}/"),
+        };
+        for name in store.names::<StoredPolicy>(&folder).await? {
+            let found = format!("{before}{name}");
+            if found.ends_with('/') {
+                folders.push(found);
+            } else {
+                names.push(found);
+            }
+        }
+    }
+    if folder.is_empty() && !names.iter().any(|name| name == "default") {
+        names.push("default".to_owned());
+    }
+    names.sort();
+    if folder.is_empty() {
+        names.push("root".to_owned());
+    }
+    Ok(names)
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct WrittenPasswordPolicy {
+    /// The name.
+    name: String,
+    /// Length and characters, in HCL or JSON; as it is or in base64.
+    #[serde(default)]
+    policy: String,
+}
+
+async fn change_password_policy(
+    cx: Cx<'_, impl Sync>,
+    written: WrittenPasswordPolicy,
+) -> Result<(), Failure> {
+    let policy = decoded(written.policy);
+    if policy.is_empty() {
+        return Err(Failure::listed("missing policy"));
+    }
+    password::check(&policy)?;
+    cx.store.put(&written.name, &PasswordPolicy { policy })
+}
+
+async fn show_password_policy(
+    cx: Cx<'_, impl Sync>,
+    Name { name }: Name,
+) -> Result<Data<PasswordPolicy>, Failure> {
+    let policy = cx.store.get(&name).await?.ok_or_else(|| {
+        let why = "1 error occurred:\n\t* policy does not exist\n\n";
+        Failure::NoRoute(why.to_owned())
+    })?;
+    Ok(Data(policy))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Generated {
+    /// The password; it is not kept.
+    password: Secret,
+}
+
+async fn generate(cx: Cx<'_, impl Sync>, name: Name) -> Result<Data<Generated>, Failure> {
+    let Data(PasswordPolicy { policy }) = show_password_policy(cx, name).await?;
+    let password = password::generate(&policy)?;
+    Ok(Data(Generated { password }))
+}
+
+#[cfg(test)]
+mod tests {
+    use Operation::{Delete, List, Read, Write};
+    use serde_json::json;
+    use strongroom_kit::{Endpoints, Operation, testing::TestMount};
+
+    use super::*;
+
+    const POLICY: &str = r#"path "secret/*" { capabilities = ["read"] }"#;
+
+    fn table() -> Endpoints {
+        Endpoints::new("sys", "Policies", endpoints())
+    }
+
+    #[test]
+    fn policies_are_kept_as_vault_keeps_them() {
+        let table = table();
+        let mount = TestMount::new(&table);
+        let bad = |why: &str| Err(Failure::bad(why));
+        let written = json!({ "policy": POLICY });
+        for (operation, path, body, want) in [
+            (Write, "policies/acl/Web", written.clone(), Ok(Value::Null)),
+            (
+                Read,
+                "policies/acl/web",
+                json!({}),
+                Ok(json!({ "name": "web", "policy": POLICY })),
+            ),
+            (
+                Read,
+                "policy/WEB",
+                json!({}),
+                Ok(json!({ "name": "web", "rules": POLICY })),
+            ),
+            (
+                Write,
+                "policy/team/a b",
+                json!({ "rules": STANDARD.encode(POLICY) }),
+                Ok(Value::Null),
+            ),
+            (
+                Read,
+                "policies/acl/team/a b",
+                json!({}),
+                Ok(json!({ "name": "team/a b", "policy": POLICY })),
+            ),
+            (
+                List,
+                "policies/acl",
+                json!({}),
+                Ok(json!({ "keys": ["default", "team/a b", "web", "root"] })),
+            ),
+            (
+                List,
+                "policies/acl/team",
+                json!({}),
+                Ok(json!({ "keys": ["team/a b"] })),
+            ),
+            (List, "policies/acl/none", json!({}), Err(Failure::NotFound)),
+            (
+                Read,
+                "policy",
+                json!({}),
+                Ok(
+                    json!({ "keys": ["default", "team/a b", "web", "root"], "policies": ["default", "team/a b", "web", "root"] }),
+                ),
+            ),
+            (Delete, "policies/acl/team/a b", json!({}), Ok(Value::Null)),
+            (Delete, "policy/web", json!({}), Ok(Value::Null)),
+            (Read, "policies/acl/web", json!({}), Err(Failure::NotFound)),
+            (
+                Read,
+                "policies/acl/root",
+                json!({}),
+                Ok(json!({ "name": "root", "policy": "" })),
+            ),
+            (
+                Write,
+                "policies/acl/root",
+                written.clone(),
+                bad("cannot update \"root\" policy"),
+            ),
+            (
+                Delete,
+                "policies/acl/Root",
+                json!({}),
+                bad("cannot delete \"root\" policy"),
+            ),
+            (
+                Write,
+                "policy/response-wrapping",
+                written.clone(),
+                bad("cannot update \"response-wrapping\" policy"),
+            ),
+            (
+                Delete,
+                "policy/default",
+                json!({}),
+                bad("cannot delete default policy"),
+            ),
+            (Write, "policy/default", written.clone(), Ok(Value::Null)),
+            (
+                Read,
+                "policy/default",
+                json!({}),
+                Ok(json!({ "name": "default", "rules": POLICY })),
+            ),
+            (
+                List,
+                "policy",
+                json!({}),
+                Ok(json!({ "keys": ["default", "root"], "policies": ["default", "root"] })),
+            ),
+            (
+                Write,
+                "policies/acl/a//b",
+                written,
+                bad("policy name missing, or with an empty part"),
+            ),
+            (
+                Write,
+                "policies/acl/a",
+                json!({}),
+                bad("'policy' parameter not supplied or empty"),
+            ),
+            (
+                Write,
+                "policies/acl/a",
+                json!({ "policy": POLICY, "ttl": "1h" }),
+                bad("ttl is not supported"),
+            ),
+            (
+                Write,
+                "policies/acl/a",
+                json!({ "policy": "path \"a\" {\n capabilities = [\"bogus\"] }" }),
+                bad("failed to parse policy: path \"a\": invalid capability \"bogus\" on line 2"),
+            ),
+        ] {
+            let answer = mount.data(operation, path, &body);
+            assert_eq!(answer, want, "{operation:?} {path} {body}");
+        }
+    }
+
+    #[test]
+    fn built_in_policies_are_policies() {
+        for name in ["default", "response-wrapping", "root"] {
+            StoredPolicy::built_in(name).unwrap().parse(name).unwrap();
+        }
+    }
+
+    #[test]
+    fn password_policies_give_passwords() {
+        let table = table();
+        let mount = TestMount::new(&table);
+        let policy = r#"length = 10 rule "charset" { charset = "a" }"#;
+        let missing =
+            || Failure::NoRoute("1 error occurred:\n\t* policy does not exist\n\n".to_owned());
+        for (operation, path, body, want) in [
+            (
+                Write,
+                "policies/password/web",
+                json!({ "policy": policy }),
+                Ok(Value::Null),
+            ),
+            (
+                Read,
+                "policies/password/web",
+                json!({}),
+                Ok(json!({ "policy": policy })),
+            ),
+            (
+                Read,
+                "policies/password/web/generate",
+                json!({}),
+                Ok(json!({ "password": "aaaaaaaaaa" })),
+            ),
+            (
+                List,
+                "policies/password",
+                json!({}),
+                Ok(json!({ "keys": ["web"] })),
+            ),
+            (
+                Write,
+                "policies/password/web",
+                json!({}),
+                Err(Failure::listed("missing policy")),
+            ),
+            (Delete, "policies/password/web", json!({}), Ok(Value::Null)),
+            (Read, "policies/password/web", json!({}), Err(missing())),
+            (
+                Read,
+                "policies/password/web/generate",
+                json!({}),
+                Err(missing()),
+            ),
+        ] {
+            let answer = mount.data(operation, path, &body);
+            assert_eq!(answer, want, "{operation:?} {path} {body}");
+        }
+    }
+}

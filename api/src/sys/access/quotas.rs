@@ -1,0 +1,293 @@
+//! `sys/quotas`: how many requests a client may send in a time, and how many leases there may be.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{
+    Change, Data, Endpoint, Failure, Keys, Name, Seconds, delete, list, read, write,
+};
+
+use crate::{
+    state::{
+        mounts::MountTable,
+        quotas::{Config, Count, Quotas, Rate, Scope},
+    },
+    sys::{At, Sys},
+};
+
+/// Quotas of a kind: each request is compared with all of them.
+const MAX_QUOTAS: usize = 1000;
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        read  ("quotas/config",             config,        "Settings of all quotas"),
+        write ("quotas/config",             change_config, "Changes settings of all quotas"),
+        list  ("quotas/rate-limit",         rates,         "Names of all quotas of requests"),
+        read  ("quotas/rate-limit/{name}",  rate,          "A quota of requests"),
+        write ("quotas/rate-limit/{name}",  set_rate,      "Says how many requests a client may send in a time"),
+        delete("quotas/rate-limit/{name}",  drop_rate,     "Removes a quota of requests"),
+        list  ("quotas/lease-count",        counts,        "Names of all quotas of leases"),
+        read  ("quotas/lease-count/{name}", count,         "A quota of leases"),
+        write ("quotas/lease-count/{name}", set_count,     "Says how many leases there may be"),
+        delete("quotas/lease-count/{name}", drop_count,    "Removes a quota of leases"),
+    ]
+}
+
+async fn stored(cx: At<'_>) -> Result<Quotas, Failure> {
+    Ok(cx.store.get("").await?.unwrap_or_default())
+}
+
+async fn mounts(cx: At<'_>) -> Result<Arc<MountTable>, Failure> {
+    let core = cx.engine.core()?;
+    Ok(core.mounts().current(core.storage()).await?)
+}
+
+async fn config(cx: At<'_>, (): ()) -> Result<Data<Config>, Failure> {
+    Ok(Data(stored(cx).await?.config))
+}
+
+async fn change_config(cx: At<'_>, change: Change<Config>) -> Result<(), Failure> {
+    let mut quotas = stored(cx).await?;
+    quotas.config = change.onto(Some(quotas.config.clone()))?;
+    cx.store.put("", &quotas)
+}
+
+/// Where a quota for `path` and `role` counts.
+fn scope(mounts: &MountTable, path: &str, role: &str) -> Result<Scope, Failure> {
+    let refused = |why: String| Err(Failure::BadRequest(why));
+    let path = path.trim_matches('/');
+    let no_auth = |path: &str| {
+        format!(
+            "Mount path {path:?} is not a valid auth method and therefore unsuitable for use with role-based quotas"
+        )
+    };
+    let folder = [path, "/"].concat();
+    let namespace = mounts.namespace_of(&folder).clone();
+    if path.is_empty() || namespace.path() == folder {
+        return if role.is_empty() {
+            Ok(Scope {
+                namespace,
+                ..Scope::default()
+            })
+        } else {
+            refused(no_auth(""))
+        };
+    }
+    let found = mounts.route(path).filter(|(mount, _)| !mount.tainted);
+    let Some((mount, inside)) = found else {
+        return refused(format!("invalid mount path \"{path}/\""));
+    };
+    if !role.is_empty() {
+        let tells = mount.engine().is_some_and(|engine| engine.tells_roles());
+        if !mount.is_auth() {
+            return refused(no_auth(&mount.path));
+        }
+        if !tells {
+            return refused(format!(
+                "Mount path {:?} does not support use with role-based quotas",
+                mount.path
+            ));
+        }
+    }
+    Ok(Scope {
+        namespace,
+        mount: mount.accessor.clone(),
+        inside: inside.to_owned(),
+        role: role.to_owned(),
+    })
+}
+
+/// Adds a quota to `all`, and takes out those of mounts that are gone.
+fn add<T>(
+    all: &mut BTreeMap<String, T>,
+    scope: impl Fn(&T) -> &Scope,
+    mounts: &MountTable,
+    (name, quota): (String, T),
+) -> Result<(), Failure> {
+    all.retain(|known, other| *known != name && scope(other).path(mounts).is_some());
+    let mut others = all.iter();
+    if let Some((other, _)) = others.find(|(_, other)| scope(other) == scope(&quota)) {
+        return Err(Failure::BadRequest(format!(
+            "quota rule with similar properties exists under the name {other:?}"
+        )));
+    }
+    if all.len() >= MAX_QUOTAS {
+        return Err(Failure::BadRequest(format!(
+            "there are at most {MAX_QUOTAS} quotas of a kind"
+        )));
+    }
+    all.insert(name, quota);
+    Ok(())
+}
+
+/// Names of quotas whose mounts are there.
+fn names<'q, T: 'q>(
+    all: &'q BTreeMap<String, T>,
+    scope: impl Fn(&T) -> &Scope,
+    mounts: &MountTable,
+) -> Result<Data<Keys>, Failure> {
+    let there = all
+        .iter()
+        .filter(|(_, quota)| scope(quota).path(mounts).is_some());
+    Keys::of(there.map(|(name, _)| name.clone()).collect())
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct NewRate {
+    /// The quota's name.
+    name: String,
+    /// A namespace, a mount, or something in it; with a `*` at the end, all that begins so; empty: everywhere.
+    path: String,
+    /// Requests that a client may send in an interval.
+    rate: f64,
+    /// One second, if nobody says.
+    interval: Seconds,
+    /// For so long a client that has sent too many gets nothing.
+    block_interval: Seconds,
+    /// For logins with this role only.
+    role: String,
+    /// Whether a quota for a whole namespace counts in those below it too; if nothing is said, only that for everywhere does.
+    inheritable: Option<bool>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ShownRate {
+    r#type: &'static str,
+    name: String,
+    path: String,
+    rate: f64,
+    interval: Seconds,
+    block_interval: Seconds,
+    role: String,
+    inheritable: bool,
+}
+
+async fn rates(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    names(
+        &stored(cx).await?.rates,
+        |rate| &rate.scope,
+        &*mounts(cx).await?,
+    )
+}
+
+async fn rate(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownRate>, Failure> {
+    let found = stored(cx).await?.rates.remove(&name);
+    let found = found.ok_or(Failure::NotFound)?;
+    let path = found.scope.path(&*mounts(cx).await?);
+    Ok(Data(ShownRate {
+        r#type: "rate-limit",
+        name,
+        path: path.ok_or(Failure::NotFound)?,
+        rate: found.rate,
+        interval: found.interval,
+        block_interval: found.block_interval,
+        role: found.scope.role,
+        inheritable: found.inheritable,
+    }))
+}
+
+async fn set_rate(cx: At<'_>, new: NewRate) -> Result<(), Failure> {
+    if !new.rate.is_finite() || new.rate <= 0.0 {
+        return Err(Failure::bad("'rate' is invalid"));
+    }
+    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
+    let scope = scope(&mounts, &new.path, &new.role)?;
+    let rate = Rate {
+        inheritable: new.inheritable.unwrap_or(scope == Scope::default()),
+        scope,
+        rate: new.rate,
+        interval: Seconds(new.interval.or(1)),
+        block_interval: new.block_interval,
+    };
+    let named = (new.name, rate);
+    add(&mut quotas.rates, |rate| &rate.scope, &mounts, named)?;
+    cx.store.put("", &quotas)
+}
+
+async fn drop_rate(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
+    let mut quotas = stored(cx).await?;
+    if quotas.rates.remove(&name).is_some() {
+        cx.store.put("", &quotas)?;
+    }
+    Ok(())
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct NewCount {
+    /// The quota's name.
+    name: String,
+    /// A namespace or a mount; empty: everywhere.
+    path: String,
+    /// Leases that there may be. In a cluster there may be some more for a second or so.
+    max_leases: usize,
+    /// Not possible yet.
+    role: String,
+    /// Whether a quota for a whole namespace counts in those below it too; if nothing is said, only that for everywhere does.
+    inheritable: Option<bool>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ShownCount {
+    r#type: &'static str,
+    name: String,
+    path: String,
+    max_leases: usize,
+    role: String,
+    inheritable: bool,
+}
+
+async fn counts(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    names(
+        &stored(cx).await?.counts,
+        |count| &count.scope,
+        &*mounts(cx).await?,
+    )
+}
+
+async fn count(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownCount>, Failure> {
+    let found = stored(cx).await?.counts.remove(&name);
+    let found = found.ok_or(Failure::NotFound)?;
+    let path = found.scope.path(&*mounts(cx).await?);
+    Ok(Data(ShownCount {
+        r#type: "lease-count",
+        name,
+        path: path.ok_or(Failure::NotFound)?,
+        max_leases: found.max_leases,
+        role: found.scope.role,
+        inheritable: found.inheritable,
+    }))
+}
+
+async fn set_count(cx: At<'_>, new: NewCount) -> Result<(), Failure> {
+    if new.max_leases == 0 {
+        return Err(Failure::bad("'max_leases' is invalid"));
+    }
+    if !new.role.is_empty() {
+        return Err(Failure::bad("a quota of leases cannot be for a role"));
+    }
+    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
+    let scope = scope(&mounts, &new.path, "")?;
+    if !scope.inside.is_empty() {
+        return Err(Failure::bad("a quota of leases is for a whole mount"));
+    }
+    let count = Count {
+        inheritable: new.inheritable.unwrap_or(scope == Scope::default()),
+        scope,
+        max_leases: new.max_leases,
+    };
+    let named = (new.name, count);
+    add(&mut quotas.counts, |count| &count.scope, &mounts, named)?;
+    cx.store.put("", &quotas)
+}
+
+async fn drop_count(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
+    let mut quotas = stored(cx).await?;
+    if quotas.counts.remove(&name).is_some() {
+        cx.store.put("", &quotas)?;
+    }
+    Ok(())
+}

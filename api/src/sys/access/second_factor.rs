@@ -1,0 +1,130 @@
+//! `sys/mfa/validate`: completes a login that waits for its second factor.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_engines::identity::{self, Constraints, Verdict, Waiting};
+use strongroom_kit::{Answer, Endpoint, Failure, Secret, Text, Transaction, answer, write};
+
+use crate::{
+    state::{
+        mounts::{MountRows, gather},
+        token::{self, Login},
+    },
+    storage::Batch,
+    sys::{At, Sys},
+};
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        write("mfa/validate", validate, "Gives the token of a login that has waited for its second factor").for_anybody(),
+    ]
+}
+
+/// What a login's answer says instead of a token.
+pub(crate) const WARNING: &str = "A login request was issued that is subject to MFA validation. Please make sure to validate the login by sending another \
+     request to mfa/validate endpoint.";
+
+#[derive(Serialize)]
+struct Requirement<'a> {
+    mfa_request_id: &'a str,
+    mfa_constraints: &'a Constraints,
+}
+
+/// `auth` without a token.
+#[derive(Serialize)]
+struct NoToken<'a> {
+    client_token: &'static str,
+    accessor: &'static str,
+    policies: Option<()>,
+    metadata: Option<()>,
+    lease_duration: u64,
+    renewable: bool,
+    entity_id: &'static str,
+    token_type: &'static str,
+    orphan: bool,
+    mfa_requirement: Requirement<'a>,
+    num_uses: u64,
+}
+
+/// What stands in the place of a token while a login waits.
+pub(crate) fn required(id: &str, constraints: &Constraints) -> Result<Text, Failure> {
+    answer::text(&NoToken {
+        client_token: "",
+        accessor: "",
+        policies: None,
+        metadata: None,
+        lease_duration: 0,
+        renewable: false,
+        entity_id: "",
+        token_type: "default",
+        orphan: false,
+        mfa_requirement: Requirement {
+            mfa_request_id: id,
+            mfa_constraints: constraints,
+        },
+        num_uses: 0,
+    })
+}
+
+/// A second factor.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Ask {
+    /// What the login's answer has as `mfa_requirement.mfa_request_id`.
+    mfa_request_id: String,
+    /// By a method's id, the code that somebody's app shows, in a list.
+    mfa_payload: BTreeMap<String, Vec<Secret>>,
+}
+
+/// A wrong code refuses the request, but is counted.
+async fn validate(cx: At<'_>, ask: Ask) -> Result<Result<Answer, Failure>, Failure> {
+    if ask.mfa_request_id.is_empty() {
+        return Err(Failure::bad("missing request ID"));
+    }
+    let core = cx.engine.core()?;
+    let (storage, now) = (core.storage(), cx.now());
+    let mounts = core.mounts().current(storage).await?;
+    let identities = mounts.of(&cx.engine.namespace).get("identity/");
+    let identities = identities.ok_or(Failure::Internal("no identity store".to_owned()))?;
+    let rows = MountRows::new(storage, identities);
+    let store = Transaction::new(&rows);
+    let invalid = || Failure::bad("invalid request ID");
+    let found = identity::take(&store, &ask.mfa_request_id, now).await?;
+    let (login, place) = found.ok_or_else(invalid)?;
+    let mut methods = mounts.of(&cx.engine.namespace).all();
+    let method = methods.find(|mount| mount.accessor == login.accessor && !mount.tainted);
+    let method = method.ok_or_else(invalid)?;
+    let who = identity::standing(&store, &login.entity_id).await?;
+    let who = who.filter(|who| !who.entity.disabled).ok_or_else(invalid)?;
+    let demands = identity::demands(&store, &who, &method.accessor, &method.kind).await?;
+    let verdict = identity::check(&store, &demands, &who.entity.id, &ask.mfa_payload, now).await?;
+    if let Verdict::Wrong(why) = verdict {
+        cx.engine.commits(gather(&rows, store.finish()));
+        return Ok(Err(Failure::DeniedBecause(why)));
+    }
+    store.remove::<Waiting>(&place);
+    let mut batch = Batch::default();
+    batch.append(gather(&rows, store.finish()));
+    mounts.stays(&mut batch);
+    let wanted = Login {
+        grant: &login.grant,
+        mount: method,
+        path: &login.path,
+        entity_id: who.entity.id,
+        now_ms: cx.request.now_ms,
+    };
+    let issued = token::log_in(storage, wanted, &mut batch)?;
+    let mut policies = who.policies;
+    policies.retain(|name| name != token::ROOT_POLICY);
+    let answer = Answer {
+        auth: Some(token::auth(&issued.entry, &issued.token, &policies)?),
+        warnings: issued.warnings.clone(),
+        ..Answer::default()
+    };
+    cx.engine.gives_out(issued);
+    cx.engine.commits(batch);
+    Ok(Ok(answer))
+}

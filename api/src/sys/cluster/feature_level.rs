@@ -1,0 +1,95 @@
+//! `sys/storage/raft/feature-level`: the status of a rolling upgrade, and its last step.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Answer, Data, Endpoint, Failure, Where, read, write};
+
+use crate::{
+    ports::upgrade::FeatureLevels,
+    sys::{At, Sys},
+};
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        // On any node: during an upgrade the leader may be a version without this endpoint.
+        read ("storage/raft/feature-level", status,   "Returns the active feature level and the levels that each node supports"),
+        write("storage/raft/feature-level", finalize, "Finalizes an upgrade by raising the feature level, after which older versions cannot start or join")
+            .runs(Where::Leader).sudo().gives::<Status>(),
+    ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Status {
+    /// The level that the cluster runs at.
+    active: u32,
+    /// The highest level that every node supports. Equal to `active` while a node does not respond.
+    possible: u32,
+    /// Whether `possible` is higher than `active`.
+    can_finalize: bool,
+    /// Every node of the cluster, non-voters included.
+    members: Vec<MemberStatus>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct MemberStatus {
+    /// The node's `node_id`.
+    node_id: String,
+    /// The version that the node last announced.
+    version: String,
+    /// Whether the node responded just now. If not, its levels are `null`.
+    reachable: bool,
+    /// The lowest level that the node supports.
+    min_level: Option<u32>,
+    /// The highest level that the node supports.
+    max_level: Option<u32>,
+    /// The level on record in the node's data directory. A version that does not support it cannot start there.
+    recorded_level: Option<u32>,
+}
+
+impl From<&FeatureLevels> for Status {
+    fn from(levels: &FeatureLevels) -> Self {
+        let members = levels.members.iter().map(|member| MemberStatus {
+            node_id: member.node_id.clone(),
+            version: member.version.clone(),
+            reachable: member.levels.is_some(),
+            min_level: member.levels.map(|levels| levels.min),
+            max_level: member.levels.map(|levels| levels.max),
+            recorded_level: member.levels.map(|levels| levels.recorded),
+        });
+        Self {
+            active: levels.active,
+            possible: levels.possible(),
+            can_finalize: levels.possible() > levels.active,
+            members: members.collect(),
+        }
+    }
+}
+
+async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
+    let levels = cx.engine.node.feature_levels().await?;
+    Ok(Data(Status::from(&levels)))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct FinalizeRequest {
+    /// The level to raise the cluster to. Defaults to the highest level that the leader supports.
+    level: Option<u32>,
+}
+
+async fn finalize(cx: At<'_>, request: FinalizeRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let level = request.level.unwrap_or(strongroom_kit::feature::MAX_LEVEL);
+    let levels = sys.node.raise_feature_level(level, sys.deadline).await?;
+    sys.mark_changed();
+    let response = Answer::of(&Status::from(&levels))?;
+    Ok(match levels.unconfirmed().as_slice() {
+        [] => response,
+        nodes => response.warn(format!(
+            "the cluster is at feature level {level}, but these nodes have not confirmed it yet: {}; do not start an older \
+             version on them",
+            nodes.join(", ")
+        )),
+    })
+}

@@ -1,0 +1,9 @@
+//! Membership, autopilot, upgrades and snapshots.
+
+pub(super) mod feature_level;
+pub(super) mod members;
+pub(super) mod nodes;
+pub mod snapshot_auto;
+pub(super) mod streamed;
+pub(super) mod verify;
+pub(crate) mod versions;

@@ -1,0 +1,213 @@
+//! `sys/nodes`: the health of every node. This node asks the others with the caller's token, which each authorises for itself.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::future::{join, join_all};
+use http::{Request, StatusCode};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use strongroom_kit::{Data, Endpoint, Failure, read};
+
+use crate::{
+    message::{client::CLIENT, headers::CONSISTENCY},
+    ports::Vitals,
+    sys::{At, Sys},
+};
+
+/// Who has not said anything by then is shown without.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The same for a node that asks its seal first.
+const TRIAL: Duration = Duration::from_secs(15);
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        read("nodes", all, "How all nodes are, each as it says itself"),
+        read("nodes/{name}", one, "How a node is, as it says itself"),
+        read("nodes/{name}/unseal-trial", unseal_trial, "Has a node try whether it could unseal itself now"),
+        read("nodes/{name}/restart-check", restart_check, "Refuses if it is not safe to restart or drain a node now"),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct Which {
+    /// Its `node_id`.
+    name: String,
+}
+
+/// By name.
+#[derive(Serialize, JsonSchema)]
+struct All {
+    nodes: BTreeMap<String, Said>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum Said {
+    Own {
+        #[serde(flatten)]
+        vitals: Box<Vitals>,
+        /// The damage that the node has found in its storage and not repaired yet.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        storage_damage: Option<String>,
+    },
+    Other(Value),
+    Nothing {
+        /// Why nothing is known.
+        error: String,
+    },
+}
+
+impl Said {
+    fn own(cx: At<'_>, vitals: Vitals) -> Self {
+        Self::Own {
+            vitals: Box::new(vitals),
+            storage_damage: cx.engine.node.storage_damage(),
+        }
+    }
+}
+
+async fn one(cx: At<'_>, which: Which) -> Result<Data<Said>, Failure> {
+    let vitals = cx.engine.node.vitals();
+    if vitals.name == which.name {
+        return Ok(Data(Said::own(cx, vitals)));
+    }
+    let (members, _) = cx.engine.node.members();
+    if !members.iter().any(|member| member.name == which.name) {
+        return Err(Failure::NotFound);
+    }
+    match ask(cx, &which.name, "", PATIENCE).await {
+        Ok(said) => Ok(Data(Said::Other(said))),
+        Err(why) => Err(Failure::Unavailable(why)),
+    }
+}
+
+async fn all(cx: At<'_>, (): ()) -> Result<Data<All>, Failure> {
+    let own = cx.engine.node.vitals();
+    let (members, _) = cx.engine.node.members();
+    let names = members.into_iter().map(|member| member.name);
+    let others = names.filter(|name| *name != own.name);
+    let asked = others.map(async |name| {
+        let said = ask(cx, &name, "", PATIENCE).await;
+        let said = said.map_or_else(|error| Said::Nothing { error }, Said::Other);
+        (name, said)
+    });
+    let mut nodes: BTreeMap<_, _> = join_all(asked).await.into_iter().collect();
+    nodes.insert(own.name.clone(), Said::own(cx, own));
+    Ok(Data(All { nodes }))
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct Trial {
+    /// Why the node could not unseal itself; `null`: it could, or operators do that.
+    obstacle: Option<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Restart {
+    /// Always: else the answer is an error, with the reasons.
+    safe: bool,
+}
+
+async fn unseal_trial(cx: At<'_>, which: Which) -> Result<Data<Trial>, Failure> {
+    let tried = trial(cx, &which.name).await;
+    tried.map(Data).map_err(Failure::Unavailable)
+}
+
+/// `Err`: the node does not serve.
+async fn trial(cx: At<'_>, name: &str) -> Result<Trial, String> {
+    let node = &cx.engine.node;
+    if node.vitals().name != name {
+        let said = ask(cx, name, "/unseal-trial", TRIAL).await?;
+        return serde_json::from_value(said).map_err(|error| error.to_string());
+    }
+    if node.is_leaving() {
+        return Err("it is stopping".to_owned());
+    }
+    if node.storage_damage().is_some() {
+        return Err("its storage is damaged".to_owned());
+    }
+    let obstacle = if node.seal_status().recovery_seal {
+        node.try_unseal().await
+    } else {
+        None
+    };
+    Ok(Trial { obstacle })
+}
+
+async fn restart_check(cx: At<'_>, Which { name }: Which) -> Result<Data<Restart>, Failure> {
+    let (members, _) = cx.engine.node.members();
+    if !members.iter().any(|member| member.name == name) {
+        return Err(Failure::NotFound);
+    }
+    let voters = members.iter().filter(|member| member.voter);
+    let others = voters.clone().filter(|member| member.name != name);
+    let others = join_all(others.map(|member| trial(cx, &member.name)));
+    let (own, others) = join(trial(cx, &name), others).await;
+    let reasons = objections(&own, &others, voters.count());
+    if reasons.is_empty() {
+        return Ok(Data(Restart { safe: true }));
+    }
+    Err(Failure::BadRequest(format!(
+        "do not restart {name} now: {}",
+        reasons.join("; ")
+    )))
+}
+
+/// What speaks against stopping a node, by its `own` trial and those of the `others` among so many `voters`.
+fn objections(
+    own: &Result<Trial, String>,
+    others: &[Result<Trial, String>],
+    voters: usize,
+) -> Vec<String> {
+    let mut reasons = Vec::new();
+    let serving: Vec<_> = others.iter().flatten().collect();
+    match own {
+        Err(why) => reasons.push(format!(
+            "nobody knows whether it could unseal itself: {why}"
+        )),
+        Ok(Trial {
+            obstacle: Some(why),
+        }) => reasons.push(format!("it would stay sealed: {why}")),
+        Ok(_) if !others.is_empty() && serving.iter().all(|other| other.obstacle.is_some()) => {
+            reasons.push("it is the last node that could unseal itself".to_owned());
+        }
+        Ok(_) => {}
+    }
+    // With one or two voters no restart keeps a quorum: waiting helps only while another one is away.
+    if serving.len() <= voters / 2 && serving.len() < others.len() {
+        reasons.push(format!(
+            "only {} of {voters} voters would be left, which is no quorum",
+            serving.len()
+        ));
+    }
+    reasons
+}
+
+/// What the node of this name says of itself, at its own path or `below` it.
+async fn ask(cx: At<'_>, name: &str, below: &str, patience: Duration) -> Result<Value, String> {
+    let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
+    let path = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
+    let request = Request::get(format!("/v1/sys/nodes/{path}{below}"))
+        .header("x-vault-token", token)
+        .header(&CLIENT, cx.request.client.to_string())
+        // How it is matters most when there is no leader.
+        .header(&CONSISTENCY, "stale")
+        .body(Bytes::new())
+        .map_err(|error| error.to_string())?;
+    let until = cx.engine.deadline.min(Instant::now() + patience);
+    let answer = cx.engine.node.ask_member(name, request, until).await;
+    let answer = answer.map_err(|error| error.to_string())?;
+    match answer.status() {
+        StatusCode::OK => {}
+        StatusCode::SERVICE_UNAVAILABLE => return Err("it is sealed, or just starting".to_owned()),
+        status => return Err(format!("it answers with status {}", status.as_u16())),
+    }
+    let body: Value = serde_json::from_slice(answer.body()).map_err(|error| error.to_string())?;
+    Ok(body.get("data").cloned().unwrap_or_default())
+}

@@ -1,0 +1,79 @@
+//! `sys/loggers`: this node's log levels, changeable until it restarts.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use strongroom_kit::{Data, Endpoint, Failure, Name, delete, read, write};
+use tracing::Level;
+
+use crate::sys::{At, Sys};
+
+/// They change nothing that is stored, and are about the node that is asked: so they count as reads.
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        read  ("loggers",        all,   "From which level on each part of this node logs"),
+        write ("loggers",        set,   "Has all parts of this node log from a level on").only_reads(),
+        delete("loggers",        reset, "Has all parts of this node log as configured").only_reads(),
+        read  ("loggers/{name}", one,   "From which level on a part of this node logs"),
+        write ("loggers/{name}", set,   "Has a part of this node log from a level on").only_reads(),
+        delete("loggers/{name}", reset, "Has a part of this node log as configured").only_reads(),
+    ]
+}
+
+/// By part.
+type Levels = BTreeMap<String, String>;
+
+async fn all(cx: At<'_>, (): ()) -> Result<Data<Levels>, Failure> {
+    let levels = cx.engine.node.log_levels().into_iter();
+    let shown = levels.map(|(part, level)| (part.to_owned(), level.as_str().to_lowercase()));
+    Ok(Data(shown.collect()))
+}
+
+async fn one(cx: At<'_>, Name { name }: Name) -> Result<Data<Levels>, Failure> {
+    let Data(mut levels) = all(cx, ()).await?;
+    levels.retain(|part, _| *part == name);
+    Ok(Data(levels))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Wanted {
+    /// The part.
+    name: String,
+    /// `trace`, `debug`, `info`, `warn` or `error`.
+    level: String,
+}
+
+async fn set(cx: At<'_>, Wanted { name, level }: Wanted) -> Result<(), Failure> {
+    let level = match level.to_lowercase().as_str() {
+        "" => return Err(Failure::bad("level is required")),
+        "trace" => Level::TRACE,
+        "debug" => Level::DEBUG,
+        "info" | "notice" => Level::INFO,
+        "warn" | "warning" => Level::WARN,
+        "error" | "err" => Level::ERROR,
+        level => {
+            return Err(Failure::BadRequest(format!(
+                "invalid level provided: unknown log level: {level}"
+            )));
+        }
+    };
+    change(cx, &name, Some(level))
+}
+
+async fn reset(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
+    change(cx, &name, None)
+}
+
+fn change(cx: At<'_>, name: &str, level: Option<Level>) -> Result<(), Failure> {
+    let node = &cx.engine.node;
+    let part = Some(name).filter(|name| !name.is_empty());
+    if let Some(part) = part
+        && !node.log_levels().iter().any(|(known, _)| *known == part)
+    {
+        return Err(Failure::BadRequest(format!("logger \"{part}\" not found")));
+    }
+    Ok(node.set_log_level(part, level)?)
+}

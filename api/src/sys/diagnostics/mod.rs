@@ -1,0 +1,5 @@
+//! Information about the host, logging and usage.
+
+pub(super) mod host;
+pub(super) mod loggers;
+pub(super) mod usage;

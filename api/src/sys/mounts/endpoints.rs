@@ -1,0 +1,521 @@
+//! `sys/mounts` and `sys/auth`: enable, list, tune and disable engines and auth methods; `sys/internal/ui/mounts`, which clients ask
+//! before they start.
+//!
+//! Both are in one table, auth methods under `auth/`.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use strongroom_kit::{
+    Answer, Any, AtTop, Data, Endpoint, Failure, Where, Who, delete, read, write,
+};
+
+use super::{
+    leases,
+    mount_fields::{self, Tuning, checked_path, is_reserved, requested},
+};
+use crate::{
+    ports::RequestId,
+    state::{
+        leases::Clock,
+        mounts::{AUTH, Change, ENGINE_VERSION, Mount, MountConfig, MountError, MountTable},
+    },
+    storage::{Batch, Storage},
+    sys::{At, Sys},
+};
+
+/// Stored keys removed per command when a mount's data goes.
+const REMOVE_BATCH: usize = 500;
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use Where::Leader;
+    vec![
+        read  ("mounts",                      engines,       "All secrets engines"),
+        read  ("mounts/{*path}/tune",         tuning,        "Settings of a mount"),
+        write ("mounts/{*path}/tune",         tune,          "Changes settings of a mount").runs(Leader),
+        read  ("mounts/{+path}",              engine,        "A secrets engine"),
+        write ("mounts/{+path}",              enable,        "Enables a secrets engine").runs(Leader),
+        delete("mounts/{+path}",              disable,       "Disables a secrets engine and removes all it has stored").runs(Leader),
+        read  ("auth",                        methods,       "All auth methods"),
+        read  ("auth/{*path}/tune",           auth_tuning,   "Settings of an auth method").sudo(),
+        write ("auth/{*path}/tune",           auth_tune,     "Changes settings of an auth method").runs(Leader).sudo(),
+        read  ("auth/{+path}",                method,        "An auth method").sudo(),
+        write ("auth/{+path}",                enable_auth,   "Enables an auth method").runs(Leader).sudo(),
+        delete("auth/{+path}",                disable_auth,  "Disables an auth method and ends its tokens").runs(Leader).sudo(),
+        read  ("internal/ui/mounts",          ui_all,        "Mounts that the caller may see").who(Who::Visitor),
+        read  ("internal/ui/mounts/{+path}",  ui_one,        "The mount that a path lies in").who(Who::Holder),
+    ]
+}
+
+#[derive(Debug, Deserialize, JsonSchema)]
+pub(super) struct AtPath {
+    /// The mount's path.
+    path: String,
+}
+
+/// What an enable can say.
+#[derive(Debug, Deserialize, JsonSchema)]
+#[expect(
+    dead_code,
+    reason = "for the documentation: `mount_fields` takes them as they are sent"
+)]
+pub(super) struct Wanted {
+    /// `kv`, `approle` and so on.
+    r#type: String,
+    /// For people.
+    description: String,
+    /// Of the engine; `version` for one.
+    options: BTreeMap<String, String>,
+    /// Whether the HSM wraps what it stores for users.
+    seal_wrap: bool,
+    /// Means nothing here: there is one cluster.
+    local: bool,
+    /// Means nothing here.
+    external_entropy_access: bool,
+    /// Settings that can be changed later.
+    config: MountConfig,
+}
+
+/// A mount as clients see it.
+#[derive(Clone, Serialize, JsonSchema)]
+struct Described {
+    accessor: String,
+    config: MountConfig,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deprecation_status: Option<&'static str>,
+    description: String,
+    external_entropy_access: bool,
+    local: bool,
+    options: Option<BTreeMap<String, String>>,
+    plugin_version: &'static str,
+    running_plugin_version: &'static str,
+    running_sha256: &'static str,
+    seal_wrap: bool,
+    /// `converting`: not all values have followed a change of `seal_wrap` yet; `disabled`: by `disable_sealwrap`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seal_wrap_state: Option<&'static str>,
+    r#type: String,
+    uuid: String,
+}
+
+impl From<&Mount> for Described {
+    fn from(mount: &Mount) -> Self {
+        let is_own = matches!(
+            mount.kind.as_str(),
+            "system" | "cubbyhole" | "identity" | "token"
+        );
+        Self {
+            accessor: mount.accessor.clone(),
+            config: mount.config.clone(),
+            deprecation_status: (!is_own).then_some("supported"),
+            description: mount.description.clone(),
+            external_entropy_access: mount.external_entropy_access,
+            local: mount.local,
+            options: mount.options.clone(),
+            plugin_version: "",
+            running_plugin_version: ENGINE_VERSION,
+            running_sha256: "",
+            seal_wrap: mount.seal_wrap,
+            seal_wrap_state: mount.seal_wrap_state(),
+            r#type: mount.kind.clone(),
+            uuid: mount.uuid.clone(),
+        }
+    }
+}
+
+/// By path; those of auth methods without `auth/`.
+type All = BTreeMap<String, Described>;
+
+fn shown_path(mount: &Mount) -> &str {
+    let path = mount.local_path();
+    path.strip_prefix(AUTH).unwrap_or(path)
+}
+
+fn described(cx: At<'_>, table: &MountTable, auth: bool, is_seen: impl Fn(&Mount) -> bool) -> All {
+    let mounts = table
+        .of(&cx.engine.namespace)
+        .all()
+        .filter(|mount| !mount.tainted && mount.is_auth() == auth);
+    let mounts = mounts.filter(|mount| is_seen(mount));
+    mounts
+        .map(|mount| (shown_path(mount).to_owned(), (&**mount).into()))
+        .collect()
+}
+
+async fn engines(cx: At<'_>, (): ()) -> Result<AtTop<All>, Failure> {
+    Ok(AtTop(described(
+        cx,
+        &*cx.engine.mounts().await?,
+        false,
+        |_| true,
+    )))
+}
+
+async fn methods(cx: At<'_>, (): ()) -> Result<AtTop<All>, Failure> {
+    Ok(AtTop(described(
+        cx,
+        &*cx.engine.mounts().await?,
+        true,
+        |_| true,
+    )))
+}
+
+/// What somebody without a token may know of a mount whose owner said so.
+#[derive(Serialize, JsonSchema)]
+struct Visible {
+    description: String,
+    options: Option<BTreeMap<String, String>>,
+    r#type: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Both<T> {
+    auth: BTreeMap<String, T>,
+    secret: BTreeMap<String, T>,
+}
+
+async fn ui_all(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+    let table = cx.engine.mounts().await?;
+    let is_open = |mount: &Mount| mount.config.listing_visibility == "unauth";
+    if let Some(caller) = &cx.engine.asks {
+        let is_seen = |mount: &Mount| is_open(mount) || caller.standing.sees_mount(&mount.path);
+        return Answer::of(&Both {
+            auth: described(cx, &table, true, is_seen),
+            secret: described(cx, &table, false, is_seen),
+        });
+    }
+    let visible = |auth: bool| {
+        let mounts = described(cx, &table, auth, is_open).into_iter();
+        let shown = mounts.map(|(path, mount)| {
+            let shown = Visible {
+                description: mount.description,
+                options: mount.options,
+                r#type: mount.r#type,
+            };
+            (path, shown)
+        });
+        shown.collect()
+    };
+    Answer::of(&Both {
+        auth: visible(true),
+        secret: visible(false),
+    })
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Located {
+    #[serde(flatten)]
+    mount: Described,
+    path: String,
+}
+
+/// The mount that a path lies in, as the CLI asks before every `kv` command.
+async fn ui_one(cx: At<'_>, AtPath { path }: AtPath) -> Result<Data<Located>, Failure> {
+    if path.is_empty() {
+        return Err(Failure::unsupported_path());
+    }
+    let (table, caller) = (cx.engine.mounts().await?, cx.engine.caller()?);
+    let namespace = &cx.engine.namespace;
+    let full = namespace.full(&path);
+    let found = table.route(&full).filter(|(mount, _)| !mount.tainted);
+    let found = found.filter(|(mount, _)| caller.standing.sees_mount(&mount.path));
+    let Some((mount, _)) = found else {
+        let path = path.trim_end_matches('/');
+        return Err(Failure::DeniedBecause(format!(
+            "preflight capability check returned 403, please ensure client's policies grant access to path \"{path}/\""
+        )));
+    };
+    Ok(Data(Located {
+        mount: (&**mount).into(),
+        // It may be a mount of a namespace below.
+        path: [namespace.local(mount.namespace.path()), shown_path(mount)].concat(),
+    }))
+}
+
+async fn engine(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Described>, Failure> {
+    let table = cx.engine.mounts().await?;
+    match find(cx, &table, &path) {
+        Some(mount) => Ok(AtTop((&**mount).into())),
+        None => Err(Failure::BadRequest(format!(
+            "No secret engine mount at {}",
+            with_slash(&path)
+        ))),
+    }
+}
+
+async fn method(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Described>, Failure> {
+    let table = cx.engine.mounts().await?;
+    match find(cx, &table, &[AUTH, &path].concat()) {
+        Some(mount) => Ok(AtTop((&**mount).into())),
+        None => Err(Failure::BadRequest(format!(
+            "No auth engine at {}",
+            with_slash(&path)
+        ))),
+    }
+}
+
+async fn enable(cx: At<'_>, asked: Any<AtPath, Wanted>) -> Result<Answer, Failure> {
+    let path = checked_path(&asked.path.path)?;
+    add(cx, requested(&path, cx.request.fields)?).await
+}
+
+async fn enable_auth(cx: At<'_>, asked: Any<AtPath, Wanted>) -> Result<Answer, Failure> {
+    let path = mount_fields::checked_auth_path(&asked.path.path)?;
+    add(cx, mount_fields::requested_auth(&path, cx.request.fields)?).await
+}
+
+/// Adds a mount. Its identifiers come from the request's id, so that a repetition finds its own mount and succeeds.
+async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
+    let mut mount = mount.within(&cx.engine.namespace);
+    let (sys, core) = (cx.engine, cx.engine.core()?);
+    let digest = core
+        .storage()
+        .barrier()
+        .hmac("mount", &sys.request_id.bytes());
+    mount.identify(&digest);
+    mount.system = core.mounts().limits();
+    let longest = mount.system.longest;
+    if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > longest {
+        return Err(Failure::BadRequest(format!(
+            "given default lease TTL greater than system max lease TTL of {longest}"
+        )));
+    }
+    let decide = |table: &MountTable| {
+        check_place(sys, table, mount.local_path())?;
+        match table.conflict(&mount.path) {
+            None if table.has_accessor_of(&mount) => Err(MountError::Refused(
+                "another mount has the accessor that was generated; try again".to_owned(),
+            )),
+            None => {
+                table
+                    .check_room(&mount.namespace, 1)
+                    .map_err(MountError::Refused)?;
+                Ok(Some((mount.clone(), Change::Write)))
+            }
+            Some(existing) if existing.uuid == mount.uuid => Ok(None),
+            Some(existing) => Err(MountError::Refused(format!(
+                "path is already in use at {}",
+                shown_path(existing)
+            ))),
+        }
+    };
+    core.mounts()
+        .change(core.storage(), &sys.request_id, sys.deadline, decide)
+        .await?;
+    tracing::info!(kind = %mount.kind, seal_wrap = mount.seal_wrap, "an engine was enabled");
+    Ok(about_seal_wrap(sys, mount.seal_wrap))
+}
+
+/// Warns who has asked for seal wrap, and gets none.
+fn about_seal_wrap(sys: &Sys, is_wanted: bool) -> Answer {
+    let seal = sys.node.seal_status().seal_type;
+    if is_wanted && seal != "pkcs11" {
+        return Answer::default().warn(format!(
+            "seal wrap is not active: no HSM protects the keys of this cluster (seal type {seal}); it will be when one does"
+        ));
+    }
+    Answer::default()
+}
+
+/// Refuses a local path for a mount if it is not the request's namespace that has the say there.
+pub(super) fn check_place(sys: &Sys, table: &MountTable, local: &str) -> Result<(), MountError> {
+    if !table.is_alive(&sys.namespace) {
+        return Err(MountError::Refused("namespace not found".to_owned()));
+    }
+    let claimed = table.of(&sys.namespace).claim(local);
+    claimed.map(drop).map_err(MountError::Refused)
+}
+
+async fn disable(cx: At<'_>, AtPath { path }: AtPath) -> Result<(), Failure> {
+    if is_reserved(&path) {
+        return Err(Failure::BadRequest(format!(
+            "cannot unmount \"{}\"",
+            with_slash(&path)
+        )));
+    }
+    remove(cx, &checked_path(&path)?).await
+}
+
+async fn disable_auth(cx: At<'_>, AtPath { path }: AtPath) -> Result<(), Failure> {
+    if path.trim_end_matches('/') == "token" {
+        return Err(Failure::bad("token credential backend cannot be disabled"));
+    }
+    remove(cx, &mount_fields::checked_auth_path(&path)?).await
+}
+
+/// Takes the mount out of routing, ends what it has given out, removes its data in batches, then the mount itself. Cut off in between, the
+/// mount stays out of routing and the same request goes on.
+///
+/// From the second step on it is about the mount that was found out of routing, not about the path: another copy of the request may
+/// have finished, and somebody may have made a new mount there.
+async fn remove(cx: At<'_>, path: &str) -> Result<(), Failure> {
+    let (sys, core) = (cx.engine, cx.engine.core()?);
+    let (storage, mounts) = (core.storage(), core.mounts());
+    let taint = |table: &MountTable| {
+        check_place(sys, table, path)?;
+        let routed = table
+            .of(&cx.engine.namespace)
+            .get(path)
+            .filter(|mount| !mount.tainted);
+        Ok(routed.map(|mount| {
+            let mut mount = Mount::clone(mount);
+            mount.tainted = true;
+            (mount, Change::Write)
+        }))
+    };
+    mounts
+        .change(storage, &sys.request_id, sys.deadline, taint)
+        .await?;
+    let table = mounts.current(storage).await?;
+    let Some(mount) = table
+        .of(&cx.engine.namespace)
+        .get(path)
+        .filter(|mount| mount.tainted)
+    else {
+        return Ok(());
+    };
+    leases::end_all(sys, path).await?;
+    // Only the engine can revoke them, by what it has stored.
+    leases::settle_mount(sys, mount).await?;
+    remove_data(sys, mount).await?;
+    let forget = |table: &MountTable| {
+        let there = table.of(&cx.engine.namespace).get(path);
+        let same = there.filter(|there| there.uuid == mount.uuid);
+        Ok(same.map(|mount| (Mount::clone(mount), Change::Remove)))
+    };
+    let id = sys.request_id.step(&format!("remove {}", mount.uuid));
+    mounts.change(storage, &id, sys.deadline, forget).await?;
+    // What was routed before the mount went out of routing, and written after its data was removed.
+    remove_data(sys, mount).await?;
+    tracing::info!(kind = %mount.kind, "an engine was disabled");
+    Ok(())
+}
+
+async fn remove_data(sys: &Sys, mount: &Mount) -> Result<(), Failure> {
+    let clock = Clock::new(sys.node.now_ms(), Some(sys.deadline));
+    remove_folder(
+        sys.core()?.storage(),
+        &mount.folder(),
+        &sys.request_id,
+        clock,
+    )
+    .await
+}
+
+/// Removes all that is stored under `folder`, in steps.
+pub(crate) async fn remove_folder(
+    storage: &Storage,
+    folder: &str,
+    request_id: &RequestId,
+    clock: Clock,
+) -> Result<(), Failure> {
+    loop {
+        let keys = storage.stored_keys(folder, REMOVE_BATCH).await?;
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let mut batch = Batch::default();
+        for key in keys {
+            batch.delete_stored(key.to_vec());
+        }
+        // A repetition finds other keys, and nobody will miss what it removes twice.
+        storage
+            .commit_maintenance(batch, &request_id.fresh(), clock.deadline())
+            .await?;
+    }
+}
+
+async fn tuning(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Map<String, Value>>, Failure> {
+    let table = cx.engine.mounts().await?;
+    let mount = find(cx, &table, &path).ok_or_else(|| {
+        Failure::BadRequest(format!(
+            "cannot fetch sysview for path \"{}\"",
+            with_slash(&path)
+        ))
+    })?;
+    let mut data = crate::message::response::object(&mount.config)?;
+    if let Some(Value::Object(lockout)) = data.remove("user_lockout_config") {
+        data.extend(lockout);
+    }
+    let or = |own, system| if own == 0 { system } else { own };
+    let (own, system) = (&mount.config, mount.system);
+    for (name, seconds) in [
+        (
+            "default_lease_ttl",
+            or(own.default_lease_ttl, system.default),
+        ),
+        ("max_lease_ttl", or(own.max_lease_ttl, system.longest)),
+    ] {
+        data.insert(name.to_owned(), seconds.into());
+    }
+    data.insert("description".to_owned(), mount.description.clone().into());
+    if let Some(options) = mount.options.as_ref().filter(|options| !options.is_empty()) {
+        data.insert("options".to_owned(), serde_json::json!(options));
+    }
+    Ok(AtTop(data))
+}
+
+async fn auth_tuning(
+    cx: At<'_>,
+    AtPath { path }: AtPath,
+) -> Result<AtTop<Map<String, Value>>, Failure> {
+    let path = [AUTH, &path].concat();
+    tuning(cx, AtPath { path }).await
+}
+
+async fn tune(cx: At<'_>, asked: Any<AtPath, Tuning>) -> Result<Answer, Failure> {
+    change(cx, &with_slash(&asked.path.path)).await
+}
+
+async fn auth_tune(cx: At<'_>, asked: Any<AtPath, Tuning>) -> Result<Answer, Failure> {
+    change(cx, &[AUTH, &with_slash(&asked.path.path)].concat()).await
+}
+
+async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
+    let (sys, core, fields) = (cx.engine, cx.engine.core()?, cx.request.fields);
+    let decide = |table: &MountTable| {
+        let Some(mount) = find(cx, table, path) else {
+            return Err(MountError::Refused(format!(
+                "tune of path \"{path}\" failed: no mount entry found"
+            )));
+        };
+        let mut tuned = Mount::clone(mount);
+        mount_fields::tune(&mut tuned, fields)
+            .map_err(|error| MountError::Refused(error.to_string()))?;
+        let is_sudo = cx
+            .request
+            .rights
+            .is_some_and(|rights| rights.has(strongroom_kit::Rights::SUDO));
+        if mount.seal_wrap && !tuned.seal_wrap && !is_sudo {
+            let why = "turning seal_wrap off needs the capability sudo on this path";
+            return Err(MountError::Refused(why.to_owned()));
+        }
+        let change = if tuned.is_versioned() && !mount.is_versioned() {
+            Change::Upgrade {
+                now_ms: cx.request.now_ms,
+            }
+        } else {
+            Change::Write
+        };
+        Ok((tuned != **mount).then_some((tuned, change)))
+    };
+    core.mounts()
+        .change(core.storage(), &sys.request_id, sys.deadline, decide)
+        .await?;
+    Ok(about_seal_wrap(
+        sys,
+        mount_fields::flag(fields, "seal_wrap")? == Some(true),
+    ))
+}
+
+fn with_slash(path: &str) -> String {
+    format!("{}/", path.trim_end_matches('/'))
+}
+
+fn find<'t>(cx: At<'t>, table: &'t MountTable, path: &str) -> Option<&'t Arc<Mount>> {
+    let mount = table.of(&cx.engine.namespace).get(&with_slash(path));
+    mount.filter(|mount| !mount.tainted)
+}

@@ -1,0 +1,519 @@
+//! Leases: what was given out for a time. Each has an id, `<path that gave it out>/<name>`, which of a token is `h<its id>`.
+//!
+//! Invariants
+//! - What a revocation by prefix finds is dead one batch after the other, all of it when it has been answered. Cut off in between, the same
+//!   request goes on.
+//! - Who is answered that something was revoked need not look after it, unless he did not want to wait: else he hears what went wrong.
+
+use std::collections::{BTreeMap, HashSet};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{
+    Answer, Data, Endpoint, Failure, Keys, Lifetime, Renewal, Seconds, Where, list, read, write,
+};
+
+use crate::{
+    ports::{Expect, RequestId},
+    state::{
+        core::Core,
+        leases::{self, Clock, Debt, Errand, Found},
+        mounts::Mount,
+        rights,
+        token::{self, LEASES, Read},
+    },
+    storage::{Batch, MAX_LISTED, Storage},
+    sys::{At, Sys},
+};
+
+/// Leases that one command ends.
+const TOGETHER: usize = 100;
+/// Leases that are shown at most unless somebody wants all; Vault's number.
+const SHOWN: usize = 10_000;
+/// For so long the leader has had no time for what has ended: it is shown, though nothing has gone wrong yet.
+const PATIENCE_MS: u64 = 60_000;
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use Where::Leader;
+    vec![
+        read ("leases",                         irrevocable,   "What could not be revoked").sudo(),
+        read ("leases/count",                   count,         "How much could not be revoked").sudo(),
+        write("leases/lookup",                  lookup,        "Until when a lease is valid").only_reads(),
+        list ("leases/lookup/{*prefix}",        found,         "Leases under a path").sudo(),
+        write("leases/renew",                   renew,         "Gives a lease more time").runs(Leader),
+        write("leases/renew/{*url_lease_id}",   renew,         "Gives a lease more time").runs(Leader),
+        write("leases/revoke",                  revoke,        "Ends a lease").runs(Leader),
+        write("leases/revoke/{*url_lease_id}",  revoke,        "Ends a lease").runs(Leader),
+        write("leases/revoke-prefix/{*prefix}", revoke_prefix, "Ends all leases under a path").runs(Leader).sudo(),
+        write("leases/revoke-force/{*prefix}",  revoke_force,  "The same, whatever the engines say").runs(Leader).sudo(),
+        write("leases/tidy",                    tidy,          "Clears away what ended leases have left, which happens by itself too").runs(Leader).sudo(),
+        write("renew",                          renew,         "Older name of `leases/renew`").runs(Leader),
+        write("renew/{*url_lease_id}",          renew,         "Older name of `leases/renew`").runs(Leader),
+        write("revoke",                         revoke,        "Older name of `leases/revoke`").runs(Leader),
+        write("revoke/{*url_lease_id}",         revoke,        "Older name of `leases/revoke`").runs(Leader),
+        write("revoke-prefix/{*prefix}",        revoke_prefix, "Older name of `leases/revoke-prefix`").runs(Leader).sudo(),
+        write("revoke-force/{*prefix}",         revoke_force,  "Older name of `leases/revoke-force`").runs(Leader).sudo(),
+    ]
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct OfLease {
+    /// The lease.
+    lease_id: String,
+    /// The same, in the path.
+    url_lease_id: String,
+    /// Time that it shall get.
+    increment: Seconds,
+    /// Whether to answer only when it is done; true if nothing is said.
+    sync: Option<bool>,
+}
+
+impl OfLease {
+    /// As it is stored: with its namespace's path in front, and without its id at the end.
+    async fn id(&self, sys: &Sys) -> Result<String, Failure> {
+        let id = if self.url_lease_id.is_empty() {
+            &self.lease_id
+        } else {
+            &self.url_lease_id
+        };
+        if id.is_empty() {
+            return Err(Failure::bad("lease_id must be specified"));
+        }
+        let id = id.trim_end_matches('/');
+        let own = id
+            .rsplit_once('.')
+            .filter(|(_, namespace)| *namespace == sys.namespace.id());
+        full(sys, own.map_or(id, |(id, _)| id)).await
+    }
+}
+
+/// The full path of a lease or a folder of leases, if it is of the request's namespace.
+async fn full(sys: &Sys, local: &str) -> Result<String, Failure> {
+    let claimed = sys.mounts().await?.of(&sys.namespace).claim(local);
+    claimed.map_err(Failure::BadRequest)
+}
+
+/// Up to `most` of the debts of the request's namespace that `is_wanted` says.
+async fn own_debts(
+    sys: &Sys,
+    most: usize,
+    is_wanted: impl Fn(&Debt) -> bool + Send + Sync,
+) -> Result<Vec<Debt>, Failure> {
+    let mounts = sys.mounts().await?;
+    let own: HashSet<_> = mounts
+        .of(&sys.namespace)
+        .all()
+        .map(|mount| &mount.uuid)
+        .collect();
+    let is_wanted = |debt: &Debt| own.contains(&debt.mount) && is_wanted(debt);
+    leases::debts(sys.core()?.storage(), None, most, is_wanted).await
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Prefix {
+    /// Path, as of a mount or a role.
+    prefix: String,
+    /// Whether to answer only when it is done; true if nothing is said.
+    sync: Option<bool>,
+}
+
+/// The token that the lease is of, if it is valid.
+async fn leased(core: &Core, lease: &str, now_ms: u64) -> Result<Option<(String, Read)>, Failure> {
+    let Some(id) = lease.rsplit_once("/h").map(|(_, id)| id.to_owned()) else {
+        return Ok(None);
+    };
+    let found = token::read(core.storage(), &id).await?;
+    let is_it = |found: &Read| {
+        !found.entry.is_expired(now_ms) && token::lease_id(&found.entry, &id) == lease
+    };
+    Ok(found.filter(is_it).map(|found| (id.clone(), found)))
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Lease {
+    id: String,
+    issue_time: Option<String>,
+    expire_time: Option<String>,
+    last_renewal: Option<String>,
+    path: String,
+    renewable: bool,
+    ttl: u64,
+}
+
+/// The engine's lease with this id, if somebody has it.
+async fn given_out(core: &Core, id: &str, now_ms: u64) -> Result<Option<Found>, Failure> {
+    let found = leases::read(core.storage(), id).await?;
+    Ok(found.filter(|found| !found.entry.announced && !found.entry.is_over(now_ms)))
+}
+
+async fn lookup(cx: At<'_>, asked: OfLease) -> Result<Data<Lease>, Failure> {
+    let (id, now_ms) = (&*asked.id(cx.engine).await?, cx.request.now_ms);
+    let (core, namespace) = (cx.engine.core()?, &cx.engine.namespace);
+    if let Some(Found { entry, .. }) = given_out(core, id, now_ms).await? {
+        return Ok(Data(Lease {
+            id: namespace.lease_id(id),
+            issue_time: token::time(entry.issued_ms),
+            expire_time: token::time(entry.expires_ms),
+            last_renewal: token::time(entry.renewed_ms),
+            path: namespace
+                .local(id)
+                .rsplit_once('/')
+                .map_or("", |(path, _)| path)
+                .to_owned(),
+            renewable: entry.renewable,
+            ttl: entry.expires_ms.saturating_sub(now_ms) / 1000,
+        }));
+    }
+    let found = leased(core, id, now_ms).await?;
+    let (_, Read { entry, .. }) = found.ok_or_else(|| Failure::bad("invalid lease"))?;
+    Ok(Data(Lease {
+        id: namespace.lease_id(id),
+        issue_time: token::time(entry.issued_ms),
+        expire_time: token::time(entry.expires_ms),
+        last_renewal: token::time(entry.renewed_ms),
+        path: namespace.local(&entry.path).to_owned(),
+        renewable: entry.renewable,
+        ttl: entry.ttl_left(now_ms),
+    }))
+}
+
+async fn found(cx: At<'_>, Prefix { prefix, .. }: Prefix) -> Result<Data<Keys>, Failure> {
+    let storage = cx.engine.core()?.storage();
+    let (mounts, namespace) = (cx.engine.mounts().await?, &cx.engine.namespace);
+    let prefix = prefix.trim_matches('/');
+    let folder = format!("{LEASES}/{}", full(cx.engine, prefix).await?);
+    let mut names = storage.list(folder.trim_end_matches('/')).await?;
+    if prefix.is_empty() {
+        names.retain(|name| !mounts.namespaces.contains_key(&namespace.full(name)));
+    }
+    for name in names.iter_mut().filter(|name| !name.ends_with('/')) {
+        *name = namespace.lease_id(name);
+    }
+    Keys::of(names)
+}
+
+async fn renew(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
+    let (core, id) = (cx.engine.core()?, &*asked.id(cx.engine).await?);
+    if let Some(found) = given_out(core, id, cx.request.now_ms).await? {
+        return renew_engines(cx, core, found, asked.increment.0).await;
+    }
+    // Tokens are renewed as tokens.
+    match leased(core, id, cx.request.now_ms).await? {
+        None => Err(Failure::bad("lease not found")),
+        Some((_, found)) if found.entry.renewable => Err(Failure::bad(
+            "tokens cannot be renewed through this endpoint",
+        )),
+        Some(_) => Err(Failure::bad("lease is not renewable")),
+    }
+}
+
+async fn renew_engines(
+    cx: At<'_>,
+    core: &Core,
+    found: Found,
+    increment: u64,
+) -> Result<Answer, Failure> {
+    let now_ms = cx.request.now_ms;
+    let (id, mut entry) = (found.id, found.entry);
+    if !entry.renewable {
+        return Err(Failure::bad("lease is not renewable"));
+    }
+    let mounts = core.mounts().current(core.storage()).await?;
+    let mut all = mounts.of(&cx.engine.namespace).all();
+    let mount = all.find(|mount| mount.uuid == entry.mount && !mount.tainted);
+    let mount = mount.ok_or_else(|| Failure::bad("lease not found"))?;
+    let renewal = Renewal {
+        increment,
+        age: now_ms.saturating_sub(entry.issued_ms) / 1000,
+    };
+    let internal = entry.internal.clone().into();
+    let errand = Errand::Renew(&internal, renewal);
+    let done = leases::run(
+        core,
+        (&*mounts, &**mount),
+        errand,
+        now_ms,
+        cx.engine.deadline,
+    );
+    let (lease, mut batch) = done.await?;
+    let lease = match lease {
+        Some(lease) => lease,
+        None => entry.lease()?,
+    };
+    let lifetime = Lifetime {
+        ttl: lease.ttl,
+        max_ttl: lease.max_ttl,
+        increment,
+        age: renewal.age,
+        ..mount.lifetime()
+    };
+    let (ttl, warning) = lifetime.ttl()?;
+    let was_ms = entry.expires_ms;
+    entry.renewed_ms = now_ms;
+    entry.live(&lease, ttl, now_ms)?;
+    batch.check(format!("{LEASES}/{id}"), Expect::ModIndex(found.mod_index));
+    leases::put(&id, Some(was_ms), &entry, &mut batch)?;
+    cx.engine.commits(batch);
+    Ok(Answer {
+        lease_id: cx.engine.namespace.lease_id(&id),
+        lease_duration: ttl,
+        renewable: true,
+        warnings: warning.into_iter().collect(),
+        ..Answer::default()
+    })
+}
+
+/// Vault's clients may ask not to wait.
+fn done(sync: Option<bool>) -> Answer {
+    Answer {
+        status: (sync == Some(false)).then_some(202),
+        ..Answer::default()
+    }
+}
+
+async fn revoke(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
+    let (core, id) = (cx.engine.core()?, &*asked.id(cx.engine).await?);
+    if leases::is_engines(id) {
+        let mut batch = Batch::default();
+        if let Some(found) = leases::read(core.storage(), id).await? {
+            leases::end(&found, cx.request.now_ms, &mut batch)?;
+            let fresh = cx.engine.request_id.fresh();
+            let ended = core.storage().commit(batch, &fresh, cx.engine.deadline);
+            ended.await?;
+        }
+        // Perhaps it had ended before, and is still to be revoked.
+        return settle(cx, asked.sync, |ended| ended == id, false).await;
+    }
+    if let Some((id, found)) = leased(core, id, cx.request.now_ms).await? {
+        let mut batch = Batch::default();
+        if token::end(core.storage(), &id, &found.entry, &mut batch).await? {
+            cx.engine.changes_rights();
+        }
+        cx.engine.commits(batch);
+    }
+    Ok(done(asked.sync))
+}
+
+/// Revokes the secrets of those ended leases whose ids are wanted.
+async fn settle(
+    cx: At<'_>,
+    sync: Option<bool>,
+    is_wanted: impl Fn(&str) -> bool + Send + Sync,
+    by_force: bool,
+) -> Result<Answer, Failure> {
+    let core = cx.engine.core()?;
+    if sync == Some(false) && !by_force {
+        core.sweep_soon();
+        return Ok(done(sync));
+    }
+    let clock = Clock::new(cx.request.now_ms, Some(cx.engine.deadline));
+    let debts = own_debts(cx.engine, MAX_LISTED, |debt| is_wanted(&debt.id));
+    leases::settle_now(core, &debts.await?, by_force, clock).await?;
+    Ok(done(sync))
+}
+
+async fn revoke_prefix(cx: At<'_>, asked: Prefix) -> Result<Answer, Failure> {
+    end_under(cx, asked, false).await
+}
+
+async fn revoke_force(cx: At<'_>, asked: Prefix) -> Result<Answer, Failure> {
+    end_under(cx, asked, true).await
+}
+
+async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, Failure> {
+    let prefix = asked.prefix.trim_matches('/');
+    if prefix.is_empty() {
+        return Err(Failure::bad("a prefix must be specified"));
+    }
+    end_all(cx.engine, prefix).await?;
+    let is_under = |id: &str| {
+        cx.engine
+            .namespace
+            .local(id)
+            .strip_prefix(prefix)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    settle(cx, asked.sync, is_under, by_force).await
+}
+
+/// Ends everything that was given out under a local path of the request's namespace.
+pub(super) async fn end_all(sys: &Sys, prefix: &str) -> Result<(), Failure> {
+    let prefix = full(sys, prefix).await?;
+    let clock = Clock::new(sys.node.now_ms(), Some(sys.deadline));
+    end_all_under(sys.core()?.storage(), &prefix, &sys.request_id, clock).await
+}
+
+/// Ends everything that was given out under a full path, in steps.
+pub(crate) async fn end_all_under(
+    storage: &Storage,
+    prefix: &str,
+    request_id: &RequestId,
+    clock: Clock,
+) -> Result<(), Failure> {
+    let mut folders = vec![format!("{LEASES}/{}", prefix.trim_matches('/'))];
+    while let Some(folder) = folders.pop() {
+        let names = storage.some_of(&folder, TOGETHER).await?;
+        if names.is_empty() {
+            continue;
+        }
+        let (mut batch, mut had_children) = (Batch::default(), false);
+        let (deeper, here): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.ends_with('/'));
+        let under = folder.strip_prefix(LEASES).unwrap_or_default();
+        let under = under.trim_start_matches('/');
+        for name in here {
+            let id = format!("{under}/{name}");
+            if leases::is_engines(&id) {
+                leases::end_named(storage, &id, clock.now_ms(), &mut batch).await?;
+                continue;
+            }
+            let id = name.strip_prefix('h').unwrap_or(name);
+            batch.delete(format!("{folder}/{name}"));
+            if let Some(found) = token::read(storage, id).await? {
+                had_children |= token::end(storage, id, &found.entry, &mut batch).await?;
+            }
+        }
+        // Until it is empty; first what lies in it.
+        folders.push(folder.clone());
+        let deeper = deeper.into_iter();
+        folders.extend(deeper.map(|name| format!("{folder}/{}", name.trim_end_matches('/'))));
+        if !batch.changes() {
+            continue;
+        }
+        if had_children {
+            rights::changed(&mut batch);
+        }
+        // A repetition finds others, and what it ends twice has ended.
+        storage
+            .commit_maintenance(batch, &request_id.fresh(), clock.deadline())
+            .await?;
+    }
+    Ok(())
+}
+
+/// Revokes all that `mount` has given out: it is about to be removed.
+pub(super) async fn settle_mount(sys: &Sys, mount: &Mount) -> Result<(), Failure> {
+    let core = sys.core()?;
+    let clock = Clock::new(sys.node.now_ms(), Some(sys.deadline));
+    let debts = leases::debts(core.storage(), Some(&mount.uuid), MAX_LISTED, |_| true).await?;
+    let settled = leases::settle_now(core, &debts, false, clock).await;
+    settled.map_err(|error| {
+        Failure::BadRequest(format!(
+            "the mount answers no more, but cannot be removed yet: failed to revoke what it has given out: {error}; try again, or give it up with sys/leases/revoke-force/{}",
+            mount.local_path().trim_end_matches('/')
+        ))
+    })
+}
+
+async fn tidy(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+    cx.engine.core()?.sweep_soon();
+    Ok(Answer {
+        status: Some(202),
+        ..Answer::default()
+    }
+    .warn("Tidy operation successfully started. Any information from the operation will be printed to Strongroom's server logs."))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Kind {
+    /// `irrevocable`, which is all there is to ask for.
+    r#type: String,
+    /// How many are shown at most; `none`: all.
+    limit: String,
+}
+
+impl Kind {
+    fn check(&self) -> Result<(), Failure> {
+        match self.r#type.as_str() {
+            "irrevocable" => Ok(()),
+            _ => Err(Failure::NotFound),
+        }
+    }
+}
+
+/// What has ended and could not be revoked. The server goes on trying.
+#[derive(Serialize, JsonSchema)]
+struct Irrevocable {
+    lease_count: usize,
+    leases: Vec<Left>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Left {
+    error: String,
+    lease_id: String,
+    /// The mount's accessor.
+    mount_id: String,
+}
+
+/// What is left of them, oldest first, up to `most`.
+async fn left(cx: At<'_>, most: usize) -> Result<Vec<Left>, Failure> {
+    let core = cx.engine.core()?;
+    let now_ms = cx.request.now_ms;
+    let is_late = |debt: &Debt| debt.attempts > 0 || debt.since_ms + PATIENCE_MS < now_ms;
+    let mut debts = own_debts(cx.engine, most, is_late).await?;
+    debts.sort_by(|one, other| (one.since_ms, &one.id).cmp(&(other.since_ms, &other.id)));
+    let mounts = core.mounts().current(core.storage()).await?;
+    let accessor = |uuid: &str| {
+        let mut all = mounts.of(&cx.engine.namespace).all();
+        let mount = all.find(|mount| mount.uuid == uuid);
+        mount.map_or("mount-accessor-not-found", |mount| &mount.accessor)
+    };
+    let left = debts.into_iter().map(|debt| Left {
+        mount_id: accessor(&debt.mount).to_owned(),
+        error: if debt.error.is_empty() {
+            "waits for its turn".to_owned()
+        } else {
+            debt.error
+        },
+        lease_id: cx.engine.namespace.lease_id(&debt.id),
+    });
+    Ok(left.collect())
+}
+
+async fn irrevocable(cx: At<'_>, kind: Kind) -> Result<Answer, Failure> {
+    kind.check()?;
+    let wants_all = matches!(kind.limit.as_str(), "none");
+    let most = match kind.limit.as_str() {
+        "" => SHOWN,
+        "none" => MAX_LISTED,
+        limit => limit
+            .parse()
+            .ok()
+            .filter(|limit| *limit > 0)
+            .ok_or_else(|| {
+                Failure::bad("invalid 'limit' value, must be a positive number or \"none\"")
+            })?,
+    };
+    let leases = left(cx, most).await?;
+    let is_cut_off = leases.len() >= most && !wants_all;
+    let answer = Answer::of(&Irrevocable {
+        lease_count: leases.len(),
+        leases,
+    })?;
+    Ok(if is_cut_off {
+        answer.warn("there may be more; use limit=none to see all of them")
+    } else {
+        answer
+    })
+}
+
+/// By the mount's accessor.
+#[derive(Default, Serialize, JsonSchema)]
+struct Count {
+    lease_count: usize,
+    counts: BTreeMap<String, usize>,
+}
+
+async fn count(cx: At<'_>, kind: Kind) -> Result<Data<Count>, Failure> {
+    kind.check()?;
+    let mut count = Count::default();
+    for left in left(cx, MAX_LISTED).await? {
+        count.lease_count += 1;
+        *count.counts.entry(left.mount_id).or_default() += 1;
+    }
+    Ok(Data(count))
+}

@@ -1,0 +1,8 @@
+//! Mounts, their leases and their managed keys.
+
+pub(super) mod catalog;
+pub(crate) mod endpoints;
+pub(crate) mod leases;
+pub(super) mod managed_keys;
+mod mount_fields;
+pub(super) mod remount;

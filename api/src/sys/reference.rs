@@ -1,0 +1,53 @@
+//! All tables of endpoints together: what documentation is made of, and what tests go through.
+
+use strongroom_kit::{Endpoints, Row};
+
+use crate::{state::engines, sys};
+
+/// What answers below a path.
+pub struct Part {
+    /// Where it is; of what can be enabled anywhere, the type, as `kv-v2/` and `auth/approle/`.
+    pub path: String,
+    /// What it has to be enabled as; `None`: it is always there.
+    pub kind: Option<&'static str>,
+    /// One sentence.
+    pub about: &'static str,
+    /// Its endpoints.
+    pub rows: Vec<&'static Row>,
+}
+
+impl Part {
+    fn of<E: Sync + 'static>(
+        path: String,
+        kind: Option<&'static str>,
+        table: &'static Endpoints<E>,
+    ) -> Self {
+        Self {
+            path,
+            kind,
+            about: table.about,
+            rows: table.rows().collect(),
+        }
+    }
+}
+
+/// Everything there is.
+#[must_use]
+pub fn parts() -> Vec<Part> {
+    let mut parts = vec![
+        Part::of("sys/".to_owned(), None, &*sys::TABLE),
+        Part::of("auth/token/".to_owned(), None, &*sys::token::TABLE),
+    ];
+    for kind in strongroom_methods::kinds() {
+        let table = strongroom_methods::table(kind);
+        parts.extend(table.map(|table| Part::of(format!("auth/{kind}/"), Some(kind), table)));
+    }
+    let identity = strongroom_engines::table("identity", None);
+    parts.extend(identity.map(|table| Part::of("identity/".to_owned(), None, table)));
+    for (kind, table) in engines::kinds() {
+        // It is always there.
+        let enabled = Some(kind).filter(|kind| *kind != "cubbyhole");
+        parts.push(Part::of(format!("{kind}/"), enabled, table));
+    }
+    parts
+}

@@ -1,0 +1,7 @@
+//! Initialization, sealing, health, and the replacement of keys and shares.
+
+pub(super) mod rotate;
+pub(super) mod seal_keys;
+pub(super) mod seal_node;
+pub(crate) mod shares;
+pub(super) mod status;

@@ -1,0 +1,259 @@
+//! `sys/rotate` and `sys/sealwrap`: replacing the keys of the barrier and of the HSM, and what is still protected by old ones.
+
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::{Value, json};
+use strongroom_kit::{Answer, Any, Change, Data, Endpoint, Failure, delete, duration, read, write};
+
+use super::seal_keys::physical_keys;
+use crate::{
+    state::{
+        rewrap::{self, Progress},
+        rotation::RotationConfig,
+        seal_keys::{KeyPurpose, PhysicalKey},
+        token::time,
+    },
+    sys::{At, Sys},
+};
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Where::Leader;
+    vec![
+        write("rotate",                rotate,        "Replaces the barrier key; what older ones have encrypted stays readable").runs(Leader).sudo(),
+        write("rotate/keyring",        rotate,        "The same").runs(Leader).sudo(),
+        read ("rotate/config",         config,        "When the barrier key is replaced by itself"),
+        write("rotate/config",         change_config, "Changes when the barrier key is replaced by itself"),
+        read ("rotate/keyring/config", config,        "The same as rotate/config"),
+        write("rotate/keyring/config", change_config, "The same as rotate/config"),
+        write("rotate/seal",           rotate_seal,   "Replaces the key in the HSM; old ones open what they have wrapped").runs(Leader).sudo(),
+        delete("rotate/seal",          cancel_seal,   "Cancels a change of the seal key that has not taken over yet").runs(Leader).sudo(),
+        write("rotate/cluster-ca",     rotate_ca,     "Replaces the CA that nodes know one another by").runs(Leader).sudo(),
+        read ("sealwrap/rewrap",       rewrapping,    "Which keys there are, and what old ones still protect").runs(Leader).sudo(),
+        write("sealwrap/rewrap",       begin,         "Looks for everything that old keys protect, and encrypts it anew").runs(Leader).sudo(),
+    ]
+}
+
+async fn rotate(cx: At<'_>, _: Any) -> Result<(), Failure> {
+    let sys = cx.engine;
+    sys.node
+        .rotate_barrier_key(&sys.request_id, sys.deadline)
+        .await?;
+    sys.mark_changed();
+    Ok(())
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Shown {
+    /// Whether it is.
+    enabled: bool,
+    /// After this time, as Go prints it; 0: time does not matter.
+    interval: Value,
+    /// After so many values.
+    max_operations: u64,
+    /// An old key is forgotten so long after it was replaced, once nothing that is stored needs it.
+    retire_after: Value,
+}
+
+async fn config(cx: At<'_>, (): ()) -> Result<Data<Shown>, Failure> {
+    let config: RotationConfig = cx.store.get("").await?.unwrap_or_default();
+    // So does Vault.
+    let shown = |seconds: u64| match seconds {
+        0 => json!(0),
+        seconds => duration::go(Duration::from_secs(seconds)).into(),
+    };
+    Ok(Data(Shown {
+        enabled: config.enabled,
+        interval: shown(config.interval.0),
+        max_operations: config.max_operations,
+        retire_after: shown(config.retire_after.0),
+    }))
+}
+
+async fn change_config(cx: At<'_>, change: Change<RotationConfig>) -> Result<(), Failure> {
+    let config = change.onto(cx.store.get("").await?)?;
+    config.check()?;
+    cx.store.put("", &config)
+}
+
+async fn rotate_ca(cx: At<'_>, _: Any) -> Result<(), Failure> {
+    let sys = cx.engine;
+    sys.node
+        .rotate_cluster_ca(&sys.request_id, sys.deadline)
+        .await?;
+    sys.mark_changed();
+    Ok(())
+}
+
+async fn rotate_seal(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let waits_for = sys
+        .node
+        .rotate_seal_key(&sys.request_id, sys.deadline)
+        .await?;
+    sys.mark_changed();
+    Ok(Answer {
+        warnings: waits_for.into_iter().collect(),
+        ..Answer::default()
+    })
+}
+
+async fn cancel_seal(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+    let warnings = cx.engine.node.cancel_seal_key_change().await?;
+    cx.engine.mark_changed();
+    Ok(Answer {
+        warnings,
+        ..Answer::default()
+    })
+}
+
+/// Vault's fields, and which keys there are.
+#[derive(Serialize, JsonSchema)]
+struct Rewrapping {
+    entries: Entries,
+    /// Whether values are being looked at, or are about to be.
+    is_running: bool,
+    /// Whether the active keys protect everything, and every node has confirmed that it is configured for them.
+    fully_wrapped: bool,
+    /// When the last scan of all values began.
+    started: Option<String>,
+    /// When it was over.
+    ended: Option<String>,
+    /// The encryption keys on record, as in `sys/sealwrap/keys`.
+    seal_keys: Vec<PhysicalKey>,
+    /// The first 100 values that `entries.failed` counts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unreadable: Vec<UnreadableValue>,
+    barrier_keys: Vec<BarrierKey>,
+    /// Nodes that still need an older key of the HSM to unseal themselves, or earlier unseal keys.
+    nodes_behind: Vec<String>,
+    /// Why a new seal key has not taken over yet, or which nodes are unreachable or configured for other keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waits_for: Option<String>,
+    /// When the break-glass key last got the cluster a new seal key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    break_glass_used: Option<String>,
+}
+
+/// Stored values.
+#[derive(Serialize, JsonSchema)]
+struct Entries {
+    /// That cannot be read.
+    failed: u64,
+    /// That were looked at.
+    processed: u64,
+    /// That were encrypted anew.
+    succeeded: u64,
+}
+
+/// A value that could not be re-encrypted.
+#[derive(Serialize, JsonSchema)]
+struct UnreadableValue {
+    /// Identifies it to `sys/sealwrap/discard`.
+    id: String,
+    /// Path of the mount that it belongs to; `null`: none.
+    mount: Option<String>,
+    /// Its storage path, within the mount if there is one. Base64 of the stored key if the name is damaged too.
+    path: String,
+    /// Version of the seal key that wraps it.
+    seal_key_version: Option<u32>,
+    /// Why it could not be re-encrypted.
+    error: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct BarrierKey {
+    term: u32,
+    install_time: Option<String>,
+    /// Whether it encrypts new values.
+    active: bool,
+}
+
+async fn rewrapping(cx: At<'_>, (): ()) -> Result<Data<Rewrapping>, Failure> {
+    let storage = cx.engine.core()?.storage();
+    storage.barrier().catch_up().await?;
+    let status = rewrap::status(storage).await?;
+    let keys = cx.engine.node.keys().await?;
+    let mut seal_keys = physical_keys(cx.engine).await?;
+    seal_keys.retain(|key| key.version.is_some() && key.purpose == KeyPurpose::Encryption);
+    // A key that took over meanwhile must not be reported with the result of the previous walk.
+    let is_complete = status.is_complete && rewrap::status(storage).await? == status;
+    let progress = status.progress.unwrap_or_default();
+    let unreadable = unreadable_values(cx.engine, &progress).await?;
+    let at = |ms: u64| (ms > 0).then(|| time(ms)).flatten();
+    let active = keys.barrier.last().map(|(term, _)| *term);
+    Ok(Data(Rewrapping {
+        entries: Entries {
+            failed: progress.failed,
+            processed: progress.processed,
+            succeeded: progress.succeeded,
+        },
+        is_running: status.is_running,
+        fully_wrapped: is_complete && keys.behind.is_empty() && keys.waits_for.is_none(),
+        started: at(progress.began_ms),
+        ended: at(progress.ended_ms),
+        seal_keys,
+        unreadable,
+        barrier_keys: keys
+            .barrier
+            .iter()
+            .map(|(term, installed)| BarrierKey {
+                term: *term,
+                install_time: time(*installed),
+                active: Some(*term) == active,
+            })
+            .collect(),
+        nodes_behind: keys.behind,
+        waits_for: keys.waits_for,
+        break_glass_used: keys.break_glass_used_ms.and_then(time),
+    }))
+}
+
+async fn unreadable_values(
+    sys: &Sys,
+    progress: &Progress,
+) -> Result<Vec<UnreadableValue>, Failure> {
+    let named = rewrap::unreadable::named(sys.core()?.storage(), progress).await?;
+    if named.is_empty() {
+        return Ok(Vec::new());
+    }
+    let table = sys.mounts().await?;
+    let each = named.into_iter().map(|value| {
+        let stored = value.path.unwrap_or_else(|| value.key.clone());
+        // The system backend and the token store share a folder, whose paths are not those of their API.
+        let mut mounts = table
+            .mounts
+            .values()
+            .filter(|mount| !matches!(mount.kind.as_str(), "system" | "token"));
+        let within = mounts.find_map(|mount| {
+            let path = stored.strip_prefix(&mount.folder())?.strip_prefix('/')?;
+            Some((Some(mount.path.clone()), path.to_owned()))
+        });
+        let (mount, path) = within.unwrap_or((None, stored));
+        UnreadableValue {
+            id: value.key,
+            mount,
+            path,
+            seal_key_version: value.seal_key,
+            error: value.error,
+        }
+    });
+    Ok(each.collect())
+}
+
+/// 204: it has begun; 200: it was going on.
+async fn begin(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
+    let storage = cx.engine.core()?.storage();
+    match rewrap::begin(storage, cx.request.now_ms).await? {
+        Some(batch) => {
+            cx.engine.commits(batch);
+            Ok(Answer::default())
+        }
+        None => Ok(Answer {
+            status: Some(200),
+            ..Answer::default()
+        }),
+    }
+}

@@ -1,0 +1,42 @@
+//! Sealing by hand, and what else operators ask of a single node: its configuration, its log.
+
+use serde_json::{Map, Value, json};
+use strongroom_kit::{Any, Data, Endpoint, Failure, read, write};
+
+use crate::{
+    message::response::object,
+    sys::{At, Sys},
+};
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        // It changes nothing that is stored, and is about the node that is asked: so it counts as a read.
+        write("seal",                   seal,            "Has this node forget its keys until it is started again").only_reads().sudo(),
+        read ("config/state/sanitized", configuration,   "The configuration of this node, without secrets"),
+        read ("monitor",                monitor,         "Nothing: a node's log goes to its standard error only").unlisted(),
+    ]
+}
+
+async fn seal(cx: At<'_>, (): ()) -> Result<(), Failure> {
+    cx.engine.node.seal().await?;
+    tracing::warn!("this node was sealed through the API");
+    Ok(())
+}
+
+async fn configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+    let status = cx.engine.node.seal_status();
+    let mut shown = object(&json!({
+        "seals": [{ "type": status.seal_type, "disabled": false }],
+        "storage": { "type": status.storage_type },
+        "cluster_name": status.cluster_name,
+    }))?;
+    shown.extend(cx.engine.node.configuration());
+    Ok(Data(shown))
+}
+
+async fn monitor(_: At<'_>, _: Any) -> Result<(), Failure> {
+    Err(Failure::bad(
+        "logs are not sent over the API: read the node's standard error, with journalctl for one; sys/loggers changes what is logged",
+    ))
+}

@@ -1,0 +1,283 @@
+//! `sys/generate-root-token/…` and the older `sys/generate-root/…`: shares make a root token.
+//!
+//! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, each byte XORed with the password's, or encrypted by
+//! the key, so that the answer alone is worth nothing.
+//!
+//! If that is wanted, all other root tokens have ended when the new one is given out, and what was made with them: one of them may be in
+//! wrong hands.
+//!
+//! Source: answers as recorded from the real server.
+
+use base64::{
+    Engine as _,
+    engine::general_purpose::{STANDARD as BASE64, STANDARD_NO_PAD},
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Data, Endpoint, Failure, Plain, Secret, Where, delete, made, read, write};
+use zeroize::Zeroizing;
+
+use super::{At, Share, enter};
+use crate::{
+    message::pgp::PgpKey,
+    state::{
+        attempts::{Attempts, Cover, RootToken, State},
+        token::{self, TOKEN_LEN},
+    },
+    storage::Batch,
+    sys::Sys,
+};
+
+/// The first answers with an envelope, as clients of OpenBao from 2.6 on use it; the second without, as all others do.
+pub(super) const PATHS: &[&str] = &["sys/generate-root-token/", "sys/generate-root/"];
+const WHAT: &str = "root generation";
+
+// A share that was found to be wrong would be the first of the next set: not to be carried out again.
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use Where::Leader;
+    let all = vec![
+        read  ("generate-root-token/attempt", shown,      "How far the generation of a root token is"),
+        write ("generate-root-token/attempt", begin,      "Begins to generate a root token").once(),
+        delete("generate-root-token/attempt", cancel,     "Ends it"),
+        write ("generate-root-token/update",  add,        "Takes a recovery share").once(),
+        read  ("generate-root/attempt",       shown_old,  "How far the generation of a root token is"),
+        write ("generate-root/attempt",       begin_old,  "Begins to generate a root token").once(),
+        delete("generate-root/attempt",       cancel,     "Ends it"),
+        write ("generate-root/update",        add_old,    "Takes a recovery share").once(),
+    ];
+    let mut all: Vec<_> = all.into_iter().map(|endpoint| endpoint.for_either().runs(Leader)).collect();
+    all.push(write("decode-token", decode, "Takes the one-time password off a new root token").for_anybody().only_reads());
+    all
+}
+
+impl Cover {
+    fn fingerprint(&self) -> String {
+        match self {
+            Self::Password(_) => String::new(),
+            Self::Key(key) => key.fingerprint(),
+        }
+    }
+
+    fn hide(&self, token: &str) -> Result<String, Failure> {
+        match self {
+            Self::Password(password) => {
+                let hidden = token.bytes().zip(password.bytes());
+                let hidden: Vec<u8> = hidden.map(|(token, password)| token ^ password).collect();
+                Ok(STANDARD_NO_PAD.encode(hidden))
+            }
+            Self::Key(key) => Ok(BASE64.encode(key.encrypt(token.as_bytes())?)),
+        }
+    }
+}
+
+fn attempts(cx: At<'_>) -> Result<&Attempts<RootToken>, Failure> {
+    Ok(&cx.engine.core()?.attempts().root_token)
+}
+
+async fn shown(cx: At<'_>, (): ()) -> Result<Data<Shown>, Failure> {
+    enter(cx).await?;
+    let needed = super::needed(cx).await?;
+    let state = attempts(cx)?.0.lock().await;
+    Ok(Data(Shown::of(&state, needed)))
+}
+
+async fn shown_old(cx: At<'_>, (): ()) -> Result<Plain<Shown>, Failure> {
+    shown(cx, ())
+        .await
+        .map(|Data(shown)| Plain(shown.for_old()))
+}
+
+async fn cancel(cx: At<'_>, (): ()) -> Result<(), Failure> {
+    let with_token = enter(cx).await?;
+    let mut state = attempts(cx)?.0.lock().await;
+    state.may_touch(with_token, WHAT)?;
+    state.attempt = None;
+    Ok(())
+}
+
+async fn begin(cx: At<'_>, wanted: Begin) -> Result<Data<Shown>, Failure> {
+    let with_token = enter(cx).await?;
+    let needed = super::needed_to_begin(cx).await?;
+    let given = wanted.otp.reveal();
+    let (cover, chosen_here) = if !given.is_empty() {
+        if given.len() != TOKEN_LEN {
+            return Err(Failure::bad("OTP string has incorrect length"));
+        }
+        let password = Zeroizing::new(given.to_owned());
+        (Cover::Password(password), String::new())
+    } else if wanted.pgp_key.is_empty() {
+        let password = made::base62(TOKEN_LEN)?;
+        let chosen_here = password.to_string();
+        (Cover::Password(password), chosen_here)
+    } else {
+        let key = PgpKey::parse(&wanted.pgp_key, cx.request.now_ms)?;
+        (Cover::Key(Box::new(key)), String::new())
+    };
+    let mut state = attempts(cx)?.0.lock().await;
+    state.may_begin(with_token, WHAT)?;
+    let revoke_others = wanted.revoke_others;
+    let wanted = RootToken {
+        cover,
+        revoke_others,
+    };
+    state.begin(cx, with_token, wanted);
+    Ok(Data(Shown {
+        otp: chosen_here.into(),
+        ..Shown::of(&state, needed)
+    }))
+}
+
+async fn begin_old(cx: At<'_>, wanted: Begin) -> Result<Plain<Shown>, Failure> {
+    begin(cx, wanted)
+        .await
+        .map(|Data(shown)| Plain(shown.for_old()))
+}
+
+/// Takes a share; with the last one that is needed, makes the token.
+async fn add(cx: At<'_>, given: Share) -> Result<Data<Shown>, Failure> {
+    let with_token = enter(cx).await?;
+    let needed = super::needed(cx).await?;
+    let mut state = attempts(cx)?.0.lock().await;
+    state.may_touch(with_token, WHAT)?;
+    let share = given.decode(needed)?;
+    let attempt = state.open(&given.nonce, WHAT)?;
+    // Taken out: should the caller go away meanwhile, they are used up.
+    let Some(shares) = attempt.collected.take(share, needed) else {
+        return Ok(Data(Shown::of(&state, needed)));
+    };
+    let made = make_token(cx, &shares, &attempt.wanted).await;
+    let encoded_token = state.settle(cx, shares, made, WHAT)?;
+    let shown = Shown {
+        progress: needed,
+        complete: true,
+        encoded_token,
+        ..Shown::of(&state, needed)
+    };
+    state.attempt = None;
+    Ok(Data(shown))
+}
+
+async fn add_old(cx: At<'_>, given: Share) -> Result<Plain<Shown>, Failure> {
+    add(cx, given)
+        .await
+        .map(|Data(shown)| Plain(shown.for_old()))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Begin {
+    /// One-time password, as long as a token; else the server makes one.
+    otp: Secret,
+    /// Public PGP key in base64, which the token will be encrypted by, without a password.
+    pgp_key: String,
+    /// Whether all other root tokens shall end when there is the new one, with everything that was made with them.
+    revoke_others: bool,
+}
+
+/// What an answer says of the attempt.
+#[derive(Default, Serialize, JsonSchema)]
+struct Shown {
+    started: bool,
+    /// Empty: there is none.
+    nonce: String,
+    progress: usize,
+    required: usize,
+    complete: bool,
+    /// Only in older answers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encoded_root_token: Option<String>,
+    /// The new token under the password, or encrypted by the PGP key.
+    encoded_token: String,
+    pgp_fingerprint: String,
+    /// Only in the answer to who had the server choose it.
+    otp: Secret,
+    otp_length: usize,
+    /// Whether all other root tokens will have ended when there is the new one.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    revoke_others: bool,
+}
+
+impl Shown {
+    fn of(state: &State<RootToken>, needed: usize) -> Self {
+        let attempt = state.attempt.as_ref();
+        let about =
+            |tell: fn(&super::Attempt<RootToken>) -> String| attempt.map_or_else(String::new, tell);
+        Self {
+            started: attempt.is_some(),
+            nonce: about(|attempt| attempt.collected.nonce.clone()),
+            progress: attempt.map_or(0, |attempt| attempt.collected.progress()),
+            required: needed,
+            pgp_fingerprint: about(|attempt| attempt.wanted.cover.fingerprint()),
+            otp_length: TOKEN_LEN,
+            revoke_others: attempt.is_some_and(|attempt| attempt.wanted.revoke_others),
+            ..Self::default()
+        }
+    }
+
+    fn for_old(mut self) -> Self {
+        self.encoded_root_token = Some(self.encoded_token.clone());
+        self
+    }
+}
+
+/// Makes and stores a root token, and gives it back hidden; `None` if the shares are wrong.
+async fn make_token(
+    cx: At<'_>,
+    shares: &[Zeroizing<Vec<u8>>],
+    wanted: &RootToken,
+) -> Result<Option<String>, Failure> {
+    let (sys, core) = (cx.engine, cx.engine.core()?);
+    if !sys.node.is_recovery_key(shares).await? {
+        return Ok(None);
+    }
+    let storage = core.storage();
+    let mut batch = Batch::default();
+    let token = token::new_root(storage.barrier(), cx.request.now_ms, None, &mut batch)?;
+    let hidden = wanted.cover.hide(&token)?;
+    // An id of its own for each token: under a used one, another token than this would be in the storage.
+    let id = sys.request_id.fresh();
+    storage.commit(batch, &id, sys.deadline).await?;
+    tracing::info!("recovery shares have generated a root token");
+    if wanted.revoke_others {
+        let own = token::id(storage.barrier(), &token);
+        let ended = token::end_other_roots(core, &own, sys.deadline).await?;
+        tracing::info!("recovery shares have ended the {ended} other root tokens");
+    }
+    Ok(Some(hidden))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Encoded {
+    /// As the last share gave it.
+    encoded_token: Secret,
+    /// The one-time password.
+    otp: Secret,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Decoded {
+    token: Secret,
+}
+
+async fn decode(_: At<'_>, given: Encoded) -> Result<Data<Decoded>, Failure> {
+    let (encoded, password) = (given.encoded_token.reveal(), given.otp.reveal());
+    if encoded.is_empty() || password.is_empty() {
+        return Err(Failure::bad("provided 'encoded_token' or 'otp' is empty"));
+    }
+    let hidden = STANDARD_NO_PAD.decode(encoded.trim_end_matches('='));
+    let hidden = hidden.map_err(|_| Failure::bad("error decoding base64'd token"))?;
+    if hidden.len() != password.len() {
+        let (token, password) = (hidden.len(), password.len());
+        return Err(Failure::BadRequest(format!(
+            "error xoring token: length of byte slices is not equivalent: {token} != {password}"
+        )));
+    }
+    let bytes = hidden.iter().zip(password.bytes());
+    let token = String::from_utf8(bytes.map(|(a, b)| a ^ b).collect());
+    let token = token.map_err(|_| Failure::bad("the one-time password is another one"))?;
+    Ok(Data(Decoded {
+        token: token.into(),
+    }))
+}

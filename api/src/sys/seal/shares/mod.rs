@@ -1,0 +1,375 @@
+//! What operators do together, each with a share of the recovery key: a new root token, new shares, a new root key.
+//!
+//! In: shares, one by one. Out: how many there are, and with the last one what they were given for.
+//!
+//! A caller whose token may use an endpoint may do so everywhere. Without one it takes a listener that lets shares suffice, or a lost
+//! root token would be the end.
+//!
+//! Invariants
+//! - There is one attempt of each kind at a time, in the memory of the leader. It ends when another node leads.
+//! - Until there are enough shares, nothing tells whether one is right; then, only whether all of them were.
+//! - A caller without a token cannot end or hinder an attempt that was begun with one, unless nothing has come for [`PROTECTED`]: its
+//!   token may be gone. (CVE-2026-5807)
+//! - Guessing keys costs the HSM one call a second.
+//! - Shares are wiped with the attempt.
+
+pub(in crate::sys) mod generate_root;
+pub(in crate::sys) mod rekey;
+
+use std::time::{Duration, Instant};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use http::{HeaderMap, HeaderName, HeaderValue};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use strongroom_kit::{Failure, Rights, Secret};
+use zeroize::Zeroizing;
+
+use crate::{
+    ports::{RECOVERY_KEY_LEN, Role, Sharing},
+    state::attempts::{Attempt, Collection, State},
+    sys::At,
+};
+
+/// Set by a node on what it sends to the leader: its listener lets shares suffice. Never taken from a client.
+static SHARES_SUFFICE: HeaderName = HeaderName::from_static("x-strongroom-shares-suffice");
+/// After shares that were not the cluster's, none are tried for so long.
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long an attempt that was begun with a token is out of reach for those without, after its last share.
+const PROTECTED: Duration = Duration::from_secs(10 * 60);
+/// Longest wait for the voters' word that this node leads.
+const CONFIRM: Duration = Duration::from_secs(2);
+
+/// What a listener lets shares do without a token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SharesSuffice {
+    /// Make a root token.
+    pub for_root_token: bool,
+    /// Replace the shares, or the root key.
+    pub for_rekey: bool,
+}
+
+/// What shares are given for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    RootToken,
+    Rekey,
+}
+
+impl Kind {
+    fn of(path: &str) -> Option<Self> {
+        let is_below = |folders: &[&str]| folders.iter().any(|folder| path.starts_with(folder));
+        if is_below(generate_root::PATHS) {
+            Some(Self::RootToken)
+        } else if is_below(rekey::PATHS) {
+            Some(Self::Rekey)
+        } else {
+            None
+        }
+    }
+
+    /// The listener's option.
+    fn option(self) -> &'static str {
+        match self {
+            Self::RootToken => "disable_unauthed_generate_root_endpoints",
+            Self::Rekey => "disable_unauthed_rekey_endpoints",
+        }
+    }
+}
+
+/// Whether `path` is one of the endpoints here.
+pub(crate) fn is_about(path: &str) -> bool {
+    Kind::of(path).is_some()
+}
+
+/// Whether the listener that a request came through lets shares suffice. `here`: this node's own listener took it, and that is
+/// its setting; the leader is told by a header.
+pub(crate) fn mark(path: &str, headers: &mut HeaderMap, here: Option<SharesSuffice>) -> bool {
+    let Some(kind) = Kind::of(path) else {
+        return false;
+    };
+    let Some(settings) = here else {
+        return headers.contains_key(&SHARES_SUFFICE);
+    };
+    headers.remove(&SHARES_SUFFICE);
+    let suffice = match kind {
+        Kind::RootToken => settings.for_root_token,
+        Kind::Rekey => settings.for_rekey,
+    };
+    if suffice {
+        headers.insert(SHARES_SUFFICE.clone(), HeaderValue::from_static("true"));
+    }
+    suffice
+}
+
+/// Makes sure that this node leads, and tells whether the caller has a token that may do this.
+async fn enter(cx: At<'_>) -> Result<bool, Failure> {
+    let (sys, core) = (cx.engine, cx.engine.core()?);
+    // One that has been deposed and does not know yet must not collect shares.
+    let soon = sys.deadline.min(Instant::now() + CONFIRM);
+    core.storage().linearize(soon).await?;
+    if sys.node.role() != Role::Leader {
+        return Err(Failure::NotLeader);
+    }
+    let wanted = Rights::for_operation(cx.request.operation);
+    let with_token = cx.request.rights.is_some_and(|rights| rights.has(wanted));
+    if !with_token && !sys.shares_suffice {
+        let path = format!("sys/{}", cx.request.path);
+        let option = Kind::of(&path).map_or("", Kind::option);
+        return Err(Failure::DeniedBecause(format!(
+            "permission denied: without a valid token, this listener does not take recovery shares; one on a loopback address \
+             does, or one with {option} = false"
+        )));
+    }
+    Ok(with_token)
+}
+
+/// Shares that are needed; 0: there are none.
+async fn needed(cx: At<'_>) -> Result<usize, Failure> {
+    let sharing = cx.engine.node.sharing().await?;
+    Ok(usize::from(sharing.threshold))
+}
+
+/// The same for who wants to give some.
+async fn needed_to_begin(cx: At<'_>) -> Result<usize, Failure> {
+    match needed(cx).await? {
+        0 => Err(Failure::bad(
+            "this cluster has no recovery shares yet: whoever has sudo on sys/rotate/recovery/init can make some there",
+        )),
+        needed => Ok(needed),
+    }
+}
+
+/// Checks how somebody wants a key to be shared, in the real server's words.
+pub(super) fn sharing(shares: u32, threshold: u32) -> Result<Sharing, &'static str> {
+    let Ok(shares) = u8::try_from(shares) else {
+        return Err("shares must be less than 256");
+    };
+    match (shares, u8::try_from(threshold)) {
+        (0, _) => Err("shares must be at least one"),
+        (2.., Ok(0 | 1)) => Err("threshold must be greater than one for multiple shares"),
+        (_, Ok(0)) => Err("threshold must be at least one"),
+        (_, Ok(threshold)) if threshold <= shares => Ok(Sharing { shares, threshold }),
+        _ => Err("threshold cannot be larger than shares"),
+    }
+}
+
+/// The body that shares come in.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Share {
+    /// A share, hexadecimal or base64.
+    key: Secret,
+    /// The attempt's.
+    nonce: String,
+}
+
+impl Share {
+    /// See [`decode`].
+    fn decode(&self, needed: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+        decode(self.key.reveal(), needed)
+    }
+}
+
+/// A share as clients send it, if it can be one of those of which `needed` are needed.
+pub(super) fn decode(text: &str, needed: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    if text.is_empty() {
+        return Err(Failure::bad(
+            "'key' must be specified in request body as JSON",
+        ));
+    }
+    let decoded = hex::decode(text).or_else(|_| BASE64.decode(text));
+    let share = decoded.map_err(|_| Failure::bad("'key' must be a valid hex or base64 string"))?;
+    let share = Zeroizing::new(share);
+    // One share of one is the key itself.
+    let wanted = RECOVERY_KEY_LEN + usize::from(needed > 1);
+    if share.len() != wanted {
+        let got = share.len();
+        return Err(Failure::BadRequest(format!(
+            "invalid key: a share of this cluster has {wanted} bytes, not {got}"
+        )));
+    }
+    Ok(share)
+}
+
+impl<Wanted> Attempt<Wanted> {
+    fn is_protected(&self) -> bool {
+        self.with_token && self.touched.elapsed() < PROTECTED
+    }
+}
+
+impl<Wanted> State<Wanted> {
+    /// Refuses callers without a token if the attempt was begun with one. `what` it is, for people.
+    fn may_touch(&self, with_token: bool, what: &str) -> Result<(), Failure> {
+        match &self.attempt {
+            Some(attempt) if attempt.is_protected() && !with_token => {
+                Err(Failure::DeniedBecause(format!(
+                    "permission denied: the {what} in progress was started with a token, and takes requests with a token only; \
+                     without one, start again when nothing has come for ten minutes"
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Whether an attempt can begin now.
+    fn may_begin(&self, with_token: bool, what: &str) -> Result<(), Failure> {
+        match &self.attempt {
+            // Anybody may have begun that one, or its token may be gone.
+            Some(attempt) if with_token && !attempt.with_token => Ok(()),
+            Some(attempt) if attempt.with_token && !attempt.is_protected() => Ok(()),
+            Some(_) => Err(Failure::BadRequest(format!("{what} already in progress"))),
+            None => Ok(()),
+        }
+    }
+
+    fn begin(&mut self, cx: At<'_>, with_token: bool, wanted: Wanted) {
+        self.attempt = Some(Attempt {
+            collected: Collection::new(),
+            with_token,
+            touched: Instant::now(),
+            wanted,
+        });
+        // Carried out again it would find an attempt in progress.
+        cx.engine.mark_changed();
+    }
+
+    /// The attempt that a share is meant for, if it can be tried now.
+    fn open(&mut self, nonce: &str, what: &str) -> Result<&mut Attempt<Wanted>, Failure> {
+        let Some(attempt) = &mut self.attempt else {
+            return Err(Failure::BadRequest(format!(
+                "no {what} in progress: none was started, or another node leads since; start it again"
+            )));
+        };
+        if nonce != attempt.collected.nonce {
+            return Err(Failure::BadRequest(format!(
+                "incorrect nonce supplied; nonce for this {what} operation is \"{}\"",
+                attempt.collected.nonce
+            )));
+        }
+        if self.refused.is_some_and(|when| when.elapsed() < PAUSE) {
+            let why = "wrong shares were given a moment ago; try again";
+            return Err(Failure::RateLimited(why.to_owned()));
+        }
+        attempt.touched = Instant::now();
+        Ok(attempt)
+    }
+
+    /// What has come of the last share. `None`: they are wrong.
+    fn settle<Made>(
+        &mut self,
+        cx: At<'_>,
+        shares: Vec<Zeroizing<Vec<u8>>>,
+        outcome: Result<Option<Made>, Failure>,
+        what: &str,
+    ) -> Result<Made, Failure> {
+        match outcome {
+            Ok(Some(made)) => Ok(made),
+            Ok(None) => {
+                self.refused = Some(Instant::now());
+                // Carried out again, this share would be the first of the next set.
+                cx.engine.mark_changed();
+                tracing::warn!("recovery shares were given that do not make up the recovery key");
+                Err(Failure::BadRequest(format!(
+                    "{what} aborted: the shares do not make up the recovery key; at least one is wrong, and all must be given again"
+                )))
+            }
+            Err(error) => {
+                if let Some(attempt) = &mut self.attempt {
+                    attempt.collected.give_back(shares);
+                }
+                Err(error)
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_whose_token_may_be_gone_does_not_stay_in_the_way() {
+        for (with_token, idle, allowed) in [
+            (false, Duration::ZERO, true),
+            (true, Duration::ZERO, false),
+            (true, PROTECTED, true),
+        ] {
+            let state = State {
+                attempt: Some(Attempt {
+                    collected: Collection::new(),
+                    with_token,
+                    touched: Instant::now().checked_sub(idle).unwrap(),
+                    wanted: (),
+                }),
+                refused: None,
+            };
+            assert!(state.may_touch(true, "rekey").is_ok());
+            let unauthenticated = state.may_touch(false, "rekey");
+            assert_eq!(unauthenticated.is_ok(), allowed, "{with_token} {idle:?}");
+        }
+    }
+
+    #[test]
+    fn a_share_counts_once_and_the_last_one_can_come_again() {
+        let share = |of: u8| Zeroizing::new(vec![of; 33]);
+        let mut collection = Collection::new();
+        for (of, progress) in [(1, 1), (1, 1), (2, 2)] {
+            assert!(collection.take(share(of), 3).is_none());
+            assert_eq!(collection.progress(), progress);
+        }
+        let all = collection.take(share(3), 3).unwrap();
+        assert_eq!((all.len(), collection.progress()), (3, 0));
+        collection.give_back(all);
+        assert_eq!(collection.progress(), 2);
+        assert!(collection.take(share(3), 3).is_some());
+    }
+
+    #[test]
+    fn a_key_is_shared_so_that_it_can_be_had_again() {
+        for (shares, threshold, why) in [
+            (1, 1, ""),
+            (5, 3, ""),
+            (255, 255, ""),
+            (0, 0, "at least one"),
+            (1, 0, "threshold must be at least one"),
+            (3, 0, "greater than one for multiple"),
+            (256, 3, "less than 256"),
+            (3, 4, "larger than shares"),
+            (3, 300, "larger than shares"),
+            (3, 1, "greater than one for multiple"),
+        ] {
+            match sharing(shares, threshold) {
+                Ok(got) => assert_eq!((why, got.shares.into()), ("", shares)),
+                Err(error) => assert!(!why.is_empty() && error.contains(why), "{error}"),
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_own_listeners_setting_counts() {
+        let open = SharesSuffice {
+            for_root_token: true,
+            for_rekey: false,
+        };
+        let shut = SharesSuffice::default();
+        for (path, here, forged, suffice) in [
+            ("sys/generate-root/attempt", Some(open), false, true),
+            ("sys/generate-root-token/update", Some(shut), true, false),
+            ("sys/rekey/init", Some(open), true, false),
+            ("sys/rotate/recovery/init", Some(open), false, false),
+            ("sys/rotate/recovery/init", None, true, true),
+            ("sys/rotate/recovery/init", None, false, false),
+            ("sys/mounts", Some(open), false, false),
+        ] {
+            let mut headers = HeaderMap::new();
+            if forged {
+                headers.insert(SHARES_SUFFICE.clone(), HeaderValue::from_static("true"));
+            }
+            assert_eq!(mark(path, &mut headers, here), suffice, "{path}");
+            if here.is_some() && is_about(path) {
+                assert_eq!(headers.contains_key(&SHARES_SUFFICE), suffice, "{path}");
+            }
+        }
+    }
+}

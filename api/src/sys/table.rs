@@ -1,0 +1,52 @@
+//! Maps a mount to the table of endpoints that serves it.
+
+use strongroom_kit::{Endpoints, Operation, Row};
+
+use super::Sys;
+use crate::{message::error::ApiError, state::mounts::Mount};
+
+/// What answers for a mount.
+#[derive(Clone, Copy)]
+pub(crate) enum Table {
+    /// It works on the server itself.
+    System(&'static Endpoints<Sys>),
+    /// It works on its own data.
+    Engine(&'static Endpoints),
+}
+
+impl Table {
+    /// The table of `mount`; `None` if this version does not support it.
+    pub(crate) fn of(mount: &Mount) -> Option<Self> {
+        let system = match mount.kind.as_str() {
+            "system" if mount.namespace.is_root() => &super::TABLE,
+            "system" => &super::NAMESPACE_TABLE,
+            "token" => &super::token::TABLE,
+            _ => return mount.engine().map(Self::Engine),
+        };
+        mount.is_supported().then(|| Self::System(system))
+    }
+
+    /// What there is to know about an endpoint.
+    pub(crate) fn row(self, operation: Operation, path: &str) -> Result<&'static Row, ApiError> {
+        match self {
+            Self::System(table) => table.row(operation, path),
+            Self::Engine(table) => table.row(operation, path),
+        }
+    }
+
+    /// All of its rows.
+    pub(crate) fn rows(self) -> Box<dyn Iterator<Item = &'static Row>> {
+        match self {
+            Self::System(table) => Box::new(table.rows()),
+            Self::Engine(table) => Box::new(table.rows()),
+        }
+    }
+
+    /// The type's name.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::System(table) => table.name,
+            Self::Engine(table) => table.name,
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! What token creation and renewal need of auth methods and the identity store.
+
+use strongroom_engines::identity;
+use strongroom_kit::{Cx, Fields, Lifetime, Request, TokenSettings, Transaction};
+
+use crate::{
+    message::error::ApiError,
+    state::{
+        core::Core,
+        mounts::{MountRows, gather},
+        namespaces::Namespace,
+        rights,
+        token::TokenEntry,
+    },
+    storage::Batch,
+    sys::Sys,
+};
+
+impl Core {
+    /// What the auth method says today about a token that it has granted, and how long its mount lets tokens live. `None`: the token was
+    /// made by a token.
+    pub(crate) async fn method_renews(
+        &self,
+        entry: &TokenEntry,
+        request: &Request<'_>,
+    ) -> Result<Option<(TokenSettings, Lifetime)>, ApiError> {
+        let mounts = self.mounts().current(self.storage()).await?;
+        let found = mounts
+            .route(&entry.path)
+            .filter(|(mount, _)| !mount.tainted);
+        let Some((mount, _)) = found else {
+            return Err(ApiError::bad("the auth method that made the token is gone"));
+        };
+        mount.check_supported()?;
+        let Some(table) = mount.engine().filter(|_| mount.is_auth()) else {
+            return Ok(None);
+        };
+        let rows = MountRows::new(self.storage(), mount);
+        let store = Transaction::new(&rows);
+        let internal = entry.internal.iter();
+        let internal = internal.map(|(name, value)| (name.clone(), value.clone().into()));
+        let internal = Fields::from(serde_json::Map::from_iter(internal));
+        let request = Request {
+            mount: mount.facts(),
+            fields: &internal,
+            ..*request
+        };
+        let cx = Cx {
+            engine: &(),
+            store: &store,
+            request: &request,
+        };
+        let settings = table.renewed(cx, &internal).await?;
+        let settings = settings.unwrap_or_else(|| TokenSettings {
+            ttl: strongroom_kit::Seconds(entry.ttl),
+            max_ttl: strongroom_kit::Seconds(entry.max_ttl),
+            period: strongroom_kit::Seconds(entry.period),
+            ..TokenSettings::default()
+        });
+        Ok(Some((settings, mount.lifetime())))
+    }
+
+    /// The entity that `alias` of the mount with this accessor belongs to, made if there is none.
+    pub(crate) async fn entity_of(
+        &self,
+        namespace: &Namespace,
+        alias: &str,
+        accessor: &str,
+        now_ms: u64,
+    ) -> Result<(String, Batch), ApiError> {
+        let mounts = self.mounts().current(self.storage()).await?;
+        let found = mounts.of(namespace).get("identity/");
+        let identities = found.ok_or(ApiError::Internal("no identity store".to_owned()))?;
+        let rows = MountRows::new(self.storage(), identities);
+        let store = Transaction::new(&rows);
+        let alias = strongroom_kit::Alias {
+            name: alias.to_owned(),
+            ..strongroom_kit::Alias::default()
+        };
+        let found = identity::of_login(&store, now_ms, accessor, &alias, &[]).await?;
+        let mut batch = gather(&rows, store.finish());
+        if found.changed_rights {
+            rights::changed(&mut batch);
+        }
+        Ok((found.entity_id, batch))
+    }
+}
+
+impl Sys {
+    /// The entity behind a name that a token role allows.
+    pub(crate) async fn entity_of(&self, alias: &str, accessor: &str) -> Result<String, ApiError> {
+        let now_ms = self.node.now_ms();
+        let (entity_id, batch) = self
+            .core()?
+            .entity_of(&self.namespace, alias, accessor, now_ms)
+            .await?;
+        self.commits(batch);
+        Ok(entity_id)
+    }
+}

@@ -1,0 +1,7 @@
+//! `auth/token`: create, look up, renew and revoke tokens; token roles.
+
+mod endpoints;
+mod identity;
+mod roles;
+
+pub(crate) use self::endpoints::TABLE;
