@@ -87,7 +87,7 @@ async fn exists(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<bool, Failur
 
 /// Whether there is a secret.
 pub(crate) async fn is_there(cx: Cx<'_>, path: &str) -> Result<bool, Failure> {
-    Ok(is_secret(path) && cx.store.read(path, WRAPPED).await?.is_some())
+    Ok(is_secret(path) && cx.store.has(path, WRAPPED).await?)
 }
 
 async fn put(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<(), Failure> {

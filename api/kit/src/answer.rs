@@ -381,6 +381,15 @@ pub struct Grant {
     pub internal: BTreeMap<String, String>,
 }
 
+/// What an auth method says when one of its tokens is renewed.
+#[derive(Debug)]
+pub struct Renewed {
+    /// The token's settings from now on, or why it is not renewed.
+    pub settings: Result<TokenSettings, Failure>,
+    /// The user's current groups, if the method can look them up. They take effect also if the renewal is refused.
+    pub group_aliases: Option<Vec<String>>,
+}
+
 impl Reply for Grant {
     type Body = Self;
 

@@ -22,6 +22,8 @@ pub enum Feature {
     DowngradeProtection,
     /// A rewrap records which unreadable values its counts for each seal key include.
     SealKeyTracking,
+    /// Every node maintains the versions of the folders that logins list, so a follower can make a listing a condition.
+    FolderVersions,
 }
 
 impl Feature {
@@ -29,7 +31,7 @@ impl Feature {
     #[must_use]
     pub const fn level(self) -> u32 {
         match self {
-            Self::DowngradeProtection | Self::SealKeyTracking => 2,
+            Self::DowngradeProtection | Self::SealKeyTracking | Self::FolderVersions => 2,
         }
     }
 
@@ -38,6 +40,7 @@ impl Feature {
         match self {
             Self::DowngradeProtection => "downgrade protection",
             Self::SealKeyTracking => "seal key tracking",
+            Self::FolderVersions => "folder versions",
         }
     }
 

@@ -44,7 +44,7 @@ pub mod testing;
 pub mod tools;
 
 pub use self::{
-    answer::{Alias, Answer, AtTop, Data, Envelope, Grant, Keys, Plain, Raw, Reply, Text},
+    answer::{Alias, Answer, AtTop, Data, Envelope, Grant, Keys, Plain, Raw, Renewed, Reply, Text},
     failure::Failure,
     feature::Feature,
     fields::{Any, Ask, Change, Fields, Seconds, Secret},

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 
 use async_trait::async_trait;
 
-use super::{Failure, Fields, Renewal, Transaction, managed::ManagedKeys};
+use super::{Failure, Fields, Renewal, Text, Transaction, managed::ManagedKeys};
 
 /// What a request wants, whatever method it came with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -182,6 +182,12 @@ pub trait Mounts: Send + Sync {
 pub trait Identities: Send + Sync {
     /// `template` for an entity. `None`: it is not known, or something that the template names is not.
     async fn fill(&self, entity_id: &str, template: &str) -> Result<Option<String>, Failure>;
+
+    /// The value at `path` in the identity store of the nearest parent namespace that has one: an MFA method that is enforced here.
+    async fn inherited(&self, path: &str) -> Result<Option<Text>, Failure> {
+        let _ = path;
+        Ok(None)
+    }
 }
 
 /// A request for one mount: its path decoded, its caller known, its body in memory.

@@ -18,6 +18,9 @@ use super::{
     Answer, Change, Cx, Data, Failure, Keys, Lease, Secret, Text, answer, password, record,
 };
 
+/// See [`Kept::VERSIONED`].
+const FOLDER_VERSIONS: &str = "folder-version";
+
 /// A value and which write it is from.
 #[derive(Debug)]
 pub struct Stored {
@@ -57,6 +60,21 @@ pub trait Rows: Send + Sync {
 
     /// Names directly under `folder` (`""`: the top), sorted; a folder's ends with a slash.
     async fn list(&self, folder: &str) -> Result<Vec<String>, Failure>;
+
+    /// As [`Rows::list`], for a request that has read the folder's version and is conditional on it.
+    async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, Failure> {
+        self.list(folder).await
+    }
+
+    /// As [`Rows::get`], for a value that the request is not conditional on.
+    async fn glance(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, Failure> {
+        self.get(path, wrapped).await
+    }
+
+    /// The log index of the last write at `path`, which need not be decrypted for that.
+    async fn written_at(&self, path: &str, wrapped: bool) -> Result<Option<u64>, Failure> {
+        Ok(self.get(path, wrapped).await?.map(|it| it.written_at))
+    }
 
     /// How operators want passwords of this name to be: see [`password`].
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
@@ -110,6 +128,9 @@ pub trait Kept: Serialize + DeserializeOwned + Send + Sync + 'static {
     const FOLDER: &'static str;
     /// Whether the HSM wraps it, in a mount for which that was asked.
     const WRAPPED: bool = false;
+    /// Whether the folder has a version that every change rewrites, so that a listing is a condition of the request. For small folders
+    /// whose content decides who gets in. A write that lists any other folder is executed on the leader.
+    const VERSIONED: bool = false;
 }
 
 /// What a [`Transaction`] can store: whatever is [`Kept`], and the rare type that is written so often that it has an encoding of its own.
@@ -118,6 +139,8 @@ pub trait Storable: Sized + Send + Sync + 'static {
     const FOLDER: &'static str;
     /// As [`Kept::WRAPPED`].
     const WRAPPED: bool;
+    /// As [`Kept::VERSIONED`].
+    const VERSIONED: bool = false;
 
     /// What is stored of it.
     fn encode(&self) -> Result<Text, Failure>;
@@ -132,6 +155,7 @@ pub trait Storable: Sized + Send + Sync + 'static {
 impl<T: Kept> Storable for T {
     const FOLDER: &'static str = T::FOLDER;
     const WRAPPED: bool = T::WRAPPED;
+    const VERSIONED: bool = T::VERSIONED;
 
     fn encode(&self) -> Result<Text, Failure> {
         answer::text(self)
@@ -151,6 +175,11 @@ fn place<T: Storable>(name: &str) -> String {
         return T::FOLDER.to_owned();
     }
     [T::FOLDER, "/", name].concat()
+}
+
+/// The row whose log index is the version of the folder of `T`.
+fn version_path<T: Storable>() -> String {
+    [FOLDER_VERSIONS, "/", T::FOLDER].concat()
 }
 
 fn malformed(kind: &str) -> Failure {
@@ -237,8 +266,18 @@ impl<'a> Transaction<'a> {
 
     /// The bytes at `path` as they are stored now, without the request resting on them: for going through many.
     pub async fn glance(&self, path: &str, wrapped: bool) -> Result<Option<Text>, Failure> {
-        let stored = self.rows.get(path, wrapped).await?;
+        let stored = self.rows.glance(path, wrapped).await?;
         Ok(stored.map(|stored| stored.value))
+    }
+
+    /// Whether there is a value at `path`.
+    pub async fn has(&self, path: &str, wrapped: bool) -> Result<bool, Failure> {
+        if let Some(own) = self.own(path) {
+            return Ok(own.is_some());
+        }
+        let written_at = self.rows.written_at(path, wrapped).await?;
+        self.gathered().reads.push((path.to_owned(), written_at));
+        Ok(written_at.is_some())
     }
 
     /// Writes at `path`; `None` removes.
@@ -296,17 +335,31 @@ impl<'a> Transaction<'a> {
     /// Stores a `T`.
     pub fn put<T: Storable>(&self, name: &str, value: &T) -> Result<(), Failure> {
         self.write(place::<T>(name), Some(value.encode()?), T::WRAPPED);
+        self.change_version::<T>();
         Ok(())
     }
 
     /// Removes a `T`, if there is one.
     pub fn remove<T: Storable>(&self, name: &str) {
         self.write(place::<T>(name), None, T::WRAPPED);
+        self.change_version::<T>();
+    }
+
+    fn change_version<T: Storable>(&self) {
+        if T::VERSIONED {
+            self.write(version_path::<T>(), Some(nothing()), false);
+        }
     }
 
     /// Names of `T`s in a folder below their own, or (`""`) in that.
     pub async fn names<T: Storable>(&self, folder: &str) -> Result<Vec<String>, Failure> {
-        self.list(&place::<T>(folder.trim_matches('/'))).await
+        let folder = place::<T>(folder.trim_matches('/'));
+        if !T::VERSIONED {
+            return self.list(&folder).await;
+        }
+        // First the version: a change between the two then fails the command.
+        self.has(&version_path::<T>(), false).await?;
+        self.rows.list_versioned(&folder).await
     }
 }
 
@@ -345,7 +398,7 @@ pub async fn names<T: Kept>(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<Keys>,
 
 /// For [`Endpoint::creates_unless`](super::Endpoint::creates_unless).
 pub async fn exists<T: Kept>(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<bool, Failure> {
-    Ok(cx.store.get::<T>(&name).await?.is_some())
+    cx.store.has(&place::<T>(&name), T::WRAPPED).await
 }
 
 /// Shows one.

@@ -7,8 +7,8 @@ use schemars::JsonSchema;
 use serde_json::Value;
 
 use super::{
-    Answer, Ask, Cx, Failure, Feature, Lease, Operation, Reply, Request, Rights, TokenSettings,
-    Transaction,
+    Answer, Ask, Cx, Failure, Feature, Lease, Operation, Renewed, Reply, Request, Rights,
+    TokenSettings, Transaction,
     fields::{Fields, Sent},
     reference::shape,
 };
@@ -62,6 +62,12 @@ pub struct Row {
     pub may_be_repeated: bool,
     /// Whether it may change what tokens may do: policies, and who belongs to whom.
     pub changes_rights: bool,
+    /// See [`Endpoint::with_effects`].
+    pub has_effects: bool,
+    /// See [`Endpoint::changes_mounts`].
+    pub changes_mounts: bool,
+    /// See [`Endpoint::creates_unless`].
+    pub checks_existence: bool,
     /// Whether its body is bytes of some other kind than JSON or a form.
     pub takes_bytes: bool,
     /// Whether HEAD is answered, as GET is.
@@ -155,6 +161,9 @@ macro_rules! operations {
                 looks_up: false,
                 may_be_repeated: true,
                 changes_rights: false,
+                has_effects: false,
+                changes_mounts: false,
+                checks_existence: false,
                 takes_bytes: false,
                 answers_head: false,
                 aliases: &[],
@@ -205,10 +214,35 @@ impl<E: Sync + 'static> Endpoint<E> {
         self.who(Who::Sudo)
     }
 
-    /// Instead of anywhere.
+    /// Instead of anywhere. A write on the leader counts as one [with effects](Endpoint::with_effects), unless it is declared
+    /// [atomic](Endpoint::atomic).
     #[must_use]
     pub fn runs(mut self, runs: Where) -> Self {
         self.row.runs = runs;
+        self.row.has_effects |= runs == Where::Leader && !self.row.only_reads;
+        self
+    }
+
+    /// Has effects outside the request's transaction: it commits by itself, changes the node, or calls another system. A token's use is
+    /// committed before it runs.
+    #[must_use]
+    pub fn with_effects(mut self) -> Self {
+        self.row.has_effects = true;
+        self
+    }
+
+    /// Has no effect but the request's transaction, although it runs on the leader.
+    #[must_use]
+    pub fn atomic(mut self) -> Self {
+        self.row.has_effects = false;
+        self
+    }
+
+    /// If it is a write: its transaction changes the mount table or the settings that are stored with it, so it queues on the leader
+    /// with all other such changes.
+    #[must_use]
+    pub fn changes_mounts(mut self) -> Self {
+        self.row.changes_mounts = !self.row.only_reads;
         self
     }
 
@@ -294,6 +328,7 @@ impl<E: Sync + 'static> Endpoint<E> {
     #[must_use]
     pub fn creates_unless<A: Ask>(mut self, exists: impl for<'a> Handler<'a, E, A, bool>) -> Self {
         self.exists = Some(call(exists, |exists, _| Ok(exists)));
+        self.row.checks_existence = true;
         self
     }
 }
@@ -310,7 +345,7 @@ pub struct Endpoints<E = ()> {
     endings: Vec<Ending>,
     /// For the path `""`.
     root: Option<Path>,
-    renew: Option<Call<E, TokenSettings>>,
+    renew: Option<Call<E, Renewed>>,
     role: Option<Call<E, String>>,
     revoke: Option<Call<E, ()>>,
     renew_lease: Option<Call<E, Lease>>,
@@ -427,6 +462,24 @@ impl<E: Sync + 'static> Endpoints<E> {
         mut self,
         renew: impl for<'a> Handler<'a, E, A, TokenSettings>,
     ) -> Self {
+        let renew = call_with_stored("token", renew);
+        self.renew = Some(Box::new(move |cx, stored| {
+            Box::pin(renew(cx, stored).map(|settings| {
+                Ok(Renewed {
+                    settings,
+                    group_aliases: None,
+                })
+            }))
+        }));
+        self
+    }
+
+    /// As [`Endpoints::renews_by`], for an auth method that also looks up the user's groups again.
+    #[must_use]
+    pub fn renews_with_groups_by<A: Ask>(
+        mut self,
+        renew: impl for<'a> Handler<'a, E, A, Renewed>,
+    ) -> Self {
         self.renew = Some(call_with_stored("token", renew));
         self
     }
@@ -437,6 +490,16 @@ impl<E: Sync + 'static> Endpoints<E> {
         cx: Cx<'_, E>,
         internal: &Fields,
     ) -> Result<Option<TokenSettings>, Failure> {
+        let renewed = self.renewed_with_groups(cx, internal).await?;
+        renewed.map(|renewed| renewed.settings).transpose()
+    }
+
+    /// See [`Endpoints::renews_with_groups_by`].
+    pub async fn renewed_with_groups(
+        &self,
+        cx: Cx<'_, E>,
+        internal: &Fields,
+    ) -> Result<Option<Renewed>, Failure> {
         let Some(renew) = &self.renew else {
             return Ok(None);
         };
@@ -599,6 +662,23 @@ impl<E: Sync + 'static> Endpoints<E> {
             .unwrap_or_else(|failure| Box::pin(ready(Err(failure))))
     }
 
+    /// Runs the existence check of the request's endpoint, if it has one.
+    pub fn exists<'a>(
+        &'a self,
+        engine: &'a E,
+        store: &'a Transaction<'a>,
+        request: &'a Request<'a>,
+    ) -> Option<Pending<'a, bool>> {
+        let (endpoint, mut sent) = self.find(request.operation, request.path).ok()?;
+        endpoint.row.add_fields(request.fields, &mut sent);
+        let cx = Cx {
+            engine,
+            store,
+            request,
+        };
+        Some(endpoint.exists.as_ref()?(cx, &sent))
+    }
+
     fn start<'a>(&'a self, cx: Cx<'a, E>) -> Result<Pending<'a, Answer>, Failure> {
         let request = cx.request;
         if request.wants_help && request.path.is_empty() {
@@ -636,15 +716,7 @@ impl<E: Sync + 'static> Endpoints<E> {
         if let Some(feature) = endpoint.since {
             feature.require(cx.store.feature_level())?;
         }
-        for (name, value) in request.fields.iter() {
-            let alias = endpoint.row.aliases.iter().find(|(old, _)| old == name);
-            match alias {
-                // Under its own name it counts.
-                Some((_, today)) if request.fields.contains_key(*today) => {}
-                Some((_, today)) => sent.push(Sent::json(today, value)),
-                None => sent.push(Sent::json(name, value)),
-            }
-        }
+        endpoint.row.add_fields(request.fields, &mut sent);
         match &endpoint.exists {
             // Only who has one of `create` and `update` pays for the question which it takes.
             Some(exists) if request.operation == Operation::Write && capable != creates => {
@@ -657,6 +729,20 @@ impl<E: Sync + 'static> Endpoints<E> {
             }
             _ if !capable => Err(Failure::Denied),
             _ => Ok((endpoint.call)(cx, &sent)),
+        }
+    }
+}
+
+impl Row {
+    /// Adds the fields of a request to `sent`, under their current names.
+    fn add_fields<'a>(&self, fields: &'a Fields, sent: &mut Vec<Sent<'a>>) {
+        for (name, value) in fields.iter() {
+            match self.aliases.iter().find(|(old, _)| old == name) {
+                // Under its own name it counts.
+                Some((_, today)) if fields.contains_key(*today) => {}
+                Some((_, today)) => sent.push(Sent::json(today, value)),
+                None => sent.push(Sent::json(name, value)),
+            }
         }
     }
 }

@@ -1,38 +1,54 @@
-//! Authentication: who holds the token of a request.
+//! Stage 2, authenticate: who holds the request's token.
 
-use std::net::IpAddr;
+use strongroom_kit::Who;
 
-use super::ApiRequest;
-use crate::{
-    message::error::ApiError,
-    state::{core::Core, rights::Caller, token::Remembered},
-};
+use super::{Mode, route::Routed, token_use};
+use crate::{message::error::ApiError, state::rights::Caller};
 
-/// The caller behind the request's token.
-pub(super) async fn authenticate(
-    core: &Core,
-    api: &ApiRequest,
-    now_ms: u64,
-) -> Result<Caller, ApiError> {
-    let token = api.token.as_ref().ok_or(ApiError::Denied)?;
-    let known = api.caller.as_ref();
-    caller(core, token, known, api.client.ip(), now_ms).await
+/// A request whose token has been checked against this node's state.
+pub(super) struct Authenticated<'a> {
+    pub(super) routed: &'a Routed<'a>,
+    /// `Ok(None)`: the endpoint needs no token. `Err`: it needs one, and there is no valid one.
+    caller: Result<Option<Caller>, ApiError>,
 }
 
-/// The caller behind a token that is used from `address`; `known`: as it was known when the request came in.
-pub(super) async fn caller(
-    core: &Core,
-    token: &str,
-    known: Option<&Remembered>,
-    address: IpAddr,
-    now_ms: u64,
-) -> Result<Caller, ApiError> {
-    let known = core
-        .tokens()
-        .look_again(core.storage(), token, known)
-        .await?;
-    let known = known
-        .filter(|known| known.entry.is_for(address))
-        .ok_or(ApiError::Denied)?;
-    core.caller(known, now_ms).await?.ok_or(ApiError::Denied)
+impl Authenticated<'_> {
+    /// The caller, or why the request must be refused.
+    pub(super) fn caller(&self) -> Result<Option<&Caller>, &ApiError> {
+        self.caller.as_ref().map(Option::as_ref)
+    }
+}
+
+/// # Errors
+/// Only if storage cannot tell. An invalid token goes on to be audited.
+pub(super) async fn authenticate<'a>(
+    routed: &'a Routed<'a>,
+) -> Result<Authenticated<'a>, ApiError> {
+    let caller = match (routed.mode, routed.who()) {
+        (Mode::Reject(error), _) => Err(error.clone()),
+        (_, Who::Anybody) => Ok(None),
+        (_, Who::Visitor) if routed.api.token.is_none() => Ok(None),
+        (_, Who::Either) => Ok(holder(routed).await?),
+        (_, Who::Visitor | Who::Holder | Who::Capable | Who::Sudo) => {
+            holder(routed).await?.map(Some).ok_or(ApiError::Denied)
+        }
+    };
+    Ok(Authenticated { routed, caller })
+}
+
+async fn holder(routed: &Routed<'_>) -> Result<Option<Caller>, ApiError> {
+    let Routed { core, api, .. } = routed;
+    let Some(token) = &api.token else {
+        return Ok(None);
+    };
+    let tokens = core.tokens();
+    let known = tokens.look_again(core.storage(), token, api.caller.as_ref());
+    let Some(mut known) = known.await?.filter(|it| it.entry.is_for(api.client.ip())) else {
+        return Ok(None);
+    };
+    // The request that took the last use may still finish, also under another leader.
+    if known.entry.is_used_up() && Box::pin(token_use::was_taken(routed)).await? {
+        known = known.before_use();
+    }
+    core.caller(known, routed.now_ms).await
 }

@@ -1,50 +1,178 @@
-//! Authorization of the endpoints that stream.
+//! Stage 3, authorize: the namespace boundary, the policies, `sudo`, and `create` or `update`.
 
-use std::{
-    net::IpAddr,
-    sync::Arc,
-    time::{Duration, Instant},
+use strongroom_kit::{Operation, Request, Rights, Transaction, Who};
+
+use super::{
+    Mode, Replay,
+    authenticate::Authenticated,
+    boundary, context,
+    route::{Routed, Target},
+    token_use,
 };
-
-use strongroom_kit::{Operation, Rights};
-
-use super::{authenticate::caller, commit::count};
 use crate::{
     message::error::ApiError,
-    ports::RequestId,
-    state::{core::Core, namespaces, token::Remembered},
-    storage::Batch,
+    state::{mounts::MountRows, rights::Caller},
+    sys::Table,
 };
 
-/// For counting a use of a token besides what it is used for.
-const USE: Duration = Duration::from_secs(10);
+/// What was decided about a request.
+pub(super) enum Decision<'a> {
+    Allowed(Authorized<'a>),
+    Refused(Refused<'a>),
+}
 
-/// For endpoints with a pipeline of their own: whether the holder of `token` may do `operation` at `path` of the root namespace.
-pub(crate) async fn authorise(
-    core: &Core,
-    token: Option<&str>,
-    known: Option<&Remembered>,
-    (operation, path): (Operation, &str),
-    address: IpAddr,
-    now_ms: u64,
-) -> Result<(), ApiError> {
-    let caller = caller(core, token.ok_or(ApiError::Denied)?, known, address, now_ms).await?;
-    if caller.known.entry.num_uses > 0 {
-        let (mut batch, anywhere) = (Batch::default(), core.storage().guarded(Arc::default()));
-        count(&anywhere, &caller, None, &mut batch).await?;
-        let deadline = Instant::now() + USE;
-        anywhere
-            .commit(batch, &RequestId::random(), deadline)
-            .await?;
+/// A request that may be executed.
+pub(super) struct Authorized<'a> {
+    pub(super) routed: &'a Routed<'a>,
+    pub(super) caller: Option<&'a Caller>,
+    pub(super) work: Work<'a>,
+    /// The request writes something that does not exist yet. Only known where rights or audit depend on it.
+    pub(super) creates: bool,
+    rights: Option<Rights>,
+}
+
+impl Authorized<'_> {
+    /// The caller's capabilities on the path; `None` without a token.
+    pub(super) fn rights(&self) -> Option<Rights> {
+        self.rights
     }
-    if caller.has(
-        &namespaces::ROOT,
-        path,
-        operation,
-        Rights::for_operation(operation),
-    ) {
-        Ok(())
-    } else {
-        Err(ApiError::not_allowed())
+}
+
+/// Where the response comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Work<'a> {
+    Handle(Target<'a>),
+    Replay(&'a Replay),
+}
+
+/// A request that must not be executed.
+pub(super) struct Refused<'a> {
+    pub(super) routed: &'a Routed<'a>,
+    /// `None`: there is no valid token.
+    pub(super) caller: Option<&'a Caller>,
+    pub(super) creates: bool,
+    pub(super) error: ApiError,
+}
+
+/// # Errors
+/// `NotLeader` if a follower has to leave the decision to the leader.
+pub(super) async fn authorize<'a>(
+    authenticated: &'a Authenticated<'a>,
+) -> Result<Decision<'a>, ApiError> {
+    let (routed, api) = (authenticated.routed, authenticated.routed.api);
+    let caller = authenticated.caller().unwrap_or_default();
+    let allowed = caller.and_then(|caller| {
+        let (standing, namespace) = (&caller.standing, routed.namespace);
+        let path = standing.path(namespace, &api.path, api.operation)?;
+        standing
+            .acl
+            .allows(&path, api.operation, &api.fields, api.wrap_ttl)
+    });
+    let rights = allowed.unwrap_or_default();
+    let exists = match (routed.target, caller) {
+        (Some(target), Some(caller)) if needs_existence_check(routed, target, rights) => {
+            Box::pin(exists(routed, target, caller)).await
+        }
+        _ => None,
+    };
+    let refusal = match authenticated.caller() {
+        Err(error) => Some(error.clone()),
+        Ok(_) => boundary::refusal(routed.mounts, routed.namespace, api, caller)
+            .or_else(|| (!is_permitted(routed, allowed, exists)).then(ApiError::not_allowed)),
+    };
+    let work = match (routed.mode, refusal) {
+        // The request was authorized when it arrived, and may itself have revoked its token.
+        (Mode::Replay(replay), _) if api.has_sent(replay.index) => Ok(Work::Replay(replay)),
+        (_, Some(refusal)) => Err(refusal),
+        (Mode::Replay(replay), None) => match Box::pin(replay.refusal(routed)).await? {
+            Some(refusal) => Err(refusal),
+            None => Ok(Work::Replay(replay)),
+        },
+        (Mode::Execute | Mode::Prepare | Mode::Reject(_), None) => target(routed).map(Work::Handle),
+    };
+    // A follower cannot tell its own command from an earlier one with the same ID, after which a limited token may be gone.
+    let is_leaders = || work.is_err() || (api.has_own_id && token_use::counts(routed, caller));
+    if matches!(routed.mode, Mode::Prepare) && is_leaders() {
+        return Err(ApiError::NotLeader);
+    }
+    let creates = exists == Some(false);
+    Ok(match work {
+        Ok(work) => Decision::Allowed(Authorized {
+            routed,
+            caller,
+            work,
+            creates,
+            rights: caller.map(|_| rights),
+        }),
+        Err(error) => Decision::Refused(Refused {
+            routed,
+            caller,
+            creates,
+            error,
+        }),
+    })
+}
+
+fn target<'a>(routed: &Routed<'a>) -> Result<Target<'a>, ApiError> {
+    let target = routed.target.ok_or_else(|| routed.no_target())?;
+    if routed.api.operation.has_body() && routed.api.path.ends_with('/') {
+        return Err(ApiError::bad("cannot write to a path ending in '/'"));
+    }
+    Ok(target)
+}
+
+/// `allowed`: the capabilities on the path, if a policy allows the operation with these parameters. `exists`: what an existence check found.
+fn is_permitted(routed: &Routed<'_>, allowed: Option<Rights>, exists: Option<bool>) -> bool {
+    let sudo = match routed.who() {
+        _ if routed.api.wants_help => return true,
+        // These handlers look at the rights themselves.
+        Who::Anybody | Who::Visitor | Who::Either | Who::Holder => return true,
+        Who::Capable => Rights::default(),
+        Who::Sudo => Rights::SUDO,
+    };
+    let row = routed.target.and_then(|target| target.row);
+    let needed = match exists {
+        Some(false) => Rights::CREATE,
+        // A replay, or a check that failed and that the table repeats: either capability will do here.
+        None if row.is_none_or(|row| row.checks_existence) => Rights::default(),
+        Some(true) | None => Rights::for_operation(routed.api.operation),
+    };
+    allowed.is_some_and(|rights| rights.has(sudo.and(needed)))
+}
+
+fn needs_existence_check(routed: &Routed<'_>, target: Target<'_>, rights: Rights) -> bool {
+    routed.api.operation == Operation::Write
+        && target.row.is_some_and(|row| row.checks_existence)
+        && !routed.api.wants_help
+        && !matches!(routed.mode, Mode::Replay(_))
+        && (rights.has(Rights::CREATE) != rights.has(Rights::UPDATE) || routed.core.audit().is_on())
+}
+
+/// Runs the endpoint's existence check; `None` if that fails. Where rights depend on it, the table repeats it in the request's
+/// transaction, which makes it a condition of the command.
+async fn exists(routed: &Routed<'_>, target: Target<'_>, caller: &Caller) -> Option<bool> {
+    let Routed {
+        node,
+        core,
+        api,
+        namespace,
+        ..
+    } = *routed;
+    let rows = MountRows::new(core.storage(), target.mount);
+    let store = Transaction::new(&rows);
+    let own_mounts = routed.mounts.of(namespace);
+    let owner = context::owner(core.storage(), target.mount, Some(caller));
+    let request = Request {
+        path: target.inside,
+        caller: Some(context::caller_facts(caller, &owner, namespace)),
+        mount: target.mount.facts(),
+        ..context::request(node, api, &own_mounts)
+    };
+    match target.table {
+        Table::Engine(table) => table.exists(&(), &store, &request)?.await.ok(),
+        Table::System(table) => {
+            let sys = context::system(node, Some(core.clone()), api, namespace, Some(caller));
+            table.exists(&sys, &store, &request)?.await.ok()
+        }
     }
 }

@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 use strongroom_kit::{Cx, Request, Transaction, Where, Who};
 
-use super::{ApiRequest, Facts, boundary, context::request, trail::Trail};
+use super::{
+    ApiRequest, Facts, boundary,
+    context::request,
+    trail::{Subject, Trail},
+};
 use crate::{
     message::error::ApiError,
     state::{
@@ -22,6 +26,8 @@ pub(crate) async fn limit(
     facts: Facts,
 ) -> Result<(), ApiError> {
     let mounts = match facts.runs {
+        // It may be refused before anything else reads the table.
+        _ if api.caller.is_none() => core.mounts().current(core.storage()).await?,
         // On its way to another node: nobody else here looks whether something has changed.
         Where::Leader => core.mounts().current(core.storage()).await?,
         // That is done when it is carried out.
@@ -63,16 +69,21 @@ pub(crate) async fn limit(
         return Ok(());
     };
     if quotas.config.enable_rate_limit_audit_logging {
-        let mount = found.map(|(mount, _)| &**mount);
-        if let Some(trail) = Trail::of(
-            core.audit(),
+        let subject = Subject {
             api,
-            mounts.namespace_of(&api.path),
-            mount,
-            None,
-            node.now_ms(),
-        ) {
-            Box::pin(trail.begins(Some(&refusal))).await?;
+            namespace: mounts.namespace_of(&api.path),
+            mount: found.map(|(mount, _)| &**mount),
+            caller: None,
+            creates: false,
+            now_ms: node.now_ms(),
+        };
+        let trail = if api.caller.is_some() {
+            Trail::of(core.audit(), subject)
+        } else {
+            Trail::unauthenticated(core, subject)
+        };
+        if let Some(trail) = trail {
+            Box::pin(trail.request(Some(&refusal))).await?;
         }
     }
     Err(refusal)

@@ -3,7 +3,7 @@
 use strongroom_engines::identity::{self, Verdict, Waiting};
 use strongroom_kit::{Grant, Text, Transaction};
 
-use super::commit::Finish;
+use super::handle::Execution;
 use crate::{
     message::error::ApiError,
     state::{
@@ -26,7 +26,7 @@ pub(super) enum Entry {
     Refused(String),
 }
 
-impl Finish<'_> {
+impl Execution<'_> {
     /// Makes the token of a login, unless that needs a second factor. Returns whether rights have changed, too.
     pub(super) async fn log_in(
         &self,
@@ -35,17 +35,22 @@ impl Finish<'_> {
     ) -> Result<(Entry, bool), ApiError> {
         let (mut entity_id, mut changed, mut policies) = (String::new(), false, Vec::new());
         if let Some(alias) = &grant.alias {
-            let found = self.mounts.of(&self.mount.namespace).get("identity/");
+            let found = self
+                .routed
+                .mounts
+                .of(&self.target.mount.namespace)
+                .get("identity/");
             let identities = found.ok_or(ApiError::Internal("no identity store".to_owned()))?;
-            let rows = MountRows::new(self.storage, identities);
+            let rows = MountRows::new(self.storage, identities).writing();
             let store = Transaction::new(&rows);
-            let (accessor, groups) = (&self.mount.accessor, &grant.group_aliases);
-            let found = identity::of_login(&store, self.now_ms, accessor, alias, groups).await?;
+            let (accessor, groups) = (&self.target.mount.accessor, &grant.group_aliases);
+            let found =
+                identity::of_login(&store, self.routed.now_ms, accessor, alias, groups).await?;
             if let Some(standing) = identity::standing(&store, &found.entity_id).await? {
                 if standing.entity.disabled {
                     return Err(ApiError::not_allowed());
                 }
-                if let Some(stopped) = self.second_factor(&store, grant, &standing).await? {
+                if let Some(stopped) = self.second_factor(&store, grant, &standing, batch).await? {
                     batch.append(gather(&rows, store.finish()));
                     return Ok((stopped, found.changed_rights));
                 }
@@ -56,31 +61,34 @@ impl Finish<'_> {
             batch.append(gather(&rows, store.finish()));
         }
         // Whoever disables the method ends the tokens that it has given out, and would miss this one.
-        self.mounts.stays(batch);
+        self.routed.mounts.stays(batch);
         let login = Login {
             grant,
-            mount: self.mount,
-            path: &self.api.path,
+            mount: self.target.mount,
+            path: &self.routed.api.path,
             entity_id,
-            now_ms: self.now_ms,
+            now_ms: self.routed.now_ms,
         };
         let issued = Box::new(token::log_in(self.storage, login, batch)?);
         Ok((Entry::Let { issued, policies }, changed))
     }
 
     /// What stops a login that needs a second factor: that there is none yet, or a wrong one.
-    pub(super) async fn second_factor(
+    async fn second_factor(
         &self,
         store: &Transaction<'_>,
         grant: &Grant,
         who: &identity::Standing,
+        batch: &mut Batch,
     ) -> Result<Option<Entry>, ApiError> {
-        let (mount, now) = (self.mount, self.now_ms / 1000);
-        let demands = identity::demands(store, who, &mount.accessor, &mount.kind).await?;
+        let (mount, now) = (self.target.mount, self.routed.now_ms / 1000);
+        let demands =
+            second_factor::demands((self.storage, self.routed.mounts), mount, store, who, batch)
+                .await?;
         if demands.is_empty() {
             return Ok(None);
         }
-        let shown = &self.api.second_factor;
+        let shown = &self.routed.api.second_factor;
         if !shown.is_empty() {
             let verdict = identity::check(store, &demands, &who.entity.id, shown, now).await?;
             return Ok(match verdict {
@@ -91,7 +99,7 @@ impl Finish<'_> {
         let login = Waiting {
             grant: grant.clone(),
             accessor: mount.accessor.clone(),
-            path: self.api.path.clone(),
+            path: self.routed.api.path.clone(),
             entity_id: who.entity.id.clone(),
             until: 0,
         };

@@ -8,10 +8,13 @@ use strongroom_engines::identity::Shown;
 use strongroom_kit::{Fields, Operation};
 use zeroize::Zeroizing;
 
+use super::Replay;
 use crate::{
     message::{
         client::{Certificates, ClientAddr},
+        error::ApiError,
         label::Label,
+        upload::Upload,
     },
     ports::RequestId,
     state::token::Remembered,
@@ -31,6 +34,8 @@ pub(crate) struct ApiRequest {
     pub(crate) fields: Fields,
     /// The body as it came, for endpoints that take bytes; empty for others.
     pub(crate) body: Bytes,
+    /// The body of a snapshot restore, which is streamed.
+    pub(crate) upload: Option<Upload>,
     /// For the leader and for audit devices.
     pub(crate) headers: HeaderMap,
     /// `?help=1`.
@@ -54,8 +59,31 @@ pub(crate) struct ApiRequest {
     pub(crate) shares_suffice: bool,
     /// Its client has given it an id, to repeat it.
     pub(crate) has_own_id: bool,
+    /// The node that received it from the client has sent it before, and does not know the outcome.
+    pub(crate) is_retry: bool,
     /// Names it in the log, and in the answer.
     pub(crate) request_id: RequestId,
     pub(crate) deadline: Instant,
     pub(crate) label: Arc<Label>,
+}
+
+impl ApiRequest {
+    /// Whether the command at this log index, which has this request's ID, was sent for this very HTTP request. Otherwise the client has
+    /// used the ID before.
+    pub(super) fn has_sent(&self, index: u64) -> bool {
+        index > self.request_id.seen_at() && (self.is_retry || !self.has_own_id)
+    }
+}
+
+/// What the pipeline is to do with a request.
+#[derive(Clone, Copy)]
+pub(crate) enum Mode<'a> {
+    /// Execute it. Only the leader can commit what it changes.
+    Execute,
+    /// Execute it on a follower and send the command to the leader. Every error is left to the leader to decide again.
+    Prepare,
+    /// Return the response that was committed under its ID.
+    Replay(&'a Replay),
+    /// Audit it as refused with this error: it has no valid token, so its body was not read.
+    Reject(&'a ApiError),
 }

@@ -1,10 +1,18 @@
-//! Routing: which endpoint a path names.
+//! Stage 1, route: which namespace, mount and endpoint a request is for.
 
-use strongroom_kit::{Operation, Row, Where, Who};
+use std::sync::Arc;
 
+use strongroom_kit::{Feature, Operation, Row, Where, Who};
+
+use super::{ApiRequest, Mode, boundary};
 use crate::{
-    state::core::Core,
-    sys::{self, Table},
+    message::error::ApiError,
+    state::{
+        core::Core,
+        mounts::{AUTH, Mount, MountTable},
+        namespaces::Namespace,
+    },
+    sys::{self, Node, Table},
 };
 
 /// What is known of an endpoint before the request is carried out.
@@ -16,6 +24,11 @@ pub(crate) struct Facts {
     pub(crate) may_be_repeated: bool,
     pub(crate) takes_bytes: bool,
     pub(crate) answers_head: bool,
+    pub(crate) changes_mounts: bool,
+    /// It belongs to a secrets engine or an auth method that this node knows.
+    pub(crate) is_engine: bool,
+    /// Its handler may look at other credentials than the token: the client's certificate, address or MFA codes.
+    pub(crate) reads_credentials: bool,
 }
 
 impl Facts {
@@ -28,6 +41,9 @@ impl Facts {
                 may_be_repeated: row.may_be_repeated,
                 takes_bytes: row.takes_bytes,
                 answers_head: row.answers_head,
+                changes_mounts: row.changes_mounts,
+                is_engine: false,
+                reads_credentials: matches!(row.who, Who::Anybody | Who::Visitor | Who::Either),
             },
             // Whoever knows the mount says what is wrong.
             None => Self {
@@ -37,6 +53,9 @@ impl Facts {
                 may_be_repeated: true,
                 takes_bytes: false,
                 answers_head: false,
+                changes_mounts: false,
+                is_engine: false,
+                reads_credentials: false,
             },
         }
     }
@@ -56,9 +75,143 @@ pub(crate) fn facts(core: Option<&Core>, operation: Operation, path: &str) -> Fa
         return Facts::of(row, operation);
     }
     let known = core.map(|core| core.mounts().known());
-    let row = known.as_ref().and_then(|table| {
-        let (mount, inside) = table.route(path)?;
-        Table::of(mount)?.row(operation, inside).ok()
-    });
-    Facts::of(row, operation)
+    let Some((mount, inside)) = known.as_ref().and_then(|table| table.route(path)) else {
+        return Facts {
+            reads_credentials: path.contains(AUTH),
+            ..Facts::of(None, operation)
+        };
+    };
+    let table = Table::of(mount);
+    let row = table.and_then(|table| table.row(operation, inside).ok());
+    let facts = Facts::of(row, operation);
+    Facts {
+        is_engine: matches!(table, Some(Table::Engine(_))),
+        reads_credentials: facts.reads_credentials || mount.is_auth(),
+        ..facts
+    }
+}
+
+/// The mount table that a request is decided on.
+pub(super) struct Resolved {
+    mounts: Arc<MountTable>,
+    /// The request, if it belongs to the namespace of a token or lease.
+    moved: Option<Box<ApiRequest>>,
+}
+
+/// The table that serves a request.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) mount: &'a Mount,
+    pub(super) table: Table,
+    /// The path inside the mount.
+    pub(super) inside: &'a str,
+    /// `None`: the table has no such endpoint, and says so itself.
+    pub(super) row: Option<&'static Row>,
+}
+
+/// A request whose namespace and endpoint are known.
+pub(super) struct Routed<'a> {
+    pub(super) node: &'a Arc<dyn Node>,
+    pub(super) core: &'a Arc<Core>,
+    pub(super) api: &'a ApiRequest,
+    pub(super) mode: Mode<'a>,
+    pub(super) now_ms: u64,
+    pub(super) mounts: &'a MountTable,
+    pub(super) namespace: &'a Namespace,
+    pub(super) target: Option<Target<'a>>,
+    /// Also one that this version cannot serve.
+    mount: Option<&'a Mount>,
+}
+
+/// Reads the mount table, and finds the namespace that the request belongs to.
+pub(super) async fn resolve(core: &Core, api: &ApiRequest) -> Result<Resolved, ApiError> {
+    let mounts = core.mounts().current(core.storage()).await?;
+    core.audit().follow(mounts.audit.0, &mounts.audit.1);
+    let mut moved = None;
+    if !mounts.namespaces.is_empty()
+        && let Some((mount, inside)) = mounts.route(&api.path)
+        && boundary::may_move(&mounts, mount)
+    {
+        moved = Box::pin(boundary::moved(core, &mounts, api, (mount, inside))).await?;
+    }
+    Ok(Resolved { mounts, moved })
+}
+
+impl Resolved {
+    /// Finds the endpoint.
+    ///
+    /// # Errors
+    /// `NotLeader` if a follower cannot prepare its command.
+    pub(super) fn route<'a>(
+        &'a self,
+        node: &'a Arc<dyn Node>,
+        core: &'a Arc<Core>,
+        api: &'a ApiRequest,
+        mode: Mode<'a>,
+    ) -> Result<Routed<'a>, ApiError> {
+        let (mounts, api) = (&*self.mounts, self.moved.as_deref().unwrap_or(api));
+        let found = mounts.route(&api.path);
+        let namespace = found.map_or_else(
+            || mounts.namespace_of(&api.path),
+            |(mount, _)| &mount.namespace,
+        );
+        let found = found.filter(|(mount, _)| !mount.tainted);
+        let target = found.and_then(|(mount, inside)| {
+            let table = Table::of(mount)?;
+            Some(Target {
+                mount,
+                table,
+                inside,
+                row: table.row(api.operation, inside).ok(),
+            })
+        });
+        let level = core.storage().feature_level();
+        if matches!(mode, Mode::Prepare) && !target.is_some_and(|it| it.runs_on_follower(level)) {
+            return Err(ApiError::NotLeader);
+        }
+        Ok(Routed {
+            node,
+            core,
+            api,
+            mode,
+            now_ms: node.now_ms(),
+            mounts,
+            namespace,
+            target,
+            mount: found.map(|(mount, _)| &**mount),
+        })
+    }
+}
+
+impl Target<'_> {
+    /// Whether everything that its handler reads can be made a condition of the command.
+    fn runs_on_follower(self, feature_level: u32) -> bool {
+        let Some(row) = self.row.filter(|row| row.runs == Where::Anywhere) else {
+            return false;
+        };
+        match self.table {
+            // These handlers read storage outside their transaction. A read has waited for the leader's index before it comes here.
+            Table::System(_) => row.only_reads,
+            // Every login lists the MFA enforcements.
+            Table::Engine(_) if self.mount.is_auth() && row.who == Who::Anybody => {
+                feature_level >= Feature::FolderVersions.level()
+            }
+            Table::Engine(_) => true,
+        }
+    }
+}
+
+impl Routed<'_> {
+    /// Who may call the endpoint. A missing one needs the same rights as any other, so that nobody learns which exist.
+    pub(super) fn who(&self) -> Who {
+        let row = self.target.and_then(|target| target.row);
+        row.map_or(Who::Capable, |row| row.who)
+    }
+
+    /// Why there is no target.
+    pub(super) fn no_target(&self) -> ApiError {
+        // Not 404, which clients take for a secret that does not exist.
+        let unsupported = self.mount.and_then(|mount| mount.check_supported().err());
+        unsupported.unwrap_or_else(|| sys::no_handler(self.namespace.local(&self.api.path)))
+    }
 }

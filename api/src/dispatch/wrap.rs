@@ -2,7 +2,7 @@
 
 use strongroom_kit::{Answer, Envelope};
 
-use super::commit::Finish;
+use super::handle::Execution;
 use crate::{
     message::{
         error::ApiError,
@@ -13,11 +13,10 @@ use crate::{
     sys::{self, Made},
 };
 
-impl Finish<'_> {
+impl Execution<'_> {
     /// Wraps the answer, if that is wanted and there is something in it.
     pub(super) fn wrap_answer(
         &self,
-        id: &str,
         answer: &Answer,
         made: &mut Made,
         batch: &mut Batch,
@@ -27,6 +26,7 @@ impl Finish<'_> {
             return Ok(Some(wrapped));
         }
         let Some(ttl) = self
+            .routed
             .api
             .wrap_ttl
             .filter(|_| answer.data.is_some() || answer.auth.is_some())
@@ -36,17 +36,17 @@ impl Finish<'_> {
         if matches!(answer.envelope, Envelope::Raw(_)) {
             return Err(ApiError::bad("this answer cannot be wrapped"));
         }
-        let inside = response::Answer::of(answer, id)?;
+        let inside = response::Answer::of(answer, &self.routed.api.request_id.to_string())?;
         let accessor = made
             .issued
             .as_ref()
             .map_or("", |issued| &issued.entry.accessor);
-        self.wrap(&inside.body, &self.api.path, ttl, accessor, batch)
+        self.wrap(&inside.body, &self.routed.api.path, ttl, accessor, batch)
             .map(Some)
     }
 
     /// Puts an answer into the cubbyhole of a new token.
-    pub(super) fn wrap(
+    fn wrap(
         &self,
         answer: &[u8],
         path: &str,
@@ -56,26 +56,30 @@ impl Finish<'_> {
     ) -> Result<Wrapped, ApiError> {
         let issued = token::wrapping(
             self.storage,
-            &self.mount.namespace,
+            &self.target.mount.namespace,
             path,
             ttl,
-            self.now_ms,
+            self.routed.now_ms,
             batch,
         )?;
-        let found = self.mounts.of(&self.mount.namespace).get("cubbyhole/");
+        let found = self
+            .routed
+            .mounts
+            .of(&self.target.mount.namespace)
+            .get("cubbyhole/");
         let cubbyhole = found.ok_or(ApiError::Internal("no cubbyhole".to_owned()))?;
         let rows = MountRows::new(self.storage, cubbyhole);
         let owner = token::owner(self.storage.barrier(), &issued.entry.accessor);
         let at = rows.at(&format!("{owner}/{}", sys::access::wrapping::RESPONSE));
         let mut value = sys::access::wrapping::wrapped(answer)?;
         batch.put(at, std::mem::take(&mut *value), rows.layer(true));
-        let sent_to = self.api.moved_from.as_ref();
+        let sent_to = self.routed.api.moved_from.as_ref();
         Ok(Wrapped {
             token: issued.token.into(),
             accessor: issued.entry.accessor,
             ttl,
-            creation_time: token::time(self.now_ms).unwrap_or_default(),
-            creation_path: sent_to.unwrap_or(&self.mount.namespace).shown(path),
+            creation_time: token::time(self.routed.now_ms).unwrap_or_default(),
+            creation_path: sent_to.unwrap_or(&self.target.mount.namespace).shown(path),
             wrapped_accessor: accessor.to_owned(),
         })
     }

@@ -196,6 +196,11 @@ impl Server {
                 return Ok((core, None));
             }
             storage.linearize(until).await?;
+            let found = tokens.lookup(storage, token).await?;
+            if self.from_follower && found.as_ref().is_some_and(|it| it.entry.is_used_up()) {
+                // This may be a retry of the request that has its last use.
+                return Ok((core, None));
+            }
             if self.from_follower
                 && let Some(id) = request::passed_on_id(asks.headers, storage.committed())
                 && storage.outcome(&id).await?.is_some()
@@ -203,7 +208,7 @@ impl Server {
                 // The token has ended with the request, or since: it has been carried out, and this copy is for its answer.
                 return Ok((core, None));
             }
-            match self.living(tokens.lookup(storage, token).await?) {
+            match self.living(found) {
                 None => Err(ApiError::Denied),
                 found => Ok((core, found)),
             }

@@ -11,7 +11,7 @@ use crate::{
     message::{
         client::CLIENT,
         error::ApiError,
-        headers::{NOT_LEADER, NOTHING_DONE},
+        headers::{NOT_LEADER, NOTHING_DONE, OWN_ID},
         response::Answer,
     },
     ports::{ForwardError, RequestId, Role},
@@ -50,6 +50,11 @@ impl Server {
     ) -> Result<Answer, ApiError> {
         let mut headers = api.headers.clone();
         headers.insert(request::REQUEST_ID, header_value(&id(&api.request_id))?);
+        headers.remove(&OWN_ID);
+        if api.has_own_id {
+            let attempt = if api.is_retry { "retry" } else { "first" };
+            headers.insert(&OWN_ID, HeaderValue::from_static(attempt));
+        }
         headers.insert(&CLIENT, api.client.header()?);
         certificate::pass_on(&api.certificates, &mut headers)?;
         let mut request = Request::new(body.clone());

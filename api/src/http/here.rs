@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use super::read::vault_index;
 use crate::{
-    dispatch::{self, ApiRequest},
+    dispatch::{self, ApiRequest, Mode},
     message::{error::ApiError, response::Answer},
     state::core::Core,
     sys::Node,
@@ -37,8 +37,8 @@ pub(super) async fn attempt(node: &Arc<dyn Node>, core: &Arc<Core>, api: &ApiReq
     if api.path.ends_with('/') || api.wants_help {
         return Here::Leader;
     }
-    match Box::pin(dispatch::carry_out(node, core, api, true)).await {
-        Ok(Some(done)) if done.index > 0 => {
+    match Box::pin(dispatch::execute(node, core, api, Mode::Prepare)).await {
+        Ok(done) if done.index > 0 => {
             let mut answer = done.answer;
             // This node may not have applied the write yet; whoever waits for the index waits for it.
             let index = done.index.max(core.storage().applied());
@@ -48,7 +48,7 @@ pub(super) async fn attempt(node: &Arc<dyn Node>, core: &Arc<Core>, api: &ApiReq
             Here::Answered(answer)
         }
         // Without a command nothing has checked what was looked at.
-        Ok(Some(_) | None) => Here::Leader,
+        Ok(_) => Here::Leader,
         Err(ApiError::Overtaken) => Here::LeaderUnderAnotherId,
         Err(ApiError::OutcomeUnknown | ApiError::Internal(_)) => Here::Unknown,
         // What is wrong here may be right where the newest state is.

@@ -1,5 +1,4 @@
-//! The request pipeline: decode the head → who asks? → read the body → where is it carried out → authenticate → authorise → route →
-//! engine.
+//! HTTP around the [pipeline](crate::dispatch): decode the head → admit → read the body → choose the node → execute, forward or retry.
 //!
 //! Invariants
 //! - Reads are answered here after a linearizable barrier, unless the client asks for a stale one; what may write is carried out by the leader only.
@@ -16,6 +15,7 @@ mod client;
 mod cross_origin;
 mod form;
 mod forward;
+mod head;
 mod here;
 mod limits;
 mod metrics;
@@ -69,7 +69,7 @@ use crate::{
         label::Label,
         response::Answer,
     },
-    ports::BoxError,
+    ports::{BoxError, Stream},
     sys::{self, Node},
 };
 
@@ -146,7 +146,7 @@ impl Service {
         let server = &*self.0;
         let may_write = !matches!(request.method().as_str(), "GET" | "HEAD" | "LIST");
         let began = Instant::now();
-        let is_streamed = snapshot::is_streamed(request.uri().path())
+        let is_streamed = snapshot::may_be_streamed(request.uri().path())
             && request::namespace(request.headers()).is_ok_and(|path| path.is_empty());
         let (longest, deadlines) = if is_streamed {
             // Much later than the others: not to be kept among them.
@@ -165,6 +165,7 @@ impl Service {
             id: OnceLock::new(),
             verdict: OnceLock::new(),
             mount: OnceLock::new(),
+            has_used_token: false.into(),
         });
         let shows_wrapping_token = sys::access::wrapping::is_shown(&request);
         // Large: polled where it is made, not moved from one adapter into the next.
@@ -224,12 +225,18 @@ impl Service {
         let mut unread = Some(body);
         let outcome = match clean {
             Some(clean) => Ok(redirect(&clean, head.uri.query())),
-            None => {
-                let label = Arc::clone(&label);
-                self.0
-                    .work(head, &mut unread, connection, deadline, label)
-                    .await
-            }
+            None => match self
+                .0
+                .decode(head, connection, deadline, Arc::clone(&label))
+            {
+                Ok(head) if head.is_streamed() => {
+                    let body = unread.take().map_or_else(Stream::empty, Stream::new);
+                    return Box::pin(self.0.snapshot(head, body, must_be_heard_out, connection))
+                        .await;
+                }
+                Ok(head) => self.0.serve(head, &mut unread, connection).await,
+                Err(error) => Err(error),
+            },
         };
         if must_be_heard_out && let Some(body) = unread {
             let client = label.client.get().copied().unwrap_or(connection.ip());

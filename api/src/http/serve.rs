@@ -1,122 +1,58 @@
-//! One API request: decode the head, admit it, read the body, and choose the node that executes it.
+//! One API request: admit it, read its body, and choose the node that executes it.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{Method, StatusCode, request::Parts};
-use strongroom_kit::{Operation, Where};
-use uuid::Uuid;
+use http::{Method, StatusCode};
+use strongroom_kit::Where;
 
 use super::{
     Connection, RequestBody, Server,
-    admit::{Admitted, Asks},
-    certificate, client, limits, metrics,
+    admit::Admitted,
+    head::Head,
+    limits::TOO_MANY_UNAUTHENTICATED,
     read::{read, vault_index},
-    request, snapshot,
+    request,
     timeouts::hold,
 };
 use crate::{
-    dispatch::{self, ApiRequest},
+    dispatch::{self, ApiRequest, Facts, Mode},
     message::{
         error::ApiError,
-        headers::{CONSISTENCY, VAULT_INDEX},
-        label::Label,
+        headers::{CONSISTENCY, OWN_ID, VAULT_INDEX},
         response::Answer,
     },
-    ports::Stream,
-    state::core::Core,
-    sys,
+    state::{core::Core, namespaces},
+    sys::{self, diagnostics::metrics},
 };
 
 impl Server {
     /// Leaves `body` where it is unless it is needed.
-    pub(super) async fn work<B: RequestBody>(
+    pub(super) async fn serve<B: RequestBody>(
         &self,
-        mut head: Parts,
+        head: Head,
         body: &mut Option<B>,
         connection: &Connection,
-        deadline: Instant,
-        label: Arc<Label>,
     ) -> Result<Answer, ApiError> {
-        let forwarded_for = &self.settings.forwarded_for;
-        let client = client::of_request(
-            self.from_follower,
-            connection,
-            forwarded_for,
-            &mut head.headers,
-        )?;
-        let certificates = certificate::of_request(
-            self.from_follower,
-            connection,
-            forwarded_for,
-            &mut head.headers,
-        )?;
-        // Set once, here.
-        let _ = label.client.set(client.ip());
-        let mut path = request::path(&head.uri)?;
-        let query = request::query(&head.uri);
-        let operation = request::operation(&head.method, &head.headers, &query)?;
-        let mut namespace = request::namespace(&head.headers)?;
-        // A node answers for itself, sealed or not, whatever namespace its client works in.
-        if !namespace.is_empty() && dispatch::facts(None, operation, &path).runs == Where::Here {
-            namespace.clear();
-        }
-        if !namespace.is_empty() {
-            path.insert_str(0, &namespace);
-        }
-        let shares_suffice = sys::seal::shares::mark(
-            &path,
-            &mut head.headers,
-            (!self.from_follower).then_some(self.settings.shares_suffice),
-        );
-        let is_head = head.method == Method::HEAD;
-        if is_head && !dispatch::facts(self.node.core().as_deref(), operation, &path).answers_head {
+        let mut facts = head.facts(self.node.core().as_deref());
+        let is_head = head.label.method == Method::HEAD;
+        if is_head && !facts.answers_head {
             return Err(ApiError::MethodNotAllowed);
         }
-        if operation == Operation::List && !path.ends_with('/') {
-            // What is listed is a folder: so policies have it, too.
-            path.push('/');
+        if head.path == metrics::PATH && !self.from_follower && !head.wants_help {
+            return Box::pin(self.metrics(head)).await;
         }
-        let wants_help = request::wants_help(&query);
-        if path == metrics::PATH && !self.from_follower && !wants_help {
-            let (node, core) = (&*self.node, self.node.core());
-            let (core, access) = (core.as_deref(), self.settings.metrics);
-            let (headers, ip) = (&head.headers, client.ip());
-            let answer = metrics::answer(node, core, access, operation, headers, &query, ip);
-            let place = self.settings.limits.unauthenticated(client.ip(), false)?;
-            return Box::pin(place.hold(answer))
-                .await
-                .unwrap_or(Err(limits::TOO_MANY_UNAUTHENTICATED));
-        }
-        let token = request::token(&head.headers);
-        if snapshot::is_streamed(head.uri.path()) && namespace.is_empty() && !wants_help {
-            let asked = snapshot::Asked {
-                operation,
-                path,
-                token,
-                client,
-                connection,
-            };
-            let body = body.take().map_or_else(Stream::empty, Stream::new);
-            return Box::pin(self.snapshot(asked, head, body)).await;
-        }
-        let mut facts = dispatch::facts(self.node.core().as_deref(), operation, &path);
-        let asks = Asks {
-            operation,
-            path: &path,
-            facts,
-            token: token.as_ref(),
-            headers: &head.headers,
-            client,
-            connection,
-        };
+        let admitted = self.admit(head.asks(facts, connection), hold(head.deadline));
         let Admitted {
             core,
             caller,
             mut room,
             held,
-        } = self.admit(asks, hold(deadline)).await?;
-        let body = match body.take_if(|_| operation.has_body()) {
+        } = match admitted.await {
+            Ok(admitted) => admitted,
+            Err(error) => return Box::pin(self.reject(head, facts, error)).await,
+        };
+        let body = match body.take_if(|_| head.operation.has_body()) {
             Some(body) => room.body(self, body).await?,
             None => Bytes::new(),
         };
@@ -125,54 +61,36 @@ impl Server {
             // what it has given up must not be carried out later.
             tokio::task::yield_now().await;
             // The node may have learnt of the mount meanwhile.
-            facts = dispatch::facts(core.as_deref(), operation, &path);
+            facts = head.facts(core.as_deref());
         }
         let fields = if facts.takes_bytes {
             serde_json::Map::new()
-        } else if operation.has_body() {
+        } else if head.operation.has_body() {
             room.fields(&head.headers, &body)?
         } else {
-            request::query_fields(&query)
+            request::query_fields(&head.query)
         };
-        room.keep(core.as_deref(), &path)?;
-        let id = self.request_id(core.as_deref(), &head, &body, operation)?;
-        // Set once, here.
-        let _ = label.id.set(Uuid::from_bytes(id.bytes()));
-        let mut api = ApiRequest {
-            operation,
-            path,
-            header_len: namespace.len(),
-            moved_from: None,
-            fields: fields.into(),
-            body: if facts.takes_bytes {
-                body.clone()
-            } else {
-                Bytes::new()
-            },
-            wants_help,
-            wrap_ttl: request::wrap_ttl(&head.headers)?,
-            token,
-            authorization: request::authorization(&head.headers),
-            second_factor: request::second_factor(&head.headers),
-            caller,
-            client,
-            certificates,
-            no_forwarding: request::first(&head.headers, "x-vault-no-request-forwarding")
-                .is_some_and(|value| value == "true"),
-            shares_suffice,
-            has_own_id: request::given_id(&head.headers).is_ok_and(|id| id.is_some()),
-            request_id: id,
-            deadline,
-            label,
-            headers: head.headers,
-        };
+        room.keep(core.as_deref(), &head.path)?;
+        let (id, has_own_id) = self.request_id(core.as_deref(), &head, &body, facts)?;
+        let mut api = head.into_request(id, fields.into());
+        api.caller = caller;
+        api.has_own_id = has_own_id;
+        api.is_retry = has_own_id
+            && self.from_follower
+            && api.headers.get(&OWN_ID).is_some_and(|it| it == "retry");
+        // Wrapped help would give any token a wrapping token whose creation path is any path.
+        api.wrap_ttl = request::wrap_ttl(&api.headers)?.filter(|_| !api.wants_help);
+        if facts.takes_bytes {
+            api.body = body.clone();
+        }
         if facts.runs == Where::Here {
             return Box::pin(dispatch::for_itself(&self.node, &api)).await;
         }
-        let core = core.ok_or(ApiError::Sealed)?;
+        let core = &core.ok_or(ApiError::Sealed)?;
         if !self.from_follower {
-            dispatch::limit(&self.node, &core, &api, facts).await?;
+            dispatch::limit(&self.node, core, &api, facts).await?;
         }
+        let deadline = api.deadline;
         let mut wanted = request::wanted(&api.headers)?;
         if api.caller.is_none() {
             // Unauthenticated clients do not wait for what they say they have seen.
@@ -198,8 +116,8 @@ impl Server {
             answer
         } else if here {
             let mut perhaps_applied = matches!(leaders, Err(ApiError::OutcomeUnknown));
-            let fresh = read(&core, &wanted, hold(deadline)).await?;
-            match self.carry_out(&core, &api).await {
+            let fresh = read(core, &wanted, hold(deadline)).await?;
+            match self.execute(core, &api, Mode::Execute).await {
                 // What looks like a read writes something (uses of a token, a wrapped answer), and could not: on its way as a write it
                 // goes on.
                 Err(
@@ -215,7 +133,7 @@ impl Server {
                     }
                     // A write is never stale.
                     api.headers.remove(&CONSISTENCY);
-                    Box::pin(self.write(&core, api, body, facts, perhaps_applied)).await?
+                    Box::pin(self.write(core, api, body, facts, perhaps_applied)).await?
                 }
                 outcome => fresh.mark(outcome?),
             }
@@ -225,9 +143,9 @@ impl Server {
             ));
         } else {
             // Boxed, or every read would carry its size around.
-            Box::pin(self.write(&core, api, body, facts, false)).await?
+            Box::pin(self.write(core, api, body, facts, false)).await?
         };
-        if let Some(value) = vault_index(&core, core.storage().applied()) {
+        if let Some(value) = vault_index(core, core.storage().applied()) {
             answer.headers.entry(&VAULT_INDEX).or_insert(value);
         }
         if is_head && answer.status == StatusCode::NO_CONTENT {
@@ -237,14 +155,37 @@ impl Server {
         Ok(answer)
     }
 
-    /// Authenticates, authorises and answers, here and now.
-    pub(super) async fn carry_out(
+    /// Ends a request that was not admitted. One without a valid token counts against rate limit quotas and is audited.
+    pub(super) async fn reject(
+        &self,
+        head: Head,
+        facts: Facts,
+        error: ApiError,
+    ) -> Result<Answer, ApiError> {
+        let has_no_token = error == ApiError::Denied || error == namespaces::not_found();
+        let Some(core) = self.node.core().filter(|_| has_no_token) else {
+            return Err(error);
+        };
+        let limits = &self.settings.limits;
+        let place = limits.unauthenticated(head.client.ip(), false)?;
+        let api = self.without_body(head, Some(&core));
+        let rejected = place.hold(async {
+            if !self.from_follower {
+                dispatch::limit(&self.node, &core, &api, facts).await?;
+            }
+            self.execute(&core, &api, Mode::Reject(&error)).await
+        });
+        rejected.await.unwrap_or(Err(TOO_MANY_UNAUTHENTICATED))
+    }
+
+    /// Takes the request through the pipeline on this node.
+    pub(super) async fn execute(
         &self,
         core: &Arc<Core>,
         api: &ApiRequest,
+        mode: Mode<'_>,
     ) -> Result<Answer, ApiError> {
-        let done = Box::pin(dispatch::carry_out(&self.node, core, api, false)).await?;
-        // Only who does not lead leaves it to somebody else.
-        done.map(|done| done.answer).ok_or(ApiError::NotLeader)
+        let done = Box::pin(dispatch::execute(&self.node, core, api, mode)).await?;
+        Ok(done.answer)
     }
 }

@@ -1,7 +1,7 @@
 //! Gets a write executed by the leader, through changes of leader and lost responses.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -16,7 +16,7 @@ use super::{
     timeouts::{PAUSE, before, hold},
 };
 use crate::{
-    dispatch::{ApiRequest, Facts},
+    dispatch::{ApiRequest, Facts, Mode, Replay},
     message::{
         error::{ApiError, OverHttp as _},
         response::Answer,
@@ -26,9 +26,9 @@ use crate::{
 };
 
 /// Times a request is decided anew because others keep changing what it depends on.
-pub(super) const ATTEMPTS: usize = 16;
+const ATTEMPTS: usize = 16;
 /// Longest wait for others to which the same happens.
-pub(super) const TURN: Duration = Duration::from_millis(250);
+const TURN: Duration = Duration::from_millis(250);
 
 impl Server {
     /// Has a write carried out by whoever leads, waiting for a leader if there is none.
@@ -68,9 +68,10 @@ impl Server {
                 RequestId::passed_on
             };
             let role = self.node.role();
+            api.is_retry |= perhaps_applied;
             first &= matches!(role, Role::Leader);
             let outcome = match role {
-                Role::Leader => self.lead(core, &mut api, perhaps_applied).await,
+                Role::Leader => self.lead(core, &mut api, facts, perhaps_applied).await,
                 Role::Follower { .. } | Role::NoLeader if self.from_follower => {
                     Err(ApiError::NotLeader)
                 }
@@ -129,26 +130,31 @@ impl Server {
     /// A change that the cluster has agreed to proves that it leads, so a write that succeeds costs nothing more. Any other answer
     /// (nothing to do, no such mount, permission denied) was decided on this node's own state, which is old if another node has been
     /// elected without its knowledge: it is given only if no other has.
-    pub(super) async fn lead(
+    async fn lead(
         &self,
         core: &Arc<Core>,
         api: &mut ApiRequest,
+        facts: Facts,
         perhaps_applied: bool,
     ) -> Result<Answer, ApiError> {
         let storage = core.storage();
         let term = storage.leading_term().ok_or(ApiError::NotLeader)?;
-        let mut turn = None;
+        let (mut turn, mut mounts_turn) = (None, None);
+        if facts.changes_mounts {
+            mounts_turn = Some(core.mounts().turn().await);
+        }
         // What an earlier attempt changed, maybe as a follower, says nothing about this one.
         api.request_id.take_changed();
-        for _ in 0..ATTEMPTS {
+        for attempt in 0..ATTEMPTS {
+            let mut replay = None;
             if perhaps_applied || self.from_follower || api.has_own_id {
                 // An earlier copy may have done it, and what it was answered is what has happened.
                 match storage.outcome(&api.request_id).await? {
                     None => {}
                     // A step of several, or one that says nothing: it goes on from there.
                     Some(Remembered::Applied { answer, .. }) if answer.is_empty() => {}
-                    Some(Remembered::Applied { answer, .. }) => {
-                        return Answer::remembered(&answer);
+                    Some(Remembered::Applied { index, answer }) => {
+                        replay = Some(Replay::new(index, answer));
                     }
                     Some(Remembered::CheckFailed) => {
                         api.request_id = api.request_id.again();
@@ -156,7 +162,9 @@ impl Server {
                     }
                 }
             }
-            let outcome = self.carry_out(core, api).await;
+            let mounts_version = core.mounts().known().version;
+            let mode = replay.as_ref().map_or(Mode::Execute, Mode::Replay);
+            let outcome = self.execute(core, api, mode).await;
             let changed = api.request_id.take_changed();
             let status = match &outcome {
                 Ok(answer) => answer.status,
@@ -171,12 +179,25 @@ impl Server {
                         let waited = tokio::time::timeout(TURN, core.turn()).await;
                         turn = waited.ok();
                     }
+                    // A login or a lease is conditional on the mount table, and would lose to every change in a long queue.
+                    let has_changed =
+                        core.mounts().current(storage).await?.version != mounts_version;
+                    if facts.is_engine && attempt > 0 && has_changed && mounts_turn.is_none() {
+                        mounts_turn = Some(core.mounts().turn().await);
+                    }
                     continue;
+                }
+                // The next leader must know that this copy is a retry, or it takes another use.
+                Err(ApiError::NotLeader | ApiError::NoLeader)
+                    if api.has_own_id && api.label.has_used_token.load(Ordering::Relaxed) =>
+                {
+                    return Err(ApiError::OutcomeUnknown);
                 }
                 // "Nothing was written" is true of the last step only.
                 Err(_) if changed && is_temporary(status) => return Err(ApiError::OutcomeUnknown),
                 Ok(_) | Err(_) => {}
             }
+            drop(mounts_turn);
             // What went wrong in this node is no decision.
             if !changed && !status.is_server_error() && !is_temporary(status) {
                 storage.confirm_leader(term, hold(api.deadline)).await?;
@@ -189,10 +210,7 @@ impl Server {
 
 /// The last outcome of a request as its client may take it. A refusal is about the copy that was sent last; if a former one
 /// may have been applied, it says nothing about the request: a token that has revoked itself is refused afterwards.
-pub(super) fn settled(
-    outcome: Result<Answer, ApiError>,
-    perhaps_applied: bool,
-) -> Result<Answer, ApiError> {
+fn settled(outcome: Result<Answer, ApiError>, perhaps_applied: bool) -> Result<Answer, ApiError> {
     let refused = match &outcome {
         Ok(answer) => answer.status.is_client_error(),
         Err(error) => error.status().is_client_error(),

@@ -16,3 +16,5 @@ pub(crate) static VAULT_INDEX: HeaderName = HeaderName::from_static("x-vault-ind
 pub(crate) const NOTHING_DONE: &str = "nothing-done";
 /// The node led, and cannot tell whether the write will be applied.
 pub(crate) const UNKNOWN: &str = "unknown";
+/// On a forwarded request whose ID the client has chosen: `first`, or `retry` once an earlier copy may have been applied.
+pub(crate) static OWN_ID: HeaderName = HeaderName::from_static("x-strongroom-own-id");

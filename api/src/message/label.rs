@@ -1,6 +1,10 @@
 //! What log lines and `sys/in-flight-req` show of a request.
 
-use std::{net::IpAddr, sync::OnceLock, time::Instant};
+use std::{
+    net::IpAddr,
+    sync::{OnceLock, atomic::AtomicBool},
+    time::Instant,
+};
 
 use http::{Method, Uri};
 use tracing::{Span, field};
@@ -20,6 +24,8 @@ pub(crate) struct Label {
     pub(crate) verdict: OnceLock<Verdict>,
     /// Type of the engine it went to: the mount's path is the user's.
     pub(crate) mount: OnceLock<&'static str>,
+    /// A use of its token was committed for it, in whichever attempt.
+    pub(crate) has_used_token: AtomicBool,
 }
 
 impl Label {

@@ -8,6 +8,7 @@ pub(crate) mod in_flight;
 pub(crate) mod label;
 pub(crate) mod pgp;
 pub mod response;
+pub(crate) mod upload;
 pub(crate) mod verdict;
 
 /// The version that clients see: that of the Vault API that this one is like, which they switch features by, and ours behind it.

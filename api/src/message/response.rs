@@ -147,12 +147,12 @@ impl Answer {
         }
         let mut finished = Self::head(answer, StatusCode::OK)?;
         finished.body = match (answer.envelope, &answer.data) {
-            (Envelope::None, Some(data)) => [data.as_slice(), b"\n"].concat().into(),
+            (Envelope::None, Some(data)) => wiped([data.as_slice(), b"\n"].concat()),
             (Envelope::Raw(kind), Some(data)) => {
                 finished.header(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-                Bytes::copy_from_slice(data)
+                wiped(data.to_vec())
             }
-            _ => enveloped(answer, request_id, None)?.0.into(),
+            _ => wiped(enveloped(answer, request_id, None)?.0),
         };
         Ok(finished)
     }
@@ -188,9 +188,7 @@ impl Answer {
     /// What a client gets whose answer is wrapped.
     pub(crate) fn wrapped(wrapped: &Wrapped) -> Result<Self, ApiError> {
         let mut finished = Self::empty(StatusCode::OK);
-        finished.body = enveloped(&kit::Answer::default(), "", Some(wrapped))?
-            .0
-            .into();
+        finished.body = wiped(enveloped(&kit::Answer::default(), "", Some(wrapped))?.0);
         Ok(finished)
     }
 
@@ -308,8 +306,9 @@ fn enveloped(
     let warnings = warnings
         .as_ref()
         .map_or(null, |warnings| warnings.as_slice());
-    let mut body =
-        Vec::with_capacity(data.len() + auth.len() + warnings.len() + wrapped.len() + 192);
+    let mut body = Vec::with_capacity(
+        data.len() + auth.len() + warnings.len() + wrapped.len() + answer.lease_id.len() + 192,
+    );
     body.push(b'{');
     if answer.envelope == Envelope::AlsoAtTop {
         let fields: Map<String, Value> = serde_json::from_slice(data)
@@ -360,6 +359,11 @@ fn enveloped(
         body.extend_from_slice(part);
     }
     Ok((body, end))
+}
+
+/// A body that is wiped when it has been sent.
+fn wiped(body: Vec<u8>) -> Bytes {
+    Bytes::from_owner(Sent(Zeroizing::new(body)))
 }
 
 /// Data on their way to a client; wiped when they are sent.

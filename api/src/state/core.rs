@@ -6,6 +6,7 @@ use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use super::{
     attempts::AllAttempts,
+    audit_budget::AuditBudget,
     mounts::{LeaseLimits, Mounts},
     rights::KnownPolicies,
     token::Tokens,
@@ -37,6 +38,9 @@ pub struct Core {
     sweep: Notify,
     /// Held by a request that others have overtaken.
     turn: Mutex<()>,
+    /// Held while a use of a token is committed by itself.
+    use_turn: Mutex<()>,
+    audit_budget: AuditBudget,
     attempts: AllAttempts,
     kms: Option<Arc<dyn Kms>>,
     cluster: ClusterIdentity,
@@ -58,6 +62,8 @@ impl Core {
             audit: Audit::default(),
             sweep: Notify::new(),
             turn: Mutex::default(),
+            use_turn: Mutex::default(),
+            audit_budget: AuditBudget::default(),
             attempts: AllAttempts::default(),
             kms: None,
             cluster,
@@ -141,6 +147,16 @@ impl Core {
     /// For requests that keep overtaking one another: one after the other.
     pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().await
+    }
+
+    /// Uses of tokens are committed one after the other, so that concurrent ones do not waste log entries.
+    pub(crate) async fn use_turn(&self) -> MutexGuard<'_, ()> {
+        self.use_turn.lock().await
+    }
+
+    /// Bounds the audit records of requests without a valid token.
+    pub(crate) fn audit_budget(&self) -> &AuditBudget {
+        &self.audit_budget
     }
 
     /// What ended tokens have left is cleared away now, not in a moment.

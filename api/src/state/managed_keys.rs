@@ -19,6 +19,7 @@ use super::{
     mounts::{Mount, MountRows, MountTable},
 };
 use crate::ports::{Kms, KmsKey, KmsKeyType, KmsPublicKey};
+use crate::storage::Storage;
 
 /// Bytes of a label, an id or a PIN.
 const MAX_TEXT: usize = 255;
@@ -182,6 +183,7 @@ pub(crate) fn lists(mount: &Mount, name: &str, id: &str) -> bool {
 /// The managed keys of one mount.
 pub(crate) struct OfMount<'a> {
     pub(crate) core: &'a Core,
+    pub(crate) storage: &'a Storage,
     pub(crate) mounts: &'a MountTable,
     pub(crate) mount: &'a Mount,
 }
@@ -231,7 +233,7 @@ impl OfMount<'_> {
             .of(&self.mount.namespace)
             .get("sys/")
             .ok_or_else(refused)?;
-        let rows = MountRows::new(self.core.storage(), system);
+        let rows = MountRows::new(self.storage, system);
         let store = Transaction::new(&rows);
         let name = match reference {
             Reference::Name(text) | Reference::Id(text) if !is_name(text) => return Err(refused()),

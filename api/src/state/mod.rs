@@ -1,6 +1,7 @@
 //! What an unsealed node knows: [`core::Core`] and the stored records behind it. No handlers.
 
 pub(crate) mod attempts;
+pub(crate) mod audit_budget;
 pub mod autopilot;
 pub mod core;
 pub mod engines;

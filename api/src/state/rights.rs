@@ -75,6 +75,7 @@ impl Standing {
 }
 
 /// Who has shown a valid token.
+#[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) known: Remembered,
     pub(crate) standing: Arc<Standing>,

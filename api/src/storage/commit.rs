@@ -1,7 +1,10 @@
 //! Commits a batch once for each request ID, together with its response.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::Instant,
 };
 
@@ -18,6 +21,8 @@ const BATCH_BYTES: usize = 256 << 10;
 pub struct Guard {
     /// Stored keys and the log index of their last write when they were looked at.
     looked_at: Vec<(Vec<u8>, u64)>,
+    /// What was read later, outside the request's transaction.
+    side_reads: Mutex<Vec<(Vec<u8>, Expect)>>,
     /// One of them had changed, so that nothing was written.
     overtaken: AtomicBool,
     /// Log index of the write.
@@ -34,6 +39,11 @@ impl Guard {
         }
     }
 
+    fn side_reads(&self) -> MutexGuard<'_, Vec<(Vec<u8>, Expect)>> {
+        let side_reads = self.side_reads.lock();
+        side_reads.unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Whether a write was refused because something that was looked at had changed.
     #[must_use]
     pub fn was_overtaken(&self) -> bool {
@@ -48,6 +58,19 @@ impl Guard {
 }
 
 impl Storage {
+    /// Whether this node prepares a command without leading: see [`Storage::guarded`].
+    pub(crate) fn is_guarded(&self) -> bool {
+        self.guard.is_some()
+    }
+
+    /// If it does, makes the command conditional on what was just found under `key`.
+    pub(crate) fn note_read(&self, key: &[u8], mod_index: Option<u64>) {
+        if let Some(guard) = &self.guard {
+            let expect = mod_index.map_or(Expect::Absent, Expect::ModIndex);
+            guard.side_reads().push((key.to_vec(), expect));
+        }
+    }
+
     /// Encrypts and replicates `batch`; returns its log index.
     ///
     /// The same `request_id` is applied once, however often it comes: a request that commits more than once derives an id for
@@ -202,6 +225,7 @@ impl Storage {
         let looked_at = guard.looked_at.iter();
         let checks = looked_at.map(|(key, index)| (key.clone(), Expect::ModIndex(*index)));
         batch.checks.extend(checks);
+        batch.checks.append(&mut guard.side_reads());
         let committed = self.store.commit_anywhere(batch, deadline).await;
         match &committed {
             Ok(committed) => guard.committed.store(committed.index, Ordering::Relaxed),

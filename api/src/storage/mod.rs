@@ -146,7 +146,10 @@ impl Storage {
     /// `HsmUnavailable` for a wrapped value that is not cached while the HSM is away; `Damaged` when it does not
     /// authenticate, or has another layer.
     pub async fn get(&self, path: &str, layer: Layer) -> Result<Option<Entry>, StorageError> {
-        self.read(path, &self.stored_key(path)?, Some(layer)).await
+        let key = self.stored_key(path)?;
+        let found = self.read(path, &key, Some(layer)).await?;
+        self.note_read(&key, found.as_ref().map(|entry| entry.mod_index));
+        Ok(found)
     }
 
     /// The same for a reader to whom the barrier is enough, and seal wrap as good.

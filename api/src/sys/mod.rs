@@ -2,7 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod cluster;
-mod diagnostics;
+pub(crate) mod diagnostics;
 pub(crate) mod mounts;
 mod node;
 pub mod reference;
@@ -36,10 +36,16 @@ fn of_every_namespace() -> Vec<Endpoint<Sys>> {
         access::locked_users::endpoints(),
         mounts::catalog::endpoints(),
         access::second_factor::endpoints(),
-        access::namespaces::endpoints(),
+        changing_mounts(access::namespaces::endpoints()),
         diagnostics::usage::counters(),
     ];
     parts.into_iter().flatten().collect()
+}
+
+/// For endpoints whose records are stored with the mount table.
+fn changing_mounts(endpoints: Vec<Endpoint<Sys>>) -> Vec<Endpoint<Sys>> {
+    let endpoints = endpoints.into_iter();
+    endpoints.map(Endpoint::changes_mounts).collect()
 }
 
 /// The table of `sys` in a namespace other than the root: what is about the cluster is not in it.
@@ -57,7 +63,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         cluster::nodes::endpoints(),
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),
-        access::audits::endpoints(),
+        changing_mounts(access::audits::endpoints()),
         cluster::snapshot_auto::endpoints(),
         diagnostics::usage::endpoints(),
         diagnostics::host::endpoints(),
@@ -66,9 +72,10 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::seal_node::endpoints(),
         seal::rotate::endpoints(),
         seal::seal_keys::endpoints(),
-        access::web::endpoints(),
-        cluster::streamed::endpoints(),
-        access::quotas::endpoints(),
+        changing_mounts(access::web::endpoints()),
+        diagnostics::metrics::endpoints(),
+        cluster::snapshot::endpoints(),
+        changing_mounts(access::quotas::endpoints()),
         mounts::managed_keys::endpoints(),
     ];
     let about = "What the system says of itself and lets be changed";

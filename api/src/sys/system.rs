@@ -5,12 +5,14 @@ use std::{
     time::Instant,
 };
 
+use http::HeaderValue;
 use strongroom_kit::{Cx, Failure, Kept, Text, Transaction};
 use zeroize::Zeroizing;
 
 use super::Node;
 use crate::{
-    ports::RequestId,
+    message::upload::Upload,
+    ports::{RequestId, Stream},
     state::{
         core::Core,
         mounts::{MountRows, MountTable},
@@ -42,6 +44,10 @@ pub(crate) struct Sys {
     pub(crate) shares_suffice: bool,
     /// Seconds for which the answer shall be wrapped.
     pub(crate) wrap_ttl: Option<u64>,
+    /// The `Accept` header.
+    pub(crate) accept: Option<HeaderValue>,
+    /// The body of a snapshot restore.
+    pub(crate) upload: Option<Upload>,
     pub(crate) made: Mutex<Made>,
 }
 
@@ -58,6 +64,8 @@ pub(crate) struct Made {
     pub(crate) token: Option<(String, Box<TokenEntry>)>,
     /// An answer that shall be wrapped instead of this one.
     pub(crate) rewrapped: Option<Rewrapped>,
+    /// A snapshot that is returned instead of the response.
+    pub(crate) stream: Option<Stream>,
 }
 
 /// An answer that was wrapped before.
@@ -132,6 +140,11 @@ impl Sys {
     /// Has an earlier answer wrapped, as it was.
     pub(crate) fn rewraps(&self, answer: Text, path: String, ttl: u64) {
         self.made().rewrapped = Some(Rewrapped { answer, path, ttl });
+    }
+
+    /// Returns a snapshot as the response body.
+    pub(crate) fn streams(&self, snapshot: Stream) {
+        self.made().stream = Some(snapshot);
     }
 
     /// Something was done outside of storage: the request is not as good as not carried out.

@@ -122,7 +122,7 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api SAVE",
     "api VERIFY",
     "api/console/",
-    "api/src/http/metrics.rs",
+    "api/src/sys/diagnostics/metrics.rs",
     // X.509.
     "api/engines/src/transit/certificates.rs",
 ];
@@ -214,7 +214,10 @@ pub(crate) const WORDS: &[(&str, &[&str])] = &[
     ("database plugins", &["database Kind::ALL"]),
     ("policy capabilities", &["api NAMES", "api shorthand"]),
     ("policy keywords", &["api rule"]),
-    ("policy template parameters", &["api/src/state/policy/subject.rs"]),
+    (
+        "policy template parameters",
+        &["api/src/state/policy/subject.rs"],
+    ),
     ("transit key types", &["engines Kind::ALL"]),
 ];
 

@@ -172,6 +172,19 @@ def test_a_renewal_asks_the_directory(vault):
         raises(Refused, vault.renew, auth).match(why)
 
 
+@pytest.mark.parametrize("change", [{"groupdn": PEOPLE}, {"userdn": GROUPS}])
+def test_a_refused_renewal_still_takes_external_groups_away(vault, change):
+    accessor = vault.read("sys/auth/ldap")["accessor"]
+    vault.write("identity/group/name/external-dba", type="external", policies="through-the-group")
+    group = vault.read("identity/group/name/external-dba")["id"]
+    vault.write("identity/group-alias", name="DBA", mount_accessor=accessor, canonical_id=group)
+    auth = log_in(vault)
+    assert auth["identity_policies"] == ["through-the-group"]
+    configure(vault, **change)
+    raises(Refused, vault.renew, auth)
+    assert not vault.read("identity/group/name/external-dba")["member_entity_ids"]
+
+
 @pytest.mark.parametrize("starttls", [False, True])
 def test_tls_is_verified_and_the_next_server_tried(vault, directory, starttls):
     url = f"ldap://127.0.0.1:{free_port()},{directory.url if starttls else directory.tls}"

@@ -33,7 +33,9 @@ use records::{Entity, Group};
 pub use mfa::{
     AnyOf, Constraint, Constraints, Shown, Verdict, Waiting, check, demands, take, wait,
 };
-pub use standing::{AliasFacts, EntityFacts, GroupFacts, LoggedIn, Standing, of_login, standing};
+pub use standing::{
+    AliasFacts, EntityFacts, GroupFacts, LoggedIn, Standing, of_login, refresh_groups, standing,
+};
 
 /// Where each entity has a value of its own.
 pub const ENTITIES: &str = Entity::FOLDER;

@@ -57,6 +57,44 @@ pub async fn of_login(
     })
 }
 
+/// Updates the external groups of an entity when a token is renewed that the mount with this accessor issued at `issued_ms`. Returns whether
+/// they have changed.
+///
+/// Without `group_aliases` the groups of the login are not known, so the entity only leaves those whose alias was deleted or has changed since.
+pub async fn refresh_groups(
+    store: &Transaction<'_>,
+    entity_id: &str,
+    (mount_accessor, issued_ms): (&str, u64),
+    group_aliases: Option<Vec<String>>,
+) -> Result<bool, Failure> {
+    let Some(old) = by_id_ever(store, entity_id).await? else {
+        return Ok(false);
+    };
+    let names = match group_aliases {
+        Some(names) => names,
+        None => {
+            let mut names = Vec::new();
+            for id in &old.groups {
+                let alias = store.get::<Group>(id).await?.and_then(|group| group.alias);
+                let kept = alias
+                    .filter(|it| it.mount_accessor == mount_accessor && it.changed <= issued_ms);
+                names.extend(kept.map(|alias| alias.name));
+            }
+            names
+        }
+    };
+    let groups = groups_now(store, &old.groups, mount_accessor, &names).await?;
+    if groups == old.groups {
+        return Ok(false);
+    }
+    let new = Entity {
+        groups,
+        ..old.clone()
+    };
+    save(store, &[old], &[new])?;
+    Ok(true)
+}
+
 async fn groups_now(
     store: &Transaction<'_>,
     old: &BTreeSet<String>,

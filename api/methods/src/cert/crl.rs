@@ -45,6 +45,7 @@ pub(crate) struct List {
 
 impl Kept for List {
     const FOLDER: &str = "crls";
+    const VERSIONED: bool = true;
 }
 
 fn hex(bytes: &[u8]) -> String {

@@ -69,6 +69,7 @@ pub(crate) struct Role(Settings);
 
 impl Kept for Role {
     const FOLDER: &str = "cert";
+    const VERSIONED: bool = true;
 }
 
 impl Settings {

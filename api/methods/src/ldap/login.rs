@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
-use strongroom_kit::{Alias, Cx, Failure, Grant, Kept, Secret, TokenSettings, addresses};
+use strongroom_kit::{Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses};
 
 use super::{
     config::Settings,
@@ -127,7 +127,7 @@ pub(super) struct Renewal {
 pub(super) async fn renew(
     cx: Cx<'_>,
     Renewal { name, standing }: Renewal,
-) -> Result<TokenSettings, Failure> {
+) -> Result<Renewed, Failure> {
     let settings = settings(cx).await?;
     require(
         settings.searches(),
@@ -135,15 +135,23 @@ pub(super) async fn renew(
     )?;
     let mut directory = Directory::open(&settings, &name).await.map_err(away)?;
     let user = directory.discover().await.map_err(away)?;
-    let user = user.ok_or_else(|| Failure::bad("the user is not found any more, not renewing"))?;
+    let Some(user) = user else {
+        return Ok(Renewed {
+            settings: Err(Failure::bad("the user is not found any more, not renewing")),
+            group_aliases: Some(Vec::new()),
+        });
+    };
     let groups = directory.groups(&user).await.map_err(away)?;
     let own_name = directory.name_of(&user);
     let now = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
-    require(
+    let is_unchanged = require(
         now.internal.get("standing") == Some(&standing),
         "groups or policies have changed, not renewing",
-    )?;
-    Ok(now.token)
+    );
+    Ok(Renewed {
+        settings: is_unchanged.map(|()| now.token),
+        group_aliases: Some(now.group_aliases),
+    })
 }
 
 async fn settings(cx: Cx<'_>) -> Result<Settings, Failure> {

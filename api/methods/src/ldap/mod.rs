@@ -38,5 +38,5 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("users/{+name}",  local::set::<User>,     "Sets policies and further groups of a user"),
         delete("users/{+name}",  local::remove::<User>,  "Removes them"),
     ])
-    .renews_by(login::renew)
+    .renews_with_groups_by(login::renew)
 }

@@ -69,6 +69,7 @@ pub(crate) async fn run(
         identities: &NoMounts,
         managed_keys: &OfMount {
             core,
+            storage: core.storage(),
             mounts,
             mount,
         },

@@ -10,6 +10,7 @@
 //! - No mount's path is a prefix of another's.
 //! - Changes are guarded by the version they were decided on, so of two concurrent ones the second is decided again.
 
+mod queue;
 mod rows;
 pub(crate) mod seal_wrap;
 mod table;

@@ -7,7 +7,7 @@ use std::{
 
 use async_trait::async_trait;
 use strongroom_kit::{
-    Failure, Gathered, Lease, Rows, Stored,
+    Failure, Feature, Gathered, Lease, Rows, Stored,
     store::{Parse, Parsed},
 };
 
@@ -62,6 +62,34 @@ impl<'a> MountRows<'a> {
         Some(known.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// The reads of a writing transaction become conditions through [`gather`], and all others through the storage's guard.
+    fn note_read(
+        &self,
+        path: String,
+        key: impl AsRef<[u8]> + Into<Vec<u8>>,
+        written_at: Option<u64>,
+    ) {
+        match self.known() {
+            Some(mut known) => known.add(path, key.into()),
+            None => self.storage.note_read(key.as_ref(), written_at),
+        }
+    }
+
+    /// Fails on a follower, for a read that cannot be a condition of its command.
+    fn leave_to_leader(&self) -> Result<(), ApiError> {
+        if self.storage.is_guarded() {
+            return Err(ApiError::NotLeader);
+        }
+        Ok(())
+    }
+
+    async fn list_folder(&self, folder: &str) -> Result<Vec<String>, ApiError> {
+        Ok(match folder {
+            "" => self.storage.list(&self.folder).await?,
+            folder => self.storage.list(&self.at(folder)).await?,
+        })
+    }
+
     /// The same for a request that may have something committed before its end.
     pub(crate) fn committing(mut self, early: &'a Early<'a>) -> Self {
         self.early = Some(early);
@@ -91,9 +119,7 @@ impl Rows for MountRows<'_> {
         let path = self.at(path);
         let key = self.storage.stored_key(&path)?;
         let found = self.storage.read(&path, &key, layer).await?;
-        if let Some(mut known) = self.known() {
-            known.add(path, key);
-        }
+        self.note_read(path, key, found.as_ref().map(|entry| entry.mod_index));
         Ok(found.map(|entry| Stored {
             value: entry.value,
             written_at: entry.mod_index,
@@ -108,17 +134,34 @@ impl Rows for MountRows<'_> {
     ) -> Result<Option<(Parsed, u64)>, ApiError> {
         let path = self.at(path);
         let (found, key) = self.storage.parsed(&path, parse, is_fixed).await?;
-        if let Some(mut known) = self.known() {
-            known.add(path, key.to_vec());
-        }
+        self.note_read(path, &*key, found.as_ref().map(|(_, index)| *index));
         Ok(found)
     }
 
+    async fn written_at(&self, path: &str, _wrapped: bool) -> Result<Option<u64>, ApiError> {
+        let path = self.at(path);
+        let key = self.storage.stored_key(&path)?;
+        let written_at = self.storage.mod_index(&key).await?;
+        self.note_read(path, key, written_at);
+        Ok(written_at)
+    }
+
+    async fn glance(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, ApiError> {
+        self.leave_to_leader()?;
+        self.get(path, wrapped).await
+    }
+
     async fn list(&self, folder: &str) -> Result<Vec<String>, ApiError> {
-        Ok(match folder {
-            "" => self.storage.list(&self.folder).await?,
-            folder => self.storage.list(&self.at(folder)).await?,
-        })
+        self.leave_to_leader()?;
+        self.list_folder(folder).await
+    }
+
+    async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, ApiError> {
+        // Older versions change a folder without its version.
+        if self.feature_level() < Feature::FolderVersions.level() {
+            self.leave_to_leader()?;
+        }
+        self.list_folder(folder).await
     }
 
     fn feature_level(&self) -> u32 {

@@ -12,7 +12,10 @@ use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::Kept;
 
-use super::{Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, parse, put};
+use super::{
+    Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, parse, put,
+    queue::{Queue, Turn},
+};
 use crate::{
     audit,
     message::error::ApiError,
@@ -195,6 +198,7 @@ pub struct Mounts {
     /// Stored key of [`VERSION`], which every request asks for.
     version_key: OnceLock<Vec<u8>>,
     limits: LeaseLimits,
+    queue: Queue,
 }
 
 impl Mounts {
@@ -287,7 +291,12 @@ impl Mounts {
         })
     }
 
-    /// Decides a change on the current table and commits it, again if another change came first.
+    /// Waits behind all earlier changes of the table. Not for a caller of [`Mounts::change`], which waits itself.
+    pub(crate) async fn turn(&self) -> Turn<'_> {
+        self.queue.turn().await
+    }
+
+    /// Decides a change on the current table and commits it, after all earlier ones; again if another node's came first.
     ///
     /// `decide` gives the mount to write and whether to remove it instead; `None` changes nothing. Success says that the change
     /// has been made once, not that the table still has it: `request_id` may be that of a repetition, which changes nothing.
@@ -299,6 +308,7 @@ impl Mounts {
         decide: impl Fn(&MountTable) -> Result<Option<(Mount, Change)>, MountError>,
     ) -> Result<(), MountError> {
         let mut request_id = request_id.clone();
+        let _turn = self.turn().await;
         for _ in 0..ATTEMPTS {
             let table = self.current(storage).await?;
             let decided = decide(&table)?;

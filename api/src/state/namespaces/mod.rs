@@ -151,6 +151,23 @@ impl MountTable {
         innermost.map_or(&ROOT, |system| &system.namespace)
     }
 
+    /// The identity stores of the namespaces above `namespace`, the nearest first.
+    pub(crate) fn identity_stores_above(&self, namespace: &Namespace) -> Vec<&Arc<Mount>> {
+        if namespace.is_root() {
+            return Vec::new();
+        }
+        let above = self.around(&namespace.path).map(|system| &system.namespace);
+        let above = [&ROOT]
+            .into_iter()
+            .chain(above)
+            .filter(|it| *it != namespace);
+        let mut stores: Vec<_> = above
+            .filter_map(|it| self.of(it).get("identity/"))
+            .collect();
+        stores.reverse();
+        stores
+    }
+
     /// The `sys/` mount of a namespace other than the root, if that is still there.
     pub(crate) fn system_of(&self, namespace: &Namespace) -> Option<&Arc<Mount>> {
         let found = self.namespaces.get(&namespace.path);

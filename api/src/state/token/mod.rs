@@ -13,6 +13,7 @@
 mod entry;
 pub(crate) mod issue;
 mod known;
+pub(crate) mod uses;
 
 use std::time::Instant;
 

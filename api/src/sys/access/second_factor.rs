@@ -9,10 +9,10 @@ use strongroom_kit::{Answer, Endpoint, Failure, Secret, Text, Transaction, answe
 
 use crate::{
     state::{
-        mounts::{MountRows, gather},
+        mounts::{Mount, MountRows, MountTable, gather},
         token::{self, Login},
     },
-    storage::Batch,
+    storage::{Batch, Storage},
     sys::{At, Sys},
 };
 
@@ -69,6 +69,31 @@ pub(crate) fn required(id: &str, constraints: &Constraints) -> Result<Text, Fail
     })
 }
 
+/// The MFA that a login of `who` through `mount` needs, by the enforcements of its namespace, which are in `store`, and of all namespaces
+/// above. `batch` becomes conditional on the latter.
+pub(crate) async fn demands(
+    (storage, mounts): (&Storage, &MountTable),
+    mount: &Mount,
+    store: &Transaction<'_>,
+    who: &identity::Standing,
+    batch: &mut Batch,
+) -> Result<Constraints, Failure> {
+    let mut demands = identity::demands(store, who, &mount.accessor, &mount.kind).await?;
+    for above in mounts.identity_stores_above(&mount.namespace) {
+        let rows = MountRows::new(storage, above).writing();
+        let store = Transaction::new(&rows);
+        for (mut name, any) in identity::demands(&store, who, &mount.accessor, &mount.kind).await? {
+            // A namespace must not replace an enforcement of its parent by one of the same name.
+            if demands.contains_key(&name) {
+                name = format!("/{}{name}", above.namespace.path());
+            }
+            demands.insert(name, any);
+        }
+        batch.append(gather(&rows, store.finish()));
+    }
+    Ok(demands)
+}
+
 /// A second factor.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -94,19 +119,20 @@ async fn validate(cx: At<'_>, ask: Ask) -> Result<Result<Answer, Failure>, Failu
     let invalid = || Failure::bad("invalid request ID");
     let found = identity::take(&store, &ask.mfa_request_id, now).await?;
     let (login, place) = found.ok_or_else(invalid)?;
-    let mut methods = mounts.of(&cx.engine.namespace).all();
-    let method = methods.find(|mount| mount.accessor == login.accessor && !mount.tainted);
+    // By its path: the token is revoked with the mount that is there, and this one may have been moved since.
+    let method = mounts.route(&login.path).map(|(mount, _)| mount);
+    let method = method.filter(|mount| mount.accessor == login.accessor && !mount.tainted);
     let method = method.ok_or_else(invalid)?;
     let who = identity::standing(&store, &login.entity_id).await?;
     let who = who.filter(|who| !who.entity.disabled).ok_or_else(invalid)?;
-    let demands = identity::demands(&store, &who, &method.accessor, &method.kind).await?;
+    let mut batch = Batch::default();
+    let demands = demands((storage, &mounts), method, &store, &who, &mut batch).await?;
     let verdict = identity::check(&store, &demands, &who.entity.id, &ask.mfa_payload, now).await?;
     if let Verdict::Wrong(why) = verdict {
         cx.engine.commits(gather(&rows, store.finish()));
         return Ok(Err(Failure::DeniedBecause(why)));
     }
     store.remove::<Waiting>(&place);
-    let mut batch = Batch::default();
     batch.append(gather(&rows, store.finish()));
     mounts.stays(&mut batch);
     let wanted = Login {

@@ -3,7 +3,7 @@
 pub(super) mod feature_level;
 pub(super) mod members;
 pub(super) mod nodes;
+pub(crate) mod snapshot;
 pub mod snapshot_auto;
-pub(super) mod streamed;
 pub(super) mod verify;
 pub(crate) mod versions;

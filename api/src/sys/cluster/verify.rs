@@ -18,7 +18,7 @@ const RESPONSE_TIME: Duration = Duration::from_secs(2);
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         // On any node: it is needed most when the leader is damaged or missing.
-        write("storage/raft/verify", verify, "Verifies the checksums of all data on every node, and compares the digests of their states").only_reads().sudo(),
+        write("storage/raft/verify", verify, "Verifies the checksums of all data on every node, and compares the digests of their states").only_reads().with_effects().sudo(),
     ]
 }
 

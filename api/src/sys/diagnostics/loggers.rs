@@ -14,11 +14,11 @@ use crate::sys::{At, Sys};
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         read  ("loggers",        all,   "From which level on each part of this node logs"),
-        write ("loggers",        set,   "Has all parts of this node log from a level on").only_reads(),
-        delete("loggers",        reset, "Has all parts of this node log as configured").only_reads(),
+        write ("loggers",        set,   "Has all parts of this node log from a level on").only_reads().with_effects(),
+        delete("loggers",        reset, "Has all parts of this node log as configured").only_reads().with_effects(),
         read  ("loggers/{name}", one,   "From which level on a part of this node logs"),
-        write ("loggers/{name}", set,   "Has a part of this node log from a level on").only_reads(),
-        delete("loggers/{name}", reset, "Has a part of this node log as configured").only_reads(),
+        write ("loggers/{name}", set,   "Has a part of this node log from a level on").only_reads().with_effects(),
+        delete("loggers/{name}", reset, "Has a part of this node log as configured").only_reads().with_effects(),
     ]
 }
 

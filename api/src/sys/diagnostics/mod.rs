@@ -2,4 +2,5 @@
 
 pub(super) mod host;
 pub(super) mod loggers;
+pub(crate) mod metrics;
 pub(super) mod usage;

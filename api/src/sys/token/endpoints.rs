@@ -35,21 +35,21 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     use Where::Leader;
     Endpoints::new("token", "Tokens: who has one is let in", [
         list  ("accessors",          all_accessors,   "Accessors of all tokens").sudo(),
-        write ("create",             create,          "Makes a token below the caller's").runs(Leader),
-        write ("create-orphan",      create_orphan,   "Makes a token that has no parent").runs(Leader),
-        write ("create/{role_name}", create,          "Makes a token as a role says").runs(Leader),
+        write ("create",             create,          "Makes a token below the caller's").runs(Leader).atomic(),
+        write ("create-orphan",      create_orphan,   "Makes a token that has no parent").runs(Leader).atomic(),
+        write ("create/{role_name}", create,          "Makes a token as a role says").runs(Leader).atomic(),
         read  ("lookup",             lookup,          "What there is to know about the caller's token"),
         write ("lookup",             lookup,          "What there is to know about a token").only_reads(),
         write ("lookup-accessor",    lookup_accessor, "The same, for who knows its accessor").only_reads(),
         read  ("lookup-self",        lookup_self,     "What there is to know about the caller's token"),
         write ("lookup-self",        lookup_self,     "What there is to know about the caller's token").only_reads(),
-        write ("renew",              renew,           "Gives a token more time").runs(Leader),
-        write ("renew-accessor",     renew_accessor,  "The same, for who knows its accessor").runs(Leader),
-        write ("renew-self",         renew_self,      "Gives the caller's token more time").runs(Leader),
-        write ("revoke",             revoke,          "Ends a token and all below it").runs(Leader),
-        write ("revoke-accessor",    revoke_accessor, "The same, for who knows its accessor").runs(Leader),
+        write ("renew",              renew,           "Gives a token more time").runs(Leader).atomic(),
+        write ("renew-accessor",     renew_accessor,  "The same, for who knows its accessor").runs(Leader).atomic(),
+        write ("renew-self",         renew_self,      "Gives the caller's token more time").runs(Leader).atomic(),
+        write ("revoke",             revoke,          "Ends a token and all below it").runs(Leader).atomic(),
+        write ("revoke-accessor",    revoke_accessor, "The same, for who knows its accessor").runs(Leader).atomic(),
         write ("revoke-orphan",      revoke_orphan,   "Ends a token; those below it stay, without a parent").runs(Leader).sudo(),
-        write ("revoke-self",        revoke_self,     "Ends the caller's token and all below it").runs(Leader),
+        write ("revoke-self",        revoke_self,     "Ends the caller's token and all below it").runs(Leader).atomic(),
         list  ("roles",              names::<TokenRole>,  "Names of all token roles"),
         read  ("roles/{name}",       roles::show,         "Settings of a token role"),
         write ("roles/{name}",       roles::change,       "Makes or changes a token role").creates_unless(exists::<TokenRole>).also(roles::ALIASES),
@@ -555,10 +555,10 @@ async fn renew(cx: Cx<'_, Sys>, OfToken { token, increment }: OfToken) -> Result
 }
 
 async fn renew_accessor(cx: Cx<'_, Sys>, ask: OfAccessor) -> Result<Answer, Failure> {
-    let (id, found, policies) = valid(cx, &ask.accessor).await?;
+    let (id, found, _) = valid(cx, &ask.accessor).await?;
     let mut batch = Batch::default();
     batch.check(found.at, Expect::ModIndex(found.mod_index));
-    renewed(cx, (&id, &found.entry), &policies, "", ask.increment, batch).await
+    renewed(cx, (&id, &found.entry), "", ask.increment, batch).await
 }
 
 async fn extend(
@@ -567,18 +567,17 @@ async fn extend(
     token: &str,
     increment: Seconds,
 ) -> Result<Answer, Failure> {
-    let (known, policies) = (&holder.known, &holder.standing.identity_policies);
+    let known = &holder.known;
     let mut batch = Batch::default();
     still_there(known, &mut batch);
     let whose = (&*known.id, &*known.entry);
-    renewed(cx, whose, policies, token, increment, batch).await
+    renewed(cx, whose, token, increment, batch).await
 }
 
 /// Gives the token more time, by what its role or auth method says today. `batch` makes sure that its entry is still this one.
 async fn renewed(
     cx: Cx<'_, Sys>,
     (id, old): (&str, &TokenEntry),
-    identity_policies: &[String],
     token: &str,
     increment: Seconds,
     mut batch: Batch,
@@ -592,8 +591,11 @@ async fn renewed(
     replace(storage.barrier(), id, old, &entry, &mut batch)?;
     cx.engine.commits(batch);
     cx.engine.changes_token(id, &entry);
+    // The renewal may have changed the entity's groups.
+    let standing = cx.engine.core()?.standing_of(&entry, cx.request.now_ms);
+    let standing = standing.await?.ok_or(Failure::Denied)?;
     Ok(Answer {
-        auth: Some(auth(&entry, token, identity_policies)?),
+        auth: Some(auth(&entry, token, &standing.identity_policies)?),
         warnings: warning.into_iter().collect(),
         ..Answer::default()
     })

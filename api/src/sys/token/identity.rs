@@ -1,13 +1,16 @@
 //! What token creation and renewal need of auth methods and the identity store.
 
+use std::time::{Duration, Instant};
+
 use strongroom_engines::identity;
 use strongroom_kit::{Cx, Fields, Lifetime, Request, TokenSettings, Transaction};
 
 use crate::{
     message::error::ApiError,
+    ports::RequestId,
     state::{
         core::Core,
-        mounts::{MountRows, gather},
+        mounts::{Mount, MountRows, MountTable, gather},
         namespaces::Namespace,
         rights,
         token::TokenEntry,
@@ -15,6 +18,8 @@ use crate::{
     storage::Batch,
     sys::Sys,
 };
+
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Core {
     /// What the auth method says today about a token that it has granted, and how long its mount lets tokens live. `None`: the token was
@@ -50,7 +55,12 @@ impl Core {
             store: &store,
             request: &request,
         };
-        let settings = table.renewed(cx, &internal).await?;
+        let (settings, groups) = match table.renewed_with_groups(cx, &internal).await? {
+            Some(renewed) => (Some(renewed.settings), renewed.group_aliases),
+            None => (None, None),
+        };
+        self.refresh_groups(&mounts, mount, entry, groups).await?;
+        let settings = settings.transpose()?;
         let settings = settings.unwrap_or_else(|| TokenSettings {
             ttl: strongroom_kit::Seconds(entry.ttl),
             max_ttl: strongroom_kit::Seconds(entry.max_ttl),
@@ -58,6 +68,32 @@ impl Core {
             ..TokenSettings::default()
         });
         Ok(Some((settings, mount.lifetime())))
+    }
+
+    /// Updates the external groups of the token's entity. Committed by itself, because it holds also if the renewal is refused.
+    async fn refresh_groups(
+        &self,
+        mounts: &MountTable,
+        mount: &Mount,
+        entry: &TokenEntry,
+        group_aliases: Option<Vec<String>>,
+    ) -> Result<(), ApiError> {
+        let identities = mounts.of(&mount.namespace).get("identity/");
+        let Some(identities) = identities.filter(|_| !entry.entity_id.is_empty()) else {
+            return Ok(());
+        };
+        let rows = MountRows::new(self.storage(), identities);
+        let store = Transaction::new(&rows);
+        let login = (mount.accessor.as_str(), entry.issued_ms);
+        if identity::refresh_groups(&store, &entry.entity_id, login, group_aliases).await? {
+            let mut batch = gather(&rows, store.finish());
+            rights::changed(&mut batch);
+            let deadline = Instant::now() + REFRESH_TIMEOUT;
+            self.storage()
+                .commit(batch, &RequestId::random(), deadline)
+                .await?;
+        }
+        Ok(())
     }
 
     /// The entity that `alias` of the mount with this accessor belongs to, made if there is none.

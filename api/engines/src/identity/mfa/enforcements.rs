@@ -26,6 +26,7 @@ pub(crate) struct Enforcement {
 
 impl Kept for Enforcement {
     const FOLDER: &str = "mfa-enforcement";
+    const VERSIONED: bool = true;
 }
 
 impl Enforcement {

@@ -302,6 +302,21 @@ struct Setup {
     url: Secret,
 }
 
+/// A method of this namespace or of a parent, whose enforcements reach the entities here.
+async fn find_or_inherit(cx: Cx<'_>, id: &str) -> Result<Method, Failure> {
+    if is_name(id)
+        && let Some(stored) = cx
+            .request
+            .identities
+            .inherited(&[Method::FOLDER, "/", id].concat())
+            .await?
+    {
+        let malformed = |_| Failure::Internal("a stored MFA method is malformed".to_owned());
+        return strongroom_kit::record::decode(&stored).map_err(malformed);
+    }
+    find(cx.store, id).await
+}
+
 async fn app_key(cx: Cx<'_>, method_id: &str, entity_id: &str) -> Result<Answer, Failure> {
     if entity_id.is_empty() {
         return Err(Failure::bad("missing entityID"));
@@ -309,7 +324,7 @@ async fn app_key(cx: Cx<'_>, method_id: &str, entity_id: &str) -> Result<Answer,
     if method_id.is_empty() {
         return Err(Failure::bad("missing method ID"));
     }
-    let method = find(cx.store, method_id).await?;
+    let method = find_or_inherit(cx, method_id).await?;
     let entity = match is_name(entity_id) {
         true => by_id::<Entity>(cx.store, entity_id).await?,
         false => None,
@@ -350,7 +365,7 @@ pub(crate) async fn admin_generate(cx: Cx<'_>, ask: App) -> Result<Answer, Failu
 
 /// Removes it.
 pub(crate) async fn admin_destroy(cx: Cx<'_>, ask: App) -> Result<(), Failure> {
-    let method = find(cx.store, &ask.method_id).await?;
+    let method = find_or_inherit(cx, &ask.method_id).await?;
     if !is_name(&ask.entity_id) {
         return Err(Failure::bad("invalid entity ID"));
     }

@@ -1,0 +1,97 @@
+//! `sys/metrics`: every node about itself, for Prometheus or as JSON.
+
+use http::HeaderValue;
+use serde_json::Value;
+use strongroom_kit::{Answer, Any, Endpoint, Envelope, Failure, Fields, read};
+
+use crate::{
+    ports::MetricsFormat,
+    sys::{At, Node, Sys},
+};
+
+/// The full path.
+pub(crate) const PATH: &str = "sys/metrics";
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        // A use of the token is committed from this node: the leader would respond with its own metrics.
+        read("metrics", metrics, "Metrics of this node, for Prometheus or as JSON").with_effects(),
+    ]
+}
+
+async fn metrics(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    Ok(response(&*sys.node, cx.request.fields, sys.accept.as_ref()))
+}
+
+/// The metrics of `node`, in the format that the query or the `Accept` header asks for.
+pub(crate) fn response(node: &dyn Node, query: &Fields, accept: Option<&HeaderValue>) -> Answer {
+    let asked = query.get("format").map(|all| all.get(0).unwrap_or(all));
+    let asked = asked.and_then(Value::as_str).unwrap_or_default();
+    let (status, content_type, body) = match format(asked, accept) {
+        None => (
+            400,
+            "text/plain",
+            format!("metric response format {asked:?} unknown"),
+        ),
+        Some(format) => match (node.metrics(format), format) {
+            (None, _) => (400, "text/plain", "prometheus is not enabled".to_owned()),
+            (Some(body), MetricsFormat::Prometheus) => {
+                (200, "text/plain; version=0.0.4; charset=utf-8", body)
+            }
+            (Some(body), MetricsFormat::Json) => (200, "application/json", body),
+        },
+    };
+    Answer {
+        data: Some(body.into_bytes().into()),
+        envelope: Envelope::Raw(content_type),
+        status: Some(status),
+        ..Answer::default()
+    }
+}
+
+/// As Vault decides it; `None`: an unknown one.
+fn format(asked: &str, accept: Option<&HeaderValue>) -> Option<MetricsFormat> {
+    let accept = accept
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default();
+    match asked {
+        "prometheus" => Some(MetricsFormat::Prometheus),
+        "" if accept.starts_with("application/openmetrics-text")
+            || accept == "prometheus/telemetry" =>
+        {
+            Some(MetricsFormat::Prometheus)
+        }
+        "" => Some(MetricsFormat::Json),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_query_goes_before_the_accept_header() {
+        use MetricsFormat::{Json, Prometheus};
+        for (query, accept, want) in [
+            (None, None, Some(Json)),
+            (Some(""), None, Some(Json)),
+            (Some("prometheus"), None, Some(Prometheus)),
+            (Some("xml"), None, None),
+            (Some("xml"), Some("prometheus/telemetry"), None),
+            (None, Some("prometheus/telemetry"), Some(Prometheus)),
+            (
+                None,
+                Some("application/openmetrics-text;version=1.0.0,*/*"),
+                Some(Prometheus),
+            ),
+            (None, Some("application/json"), Some(Json)),
+        ] {
+            let accept = accept.map(HeaderValue::from_static);
+            let got = format(query.unwrap_or_default(), accept.as_ref());
+            assert_eq!(got, want, "{query:?} {accept:?}");
+        }
+    }
+}
