@@ -161,7 +161,7 @@ async fn exists(routed: &Routed<'_>, target: Target<'_>, caller: &Caller) -> Opt
     let rows = MountRows::new(core.storage(), target.mount);
     let store = Transaction::new(&rows);
     let own_mounts = routed.mounts.of(namespace);
-    let owner = context::owner(core.storage(), target.mount, Some(caller));
+    let owner = context::cubbyhole_owner(core.storage(), target.mount, Some(caller));
     let request = Request {
         path: target.inside,
         caller: Some(context::caller_facts(caller, &owner, namespace)),

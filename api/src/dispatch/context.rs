@@ -45,7 +45,7 @@ pub(crate) async fn for_itself(
 }
 
 /// The name of the caller's folder in `mount`, if that is a cubbyhole.
-pub(super) fn owner(storage: &Storage, mount: &Mount, caller: Option<&Caller>) -> String {
+pub(super) fn cubbyhole_owner(storage: &Storage, mount: &Mount, caller: Option<&Caller>) -> String {
     match caller.map(|caller| &caller.known.entry) {
         Some(entry) if !entry.is_batch && mount.kind == "cubbyhole" => {
             token::owner(storage.barrier(), &entry.accessor)

@@ -115,7 +115,7 @@ impl<'a> Execution<'a> {
         }
         let transaction = Transaction::new(&rows);
         let own_mounts = mounts.of(namespace);
-        let owner = context::owner(storage, mount, caller);
+        let owner = context::cubbyhole_owner(storage, mount, caller);
         let request = Request {
             path: self.target.inside,
             rights: self.rights,

@@ -38,7 +38,7 @@ pub(super) struct Head {
 }
 
 impl Server {
-    pub(super) fn decode(
+    pub(super) fn read_head(
         &self,
         parts: Parts,
         connection: &Connection,

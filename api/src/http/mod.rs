@@ -227,7 +227,7 @@ impl Service {
             Some(clean) => Ok(redirect(&clean, head.uri.query())),
             None => match self
                 .0
-                .decode(head, connection, deadline, Arc::clone(&label))
+                .read_head(head, connection, deadline, Arc::clone(&label))
             {
                 Ok(head) if head.is_streamed() => {
                     let body = unread.take().map_or_else(Stream::empty, Stream::new);

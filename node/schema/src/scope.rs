@@ -11,7 +11,12 @@ pub(crate) const NOT_PRODUCT: &[&str] = &["jepsen-tests", "node/schema"];
 /// Crates in which each top-level module is an engine or auth method with storage of its own.
 pub(crate) const COLLECTIONS: &[&str] = &["engines", "methods"];
 /// Methods of `Endpoints` whose handler gets data that was stored with a token or a lease.
-pub(crate) const HANDLERS: &[&str] = &["renews_by", "renews_leases_by", "revokes_by"];
+pub(crate) const HANDLERS: &[&str] = &[
+    "renews_by",
+    "renews_with_groups_by",
+    "renews_leases_by",
+    "revokes_by",
+];
 /// A constant with one of these words in its name is part of a format.
 pub(crate) const CONSTANT_NAMES: &[&str] = &["ALPN", "FORMAT", "MAGIC", "PROTOCOL", "VERSION"];
 /// So is a constant with a string that starts like this: storage paths, and headers between nodes.
@@ -97,6 +102,7 @@ pub(crate) const CONSTANTS: &[&str] = &[
     "engines MEMBERS",
     "engines MERGED",
     "engines WRAPPED",
+    "kit FOLDER_VERSIONS",
     "methods DUE",
     "methods USED",
     "node FILE",
