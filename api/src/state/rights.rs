@@ -34,7 +34,7 @@ const POLICIES: &str = "sys/policy";
 /// Times a change in between is followed.
 const ATTEMPTS: usize = 16;
 /// Most tokens above one another.
-const DEEPEST: usize = 256;
+pub(super) const DEEPEST: usize = 256;
 /// Policies remembered, and combinations of them; past that all are forgotten and read again one by one.
 const MAX_POLICIES: usize = 4096;
 

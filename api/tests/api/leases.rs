@@ -243,6 +243,19 @@ async fn a_lease_is_shown_renewed_and_revoked() {
 }
 
 #[tokio::test]
+async fn a_prefix_that_is_a_whole_lease_id_revokes_that_lease() {
+    let things = Things::new(1).await;
+    things.lease(&things.lab.root).await;
+    for endpoint in ["revoke-prefix", "revoke-force"] {
+        let id = things.lease(&things.lab.root).await;
+        let revoked = things.post(&format!("{endpoint}/{id}"), Value::Null).await;
+        assert_eq!((revoked.code(), things.there()), (204, 1), "{endpoint}");
+        let found = things.post("lookup", json!({ "lease_id": id })).await;
+        assert_eq!(found.errors(), ["invalid lease"]);
+    }
+}
+
+#[tokio::test]
 async fn the_older_paths_renew_and_revoke_and_tidying_spares_what_lives() {
     let things = Things::new(1).await;
     let (lab, token) = (&things.lab, things.token(json!({})).await);

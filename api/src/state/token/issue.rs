@@ -77,10 +77,11 @@ pub(crate) fn issue(
     wanted: Option<&str>,
     batch: &mut Batch,
 ) -> Result<Issued, ApiError> {
-    // Somebody could else pass off as wrapped what was not.
-    if entry.policies.iter().any(|name| name == WRAPPING_POLICY) {
+    // With the first, somebody could pass off as wrapped what was not. Vault reserves the second.
+    let is_reserved = |name: &&String| [WRAPPING_POLICY, "control-group"].contains(&name.as_str());
+    if let Some(name) = entry.policies.iter().find(is_reserved) {
         return Err(ApiError::BadRequest(format!(
-            "cannot assign policy {WRAPPING_POLICY:?}"
+            "cannot assign policy {name:?}"
         )));
     }
     if answer::text(&entry)?.len() > MAX_ENTRY {
@@ -117,18 +118,22 @@ fn store(
     })
 }
 
-/// Policies as they are stored: in small letters, sorted, each once. Who has `root` needs no other.
-pub(crate) fn policies(wanted: &[String], with_default: bool) -> Vec<String> {
-    let names = wanted.iter().map(|name| name.trim().to_lowercase());
+/// Names as they are compared: trimmed, in lower case, sorted, without blanks and duplicates.
+pub(crate) fn normalized(names: &[String]) -> Vec<String> {
+    let names = names.iter().map(|name| name.trim().to_lowercase());
     let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+/// Policies as they are stored: [`normalized`]. Who has `root` needs no other.
+pub(crate) fn policies(wanted: &[String], with_default: bool) -> Vec<String> {
+    let default = with_default.then(|| DEFAULT_POLICY.to_owned());
+    let names = normalized(&[wanted, default.as_slice()].concat());
     if names.iter().any(|name| name == ROOT_POLICY) {
         return vec![ROOT_POLICY.to_owned()];
     }
-    if with_default {
-        names.push(DEFAULT_POLICY.to_owned());
-    }
-    names.sort_unstable();
-    names.dedup();
     names
 }
 

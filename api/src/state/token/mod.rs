@@ -43,10 +43,12 @@ pub(crate) const TOKEN_LEN: usize = PREFIX.len() + RANDOM_CHARS;
 /// The policy that may do everything.
 pub const ROOT_POLICY: &str = "root";
 /// The policy that every token has unless somebody says otherwise.
-const DEFAULT_POLICY: &str = "default";
+pub(crate) const DEFAULT_POLICY: &str = "default";
 /// The policy of tokens that answers are wrapped in.
 pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
 const ENTRY_VERSION: u32 = 1;
+/// The path of root tokens from `init` and `generate-root`. They have no lease, so that no revocation by prefix locks operators out.
+const ROOT_TOKEN_PATH: &str = "auth/token/root";
 const ORDINARY: &str = "sys/token/id";
 const ROOT: &str = "sys/token/root";
 /// Each namespace has its own; tokens themselves are found from anywhere.
@@ -94,7 +96,7 @@ pub(crate) fn new_root(
         policies: vec![ROOT_POLICY.to_owned()],
         issued_ms: now_ms,
         display_name: "root".to_owned(),
-        path: "auth/token/root".to_owned(),
+        path: ROOT_TOKEN_PATH.to_owned(),
         ..TokenEntry::default()
     };
     put(barrier, &id(barrier, &token), &entry, batch)?;
@@ -167,6 +169,8 @@ pub(crate) fn put(
     batch.put(by_accessor, id.as_bytes().to_vec(), Layer::Barrier);
     if let Some(due) = due(entry, id) {
         batch.put(due, Vec::new(), Layer::Barrier);
+    }
+    if entry.expires_ms != 0 || entry.path != ROOT_TOKEN_PATH {
         let lease = format!("{LEASES}/{}", lease_id(entry, id));
         batch.put(lease, Vec::new(), Layer::Barrier);
     }
@@ -255,6 +259,58 @@ pub(crate) async fn end_other_roots(
             Err(error) => return Err(error.into()),
         }
     }
+}
+
+/// Revokes the tokens without a TTL whose lease ID `is_wanted`. Version 0.1.0 stores no lease for them, so they are found among the root
+/// tokens, which they all are.
+pub(crate) async fn revoke_without_ttl(
+    storage: &Storage,
+    is_wanted: impl Fn(&str) -> bool + Send + Sync,
+    deadline: Instant,
+) -> Result<(), ApiError> {
+    let ids = storage.list(ROOT).await?;
+    for ids in ids.chunks(TOGETHER) {
+        let mut batch = Batch::default();
+        for id in ids {
+            let entry = match read(storage, id).await {
+                Ok(Some(found)) => found.entry,
+                // Nobody can use it, and it must not keep the others alive.
+                Ok(None)
+                | Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            if entry.path != ROOT_TOKEN_PATH && is_wanted(&lease_id(&entry, id)) {
+                end(storage, id, &entry, &mut batch).await?;
+            }
+        }
+        if batch.changes() {
+            rights::changed(&mut batch);
+            let id = RequestId::random();
+            storage.commit_maintenance(batch, &id, deadline).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether neither the token nor an ancestor has expired or was revoked. The entry of an invalid token stays until the next sweep.
+pub(crate) async fn is_live(
+    storage: &Storage,
+    entry: &TokenEntry,
+    now_ms: u64,
+) -> Result<bool, StorageError> {
+    let (mut is_expired, mut parent) = (entry.is_expired(now_ms), entry.parent.clone());
+    for _ in 0..=rights::DEEPEST {
+        if is_expired || parent.is_empty() {
+            return Ok(!is_expired);
+        }
+        let Some(found) = read(storage, &parent).await? else {
+            break;
+        };
+        (is_expired, parent) = (found.entry.is_expired(now_ms), found.entry.parent);
+    }
+    Ok(false)
 }
 
 /// Whether there may be tokens below this one. `batch` is applied only if that stays so.

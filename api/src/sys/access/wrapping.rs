@@ -6,7 +6,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Any, Data, Endpoint, Envelope, Failure, Secret, Text, Who, answer, read, write,
+    Answer, Any, Data, Endpoint, Envelope, Failure, Operation, Rights, Secret, Text, Who, answer,
+    read, write,
 };
 use zeroize::Zeroizing;
 
@@ -25,7 +26,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         write("wrapping/wrap",   wrap,   "Wraps what is sent"),
         write("wrapping/unwrap", unwrap, "Gives out what is wrapped, once").who(Who::Holder),
-        write("wrapping/rewrap", rewrap, "Wraps it anew, for as long as before").who(Who::Holder),
+        write("wrapping/rewrap", rewrap, "Moves a wrapped response to a new wrapping token with the same TTL"),
         write("wrapping/lookup", lookup, "When and where something was wrapped").who(Who::Visitor).only_reads(),
         read ("wrapping/lookup", lookup, "When and where something was wrapped").who(Who::Visitor),
     ]
@@ -118,20 +119,13 @@ pub(crate) struct Wrapped {
     pub(crate) response: Secret,
 }
 
-/// Who shows another token than the wrapping one needs the right, as for every path.
-fn may(cx: At<'_>, asked: &Asked, path: &str) -> Result<(), Failure> {
-    let caller = cx.engine.caller()?;
-    let wanted = strongroom_kit::Operation::Write;
-    let rights = strongroom_kit::Rights::for_operation(wanted);
-    if asked.token.reveal().is_empty() || caller.has(&cx.engine.namespace, path, wanted, rights) {
-        Ok(())
-    } else {
-        Err(Failure::not_allowed())
-    }
-}
-
 async fn unwrap(cx: At<'_>, asked: Asked) -> Result<Answer, Failure> {
-    may(cx, &asked, "sys/wrapping/unwrap")?;
+    // A wrapping token may unwrap itself. To unwrap another one, the caller's policies must allow the request.
+    let needed = Rights::for_operation(Operation::Write);
+    let is_allowed = cx.request.rights.is_some_and(|rights| rights.has(needed));
+    if !asked.token.reveal().is_empty() && !is_allowed {
+        return Err(Failure::not_allowed());
+    }
     let holder = wrapping_token(cx, &asked).await?;
     Ok(Answer {
         data: Some(take(cx, &holder).await?),
@@ -141,7 +135,6 @@ async fn unwrap(cx: At<'_>, asked: Asked) -> Result<Answer, Failure> {
 }
 
 async fn rewrap(cx: At<'_>, asked: Asked) -> Result<Answer, Failure> {
-    may(cx, &asked, "sys/wrapping/rewrap")?;
     let holder = wrapping_token(cx, &asked).await?;
     let entry = &holder.known.entry;
     let answer = take(cx, &holder).await?;

@@ -71,21 +71,37 @@ struct OfLease {
 }
 
 impl OfLease {
-    /// As it is stored: with its namespace's path in front, and without its id at the end.
+    /// The lease's ID as it is stored.
     async fn id(&self, sys: &Sys) -> Result<String, Failure> {
-        let id = if self.url_lease_id.is_empty() {
-            &self.lease_id
-        } else {
-            &self.url_lease_id
-        };
-        if id.is_empty() {
-            return Err(Failure::bad("lease_id must be specified"));
+        match (self.url_lease_id.as_str(), self.lease_id.as_str()) {
+            ("", "") => Err(Failure::bad("lease_id must be specified")),
+            (id, "") | ("", id) => stored_id(sys, id).await,
+            (in_path, in_body) if in_path == in_body => stored_id(sys, in_path).await,
+            _ => Err(Failure::bad(
+                "the path and lease_id name different leases; give only one of them",
+            )),
         }
-        let id = id.trim_end_matches('/');
-        let own = id
-            .rsplit_once('.')
-            .filter(|(_, namespace)| *namespace == sys.namespace.id());
-        full(sys, own.map_or(id, |(id, _)| id)).await
+    }
+}
+
+/// A client's lease ID as it is stored: with its namespace's path in front, and without that namespace's ID at the end.
+async fn stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
+    let id = id.trim_end_matches('/');
+    let Some((local, namespace_id)) = id.rsplit_once('.') else {
+        return full(sys, id).await;
+    };
+    if namespace_id == sys.namespace.id() {
+        return full(sys, local).await;
+    }
+    let mounts = sys.mounts().await?;
+    let mut namespaces = mounts.namespaces.values().map(|system| &system.namespace);
+    match namespaces.find(|other| other.id() == namespace_id && sys.namespace.contains(other)) {
+        // Not finding it here would pass for a successful revocation.
+        Some(child) => Err(Failure::BadRequest(format!(
+            "the lease belongs to the namespace {:?}: send the request there",
+            sys.namespace.local(child.path())
+        ))),
+        None => full(sys, id).await,
     }
 }
 
@@ -122,7 +138,9 @@ struct Prefix {
 
 /// The token that the lease is of, if it is valid.
 async fn leased(core: &Core, lease: &str, now_ms: u64) -> Result<Option<(String, Read)>, Failure> {
-    let Some(id) = lease.rsplit_once("/h").map(|(_, id)| id.to_owned()) else {
+    let id = lease.rsplit_once("/h").map(|(_, id)| id.to_owned());
+    let is_hex = |id: &String| !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let Some(id) = id.filter(is_hex) else {
         return Ok(None);
     };
     let found = token::read(core.storage(), &id).await?;
@@ -275,26 +293,30 @@ fn done(sync: Option<bool>) -> Answer {
 }
 
 async fn revoke(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
-    let (core, id) = (cx.engine.core()?, &*asked.id(cx.engine).await?);
+    let id = &*asked.id(cx.engine).await?;
+    end_one(cx, id).await?;
     if leases::is_engines(id) {
-        let mut batch = Batch::default();
-        if let Some(found) = leases::read(core.storage(), id).await? {
-            leases::end(&found, cx.request.now_ms, &mut batch)?;
-            let fresh = cx.engine.request_id.fresh();
-            let ended = core.storage().commit(batch, &fresh, cx.engine.deadline);
-            ended.await?;
-        }
         // Perhaps it had ended before, and is still to be revoked.
         return settle(cx, asked.sync, |ended| ended == id, false).await;
     }
-    if let Some((id, found)) = leased(core, id, cx.request.now_ms).await? {
-        let mut batch = Batch::default();
+    Ok(done(asked.sync))
+}
+
+/// Ends the lease with this stored ID, if there is one. An engine's secret is still to be revoked afterwards.
+async fn end_one(cx: At<'_>, id: &str) -> Result<(), Failure> {
+    let (core, mut batch) = (cx.engine.core()?, Batch::default());
+    if let Some(found) = leases::read(core.storage(), id).await? {
+        leases::end(&found, cx.request.now_ms, &mut batch)?;
+        let fresh = cx.engine.request_id.fresh();
+        let ended = core.storage().commit(batch, &fresh, cx.engine.deadline);
+        ended.await?;
+    } else if let Some((id, found)) = leased(core, id, cx.request.now_ms).await? {
         if token::end(core.storage(), &id, &found.entry, &mut batch).await? {
             cx.engine.changes_rights();
         }
         cx.engine.commits(batch);
     }
-    Ok(done(asked.sync))
+    Ok(())
 }
 
 /// Revokes the secrets of those ended leases whose ids are wanted.
@@ -328,15 +350,18 @@ async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, 
     if prefix.is_empty() {
         return Err(Failure::bad("a prefix must be specified"));
     }
+    // A whole lease ID is a prefix too.
+    let whole = &*stored_id(cx.engine, prefix).await?;
+    let folder = &*format!("{}/", full(cx.engine, prefix).await?);
     end_all(cx.engine, prefix).await?;
-    let is_under = |id: &str| {
-        cx.engine
-            .namespace
-            .local(id)
-            .strip_prefix(prefix)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    settle(cx, asked.sync, is_under, by_force).await
+    end_one(cx, whole).await?;
+    // Root tokens exist in the root namespace only, and reading them may need the HSM.
+    if folder == "auth/" || folder.starts_with("auth/token/") {
+        let (storage, deadline) = (cx.engine.core()?.storage(), cx.engine.deadline);
+        token::revoke_without_ttl(storage, |id| id.starts_with(folder), deadline).await?;
+    }
+    let is_covered = |id: &str| id == whole || id.starts_with(folder);
+    settle(cx, asked.sync, is_covered, by_force).await
 }
 
 /// Ends everything that was given out under a local path of the request's namespace.

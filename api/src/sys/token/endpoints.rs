@@ -7,20 +7,21 @@ use std::sync::LazyLock;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Data, Endpoints, Failure, Keys, Lifetime, Operation, Rights, Seconds, Secret,
-    Where, addresses, delete, exists, fields::Texts, list, names, read, remove, write,
+    Answer, Cx, Data, Endpoints, Failure, Keys, Lifetime, Seconds, Secret, Where, addresses,
+    delete, exists, fields::Texts, list, names, read, remove, write,
 };
 
-use super::roles::{self, TokenRole};
+use super::{
+    create::create,
+    roles::{self, TokenRole, lesser_limit},
+};
 use crate::{
     ports::Expect,
     state::{
         rights::Caller,
         token::{
-            ROOT_POLICY, Read, Remembered, TokenEntry, accessors, auth, children, end,
-            found_family, has_family, id, id_behind, is_free,
-            issue::{issue, networks, policies},
-            put, read as read_entry, replace, time,
+            Read, Remembered, TokenEntry, accessors, auth, children, end, has_family, id_behind,
+            is_live, put, read as read_entry, replace, time,
         },
     },
     storage::Batch,
@@ -36,7 +37,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     Endpoints::new("token", "Tokens: who has one is let in", [
         list  ("accessors",          all_accessors,   "Accessors of all tokens").sudo(),
         write ("create",             create,          "Makes a token below the caller's").runs(Leader).atomic(),
-        write ("create-orphan",      create_orphan,   "Makes a token that has no parent").runs(Leader).atomic(),
+        write ("create-orphan",      create,          "Makes a token that has no parent").runs(Leader).atomic(),
         write ("create/{role_name}", create,          "Makes a token as a role says").runs(Leader).atomic(),
         read  ("lookup",             lookup,          "What there is to know about the caller's token"),
         write ("lookup",             lookup,          "What there is to know about a token").only_reads(),
@@ -58,316 +59,8 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     ])
 });
 
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-struct Create {
-    /// The token itself, for who has `sudo`; else it is generated.
-    id: Secret,
-    /// Policies; none: the caller's.
-    policies: Vec<String>,
-    /// Kept with the token, for people and policies.
-    meta: Option<Texts>,
-    /// Makes an orphan; needs `sudo`.
-    no_parent: bool,
-    /// Leaves the policy `default` out.
-    no_default_policy: bool,
-    /// For people.
-    display_name: String,
-    /// Requests it is good for; 0: any number.
-    num_uses: i64,
-    /// Whether it can be renewed.
-    renewable: Option<bool>,
-    /// Time for which it is valid unless it is renewed.
-    ttl: Seconds,
-    /// Older name of `ttl`.
-    lease: Seconds,
-    /// The longest that it can be valid, whatever else is said.
-    explicit_max_ttl: Seconds,
-    /// Each renewal gives so much, without an end; needs `sudo`.
-    period: Seconds,
-    /// `service` or `batch`.
-    r#type: String,
-    /// Name of whose token it is, if the role allows it.
-    entity_alias: String,
-}
-
-async fn create(cx: Cx<'_, Sys>, wanted: Create) -> Result<Answer, Failure> {
-    make(cx, wanted, false).await
-}
-
-async fn create_orphan(cx: Cx<'_, Sys>, wanted: Create) -> Result<Answer, Failure> {
-    make(cx, wanted, true).await
-}
-
-#[expect(
-    clippy::too_many_lines,
-    reason = "one rule after the other, as they are documented"
-)]
-async fn make(cx: Cx<'_, Sys>, wanted: Create, orphan: bool) -> Result<Answer, Failure> {
-    let (sys, now_ms) = (cx.engine, cx.request.now_ms);
-    let parent = sys.caller()?;
-    let above = &parent.known.entry;
-    let is_sudo = parent.has(
-        &sys.namespace,
-        &["auth/token/", cx.request.path].concat(),
-        Operation::Write,
-        Rights::SUDO,
-    );
-    // Only the path names it, or it would do so past the policies.
-    let role_name = cx.request.path.strip_prefix("create/").unwrap_or_default();
-    let role = match role_name {
-        "" => None,
-        name => match cx.store.get::<TokenRole>(name).await? {
-            Some(role) => Some(role),
-            None => return Err(Failure::BadRequest(format!("unknown role {name}"))),
-        },
-    };
-    if above.is_batch {
-        return Err(Failure::bad("batch tokens cannot create more tokens"));
-    }
-    if above.num_uses > 0 {
-        return Err(Failure::bad(
-            "restricted use token cannot generate child tokens",
-        ));
-    }
-    let num_uses = u64::try_from(wanted.num_uses)
-        .map_err(|_| Failure::bad("number of uses cannot be negative"))?;
-    if !wanted.entity_alias.is_empty() && role.is_none() {
-        return Err(Failure::bad(
-            "'entity_alias' is only allowed in combination with token role",
-        ));
-    }
-    let for_sudo = |asked: bool, what: &str| match asked && !is_sudo {
-        true => Err(Failure::BadRequest(format!(
-            "root or sudo privileges required to {what}"
-        ))),
-        false => Ok(()),
-    };
-    for_sudo(!wanted.id.reveal().is_empty(), "specify token id")?;
-    for_sudo(wanted.no_parent && role.is_none(), "create orphan token")?;
-    for_sudo(wanted.period.0 > 0, "create periodic token")?;
-    // In a namespace below the parent's, the names of its policies and its entity mean something else, or nothing.
-    let is_below = above.namespace != sys.namespace;
-    for_sudo(is_below, "directly generate a token in a child namespace")?;
-    let inherited: &[String] = if is_below { &[] } else { &above.policies };
-    // All namespaces share the tokens' names: one could find out, or take, those of another.
-    if !wanted.id.reveal().is_empty() && !sys.namespace.is_root() {
-        return Err(Failure::bad(
-            "token IDs can only be manually specified in the root namespace",
-        ));
-    }
-    let is_batch = kind(&wanted, role.as_ref())?;
-
-    let with_default = !wanted.no_default_policy
-        && !role
-            .as_ref()
-            .is_some_and(|role| role.token_no_default_policy);
-    let given = match &role {
-        Some(role) if role.limits_policies() => {
-            role.policies(&wanted.policies, inherited, with_default)?
-        }
-        // Only what the parent has.
-        _ if wanted.policies.is_empty() => policies(inherited, is_below && with_default),
-        _ if is_sudo => policies(&wanted.policies, with_default),
-        _ => {
-            let has_default = with_default && above.policies.iter().any(|name| name == "default");
-            let given = policies(&wanted.policies, has_default);
-            let known = policies(&above.policies, true);
-            if !given.iter().all(|name| known.contains(name)) {
-                return Err(Failure::bad("child policies must be subset of parent"));
-            }
-            given
-        }
-    };
-    let is_root = given.iter().any(|name| name == ROOT_POLICY);
-    if is_root && is_below {
-        return Err(Failure::bad(
-            "root tokens may not be created from a parent namespace",
-        ));
-    }
-    if is_root && !above.is_root() {
-        return Err(Failure::bad(
-            "root tokens may not be created without parent token being root",
-        ));
-    }
-    if is_root && is_batch {
-        return Err(Failure::bad("batch tokens cannot be root tokens"));
-    }
-
-    let lesser = |one: u64, other: u64| {
-        if one == 0 || other == 0 {
-            one.max(other)
-        } else {
-            one.min(other)
-        }
-    };
-    let role_max = role
-        .as_ref()
-        .map_or(0, |role| role.token_explicit_max_ttl.0);
-    let role_period = role.as_ref().map_or(0, |role| role.token_period.0);
-    let explicit_max_ttl = lesser(wanted.explicit_max_ttl.0, role_max);
-    let period = lesser(wanted.period.0, role_period);
-    let asked = wanted.ttl.or(wanted.lease.0);
-    let (ttl, warning) = if is_root && asked == 0 && period == 0 && explicit_max_ttl == 0 {
-        if above.expires_ms != 0 {
-            return Err(Failure::bad(
-                "expiring root tokens cannot create non-expiring root tokens",
-            ));
-        }
-        (0, None)
-    } else {
-        Lifetime {
-            increment: asked,
-            explicit_max_ttl,
-            period,
-            default: cx.request.mount.default_lease_ttl,
-            longest: cx.request.mount.max_lease_ttl,
-            ..Lifetime::default()
-        }
-        .ttl()?
-    };
-
-    let is_orphan = orphan || wanted.no_parent || role.as_ref().is_some_and(|role| role.orphan);
-    let path = match &role {
-        None => ["auth/token/", cx.request.path].concat(),
-        Some(role) if role.path_suffix.is_empty() => {
-            format!("auth/token/create/{role_name}")
-        }
-        Some(role) => format!("auth/token/create/{role_name}/{}", role.path_suffix),
-    };
-    let entity_id = match &role {
-        Some(role) if !wanted.entity_alias.is_empty() => {
-            let alias = wanted.entity_alias.to_lowercase();
-            let allowed = role.allowed_entity_aliases.iter().flatten();
-            let mut allowed = allowed.map(|name| name.to_lowercase());
-            if !allowed.any(|pattern| roles::glob(&pattern, &alias)) {
-                return Err(Failure::bad("invalid 'entity_alias' value"));
-            }
-            sys.entity_of(&alias, cx.request.mount.accessor).await?
-        }
-        _ if is_orphan || is_below => String::new(),
-        _ => above.entity_id.clone(),
-    };
-    let bound = role
-        .as_ref()
-        .map_or(&[][..], |role| &role.token_bound_cidrs);
-    let mut entry = TokenEntry {
-        policies: given,
-        namespace: sys.namespace.clone(),
-        path: sys.namespace.full(&path),
-        display_name: display_name(&wanted.display_name),
-        metadata: wanted.meta.unwrap_or_default(),
-        issued_ms: now_ms,
-        creation_ttl: ttl,
-        explicit_max_ttl,
-        period,
-        num_uses: match role.as_ref().map_or(0, |role| role.token_num_uses) {
-            0 => num_uses,
-            limit if num_uses == 0 => limit,
-            limit => limit.min(num_uses),
-        },
-        renewable: ttl > 0
-            && !is_batch
-            && wanted.renewable.unwrap_or(true)
-            && role.as_ref().is_none_or(|role| role.renewable),
-        is_batch,
-        parent: if is_orphan {
-            String::new()
-        } else {
-            parent.known.id.to_string()
-        },
-        entity_id,
-        bound_cidrs: networks(bound)?,
-        role: role_name.to_owned(),
-        ..TokenEntry::default()
-    };
-    entry.live(ttl, now_ms);
-
-    let storage = sys.core()?.storage();
-    let mut batch = Batch::default();
-    if !is_orphan {
-        still_there(&parent.known, &mut batch);
-        found_family(storage, &parent.known.id, &mut batch).await?;
-    }
-    let custom = Some(wanted.id.reveal()).filter(|id| !id.is_empty());
-    if let Some(token) = custom {
-        if token.contains('.') {
-            return Err(Failure::bad(
-                "custom token ID cannot have the 's.' prefix or contain a '.'",
-            ));
-        }
-        if !is_free(storage, &id(storage.barrier(), token), &mut batch).await? {
-            return Err(Failure::bad("cannot create a token with a duplicate ID"));
-        }
-    }
-    let issued = issue(storage, entry, custom, &mut batch)?;
-    let mut warnings: Vec<String> = warning.into_iter().collect();
-    for name in &issued.entry.policies {
-        if sys.core()?.policy(&sys.namespace, name).await?.is_none() {
-            warnings.push(format!("Policy {name:?} does not exist"));
-        }
-    }
-    sys.commits(batch);
-    let auth = auth(&issued.entry, &issued.token, &[])?;
-    sys.gives_out(issued);
-    Ok(Answer {
-        auth: Some(auth),
-        warnings,
-        ..Answer::default()
-    })
-}
-
-/// Whether a batch token is wanted, and can be.
-fn kind(wanted: &Create, role: Option<&TokenRole>) -> Result<bool, Failure> {
-    let roles = role.map_or("default-service", |role| role.token_type.as_str());
-    let is_batch = match (roles, wanted.r#type.as_str()) {
-        (_, other) if !matches!(other, "" | "default" | "service" | "batch") => {
-            return Err(Failure::bad("invalid 'token_type' value"));
-        }
-        ("service", _) => false,
-        ("batch", _) => true,
-        (_, "service") => false,
-        (_, "batch") => true,
-        (roles, _) => roles == "default-batch",
-    };
-    let cannot = [
-        ("explicit_max_ttl", wanted.explicit_max_ttl.0 > 0),
-        (
-            "num_uses",
-            wanted.num_uses != 0 || role.is_some_and(|role| role.token_num_uses > 0),
-        ),
-        ("period", wanted.period.0 > 0),
-        ("id", !wanted.id.reveal().is_empty()),
-        (
-            "renewable",
-            wanted.renewable == Some(true) && wanted.r#type == "batch",
-        ),
-    ];
-    match cannot.iter().find(|(_, given)| is_batch && *given) {
-        Some((name, _)) => Err(Failure::BadRequest(format!(
-            "batch tokens cannot have {name:?} set"
-        ))),
-        None => Ok(is_batch),
-    }
-}
-
-fn display_name(given: &str) -> String {
-    if given.is_empty() {
-        return "token".to_owned();
-    }
-    let plain = |character: char| {
-        if character.is_ascii_alphanumeric() {
-            character
-        } else {
-            '-'
-        }
-    };
-    let name: String = format!("token-{given}").chars().map(plain).collect();
-    name.trim_end_matches('-').to_owned()
-}
-
 /// What is written is written only if the token is as it was.
-fn still_there(known: &Remembered, batch: &mut Batch) {
+pub(super) fn still_there(known: &Remembered, batch: &mut Batch) {
     if let Some(key) = &known.stored_key {
         batch.check_stored(key.to_vec(), Expect::ModIndex(known.mod_index));
     }
@@ -635,9 +328,11 @@ impl Sys {
                     entry.role
                 )));
             };
-            if role.token_period.0 > 0 {
-                wanted.period = role.token_period.0;
-            }
+            // The role can tighten the limit that the token was issued with, but not lift it.
+            wanted.explicit_max_ttl =
+                lesser_limit(entry.explicit_max_ttl, role.token_explicit_max_ttl.0);
+            wanted.period = role.token_period.0;
+            entry.period = role.token_period.0;
         }
         if let Some((settings, lifetime)) = core.method_renews(&entry, cx.request).await? {
             wanted = Lifetime {
@@ -701,7 +396,12 @@ async fn revoke_orphan(cx: Cx<'_, Sys>, OfToken { token, .. }: OfToken) -> Resul
     let (sys, core) = (cx.engine, cx.engine.core()?);
     let storage = core.storage();
     let found = sys.token(token.reveal()).await?;
-    let found = found.ok_or_else(|| Failure::bad("token to revoke not found"))?;
+    let not_found = || Failure::bad("token to revoke not found");
+    let found = found.ok_or_else(not_found)?;
+    // The children of an expired or revoked token are invalid, and would be valid again as orphans.
+    if !is_live(storage, &found.entry, cx.request.now_ms).await? {
+        return Err(not_found());
+    }
     loop {
         let below = children(storage, &found.id, TOGETHER).await?;
         if below.is_empty() {
@@ -740,20 +440,4 @@ async fn tidy(cx: Cx<'_, Sys>, (): ()) -> Result<Answer, Failure> {
         ..Answer::default()
     }
     .warn("Tidy operation successfully started. Any information from the operation will be printed to Strongroom's server logs."))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn names_for_people_are_plain() {
-        for (given, want) in [
-            ("", "token"),
-            ("bob x!", "token-bob-x"),
-            ("a_b", "token-a-b"),
-        ] {
-            assert_eq!(display_name(given), want);
-        }
-    }
 }

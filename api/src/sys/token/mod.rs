@@ -1,5 +1,6 @@
 //! `auth/token`: create, look up, renew and revoke tokens; token roles.
 
+mod create;
 mod endpoints;
 mod identity;
 mod roles;

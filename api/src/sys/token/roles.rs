@@ -5,7 +5,10 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, addresses};
 
 use crate::{
-    state::token::issue::{networks, policies},
+    state::token::{
+        DEFAULT_POLICY,
+        issue::{networks, normalized, policies},
+    },
     sys::Sys,
 };
 
@@ -75,96 +78,152 @@ impl Kept for TokenRole {
     const FOLDER: &str = "token/role";
 }
 
+// Version 0.1.0 stored the lists as they were sent, so they are normalized again wherever they are used.
 impl TokenRole {
-    /// Whether it says anything about policies.
+    /// Whether its policy lists replace the rule that a token gets only policies of its parent.
     pub(super) fn limits_policies(&self) -> bool {
-        [
-            &self.allowed_policies,
-            &self.allowed_policies_glob,
-            &self.disallowed_policies,
-            &self.disallowed_policies_glob,
-        ]
-        .iter()
-        .any(|list| !list.is_empty())
+        self.has_allow_list()
+            || !normalized(&self.disallowed_policies).is_empty()
+            || !normalized(&self.disallowed_policies_glob).is_empty()
     }
 
-    /// The policies of a token for which `wanted` are asked by who has `own`.
+    /// A list of blank names, which version 0.1.0 could store, counts: it has always allowed nothing.
+    fn has_allow_list(&self) -> bool {
+        !self.allowed_policies.is_empty() || !self.allowed_policies_glob.is_empty()
+    }
+
+    /// The policies of a new token. Without `requested` ones it gets all allowed ones, or else the `inherited` ones.
     pub(super) fn policies(
         &self,
-        wanted: &[String],
-        own: &[String],
+        requested: &[String],
+        inherited: &[String],
         with_default: bool,
     ) -> Result<Vec<String>, Failure> {
-        let allows_some =
-            !self.allowed_policies.is_empty() || !self.allowed_policies_glob.is_empty();
-        let given = match (wanted.is_empty(), allows_some) {
-            (false, _) => policies(wanted, with_default),
-            (true, true) => policies(&self.allowed_policies, with_default),
-            (true, false) => policies(own, with_default),
+        let is_disallowed = |name: &str| {
+            let (names, globs) = (&self.disallowed_policies, &self.disallowed_policies_glob);
+            matches(name, &normalized(names), &normalized(globs))
         };
-        let matches = |name: &str, names: &[String], globs: &[String]| {
-            let listed = names.iter().any(|other| other.eq_ignore_ascii_case(name));
-            listed || globs.iter().any(|pattern| glob(pattern, name))
-        };
-        if allows_some {
-            let allowed = policies(&self.allowed_policies, with_default);
-            let is_allowed = |name: &String| matches(name, &allowed, &self.allowed_policies_glob);
-            if !given.iter().all(is_allowed) {
-                let words = |names: &[String]| {
-                    let words: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
-                    format!("[{}]", words.join(" "))
-                };
-                return Err(Failure::BadRequest(format!(
-                    "token policies ({}) must be subset of the role's allowed policies ({}) or glob policies ({})",
-                    words(&given),
-                    words(&allowed),
-                    words(&self.allowed_policies_glob)
-                )));
-            }
+        let with_default = with_default && !is_disallowed(DEFAULT_POLICY);
+        let allowed = policies(&self.allowed_policies, with_default);
+        let globs = policies(&self.allowed_policies_glob, false);
+        let mut granted = policies(requested, with_default);
+        if requested.is_empty() || granted.is_empty() {
+            granted = if self.has_allow_list() {
+                allowed.clone()
+            } else {
+                policies(inherited, with_default)
+            };
         }
-        let is_disallowed = |name: &&String| {
-            matches(
-                name,
-                &self.disallowed_policies,
-                &self.disallowed_policies_glob,
-            )
-        };
-        match given.iter().find(is_disallowed) {
+        if self.has_allow_list() && !granted.iter().all(|name| matches(name, &allowed, &globs)) {
+            let words = |names: &[String]| {
+                let words: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
+                format!("[{}]", words.join(" "))
+            };
+            return Err(Failure::BadRequest(format!(
+                "token policies ({}) must be subset of the role's allowed policies ({}) or glob policies ({})",
+                words(&granted),
+                words(&allowed),
+                words(&globs)
+            )));
+        }
+        match granted.iter().find(|name| is_disallowed(name)) {
             Some(name) => Err(Failure::BadRequest(format!(
                 "token policy {name:?} is disallowed by this role"
             ))),
-            None => Ok(given),
+            None => Ok(granted),
         }
     }
 
-    fn check(&self) -> Result<(), Failure> {
-        match self.token_type.as_str() {
-            "service" | "default-service" | "default" | "" => {}
-            "batch" | "default-batch" if !self.orphan => {
-                return Err(Failure::bad(
-                    "'token_type' cannot be 'batch' when role is set to generate non-orphan tokens",
-                ));
-            }
-            "batch" | "default-batch" if self.token_period.0 > 0 || self.token_num_uses > 0 => {
-                return Err(Failure::bad(
-                    "'token_type' cannot be 'batch' or 'default-batch' when role is set to generate periodic tokens or tokens with limited use count",
-                ));
-            }
-            "batch" | "default-batch" => {}
-            other => {
-                return Err(Failure::BadRequest(format!(
-                    "invalid 'token_type' value {other:?}"
-                )));
+    /// Whether a token may belong to the entity with this alias.
+    pub(super) fn allows_alias(&self, alias: &str) -> bool {
+        let globs = normalized(self.allowed_entity_aliases.as_deref().unwrap_or_default());
+        matches(&alias.to_lowercase(), &[], &globs)
+    }
+
+    /// Normalizes the lists that a request has sent.
+    pub(super) fn normalize(&mut self, was_sent: impl Fn(&str) -> bool) {
+        for (field, list) in [
+            ("allowed_policies", &mut self.allowed_policies),
+            ("allowed_policies_glob", &mut self.allowed_policies_glob),
+        ] {
+            if was_sent(field) {
+                *list = policies(list, false);
             }
         }
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
-        if !self.path_suffix.bytes().all(is_plain) {
-            return Err(Failure::bad(
-                "given role path suffix contains invalid characters; must match [\\w\\-.]+",
+        self.disallowed_policies = normalized(&self.disallowed_policies);
+        self.disallowed_policies_glob = normalized(&self.disallowed_policies_glob);
+        self.allowed_entity_aliases = self.allowed_entity_aliases.as_deref().map(normalized);
+    }
+
+    /// Refuses invalid settings, except those that the `stored` role has already: version 0.1.0 accepted more, and its roles must stay
+    /// writable.
+    pub(super) fn check(&self, stored: Option<&Self>) -> Result<(), Failure> {
+        let accepted = stored.map(Self::problems).unwrap_or_default();
+        let mut problems = self.problems().into_iter();
+        match problems.find(|problem| !accepted.contains(problem)) {
+            Some(problem) => Err(Failure::BadRequest(problem)),
+            None => networks(&self.token_bound_cidrs).map(drop),
+        }
+    }
+
+    fn problems(&self) -> Vec<String> {
+        let mut problems = Vec::new();
+        match self.token_type.as_str() {
+            "batch" | "default-batch" if self.token_period.0 > 0 || self.token_num_uses > 0 => {
+                problems.push(
+                    "'token_type' cannot be 'batch' or 'default-batch' when role is set to generate periodic tokens or tokens with limited use count".to_owned(),
+                );
+            }
+            "service" | "default-service" | "default-batch" => {}
+            "batch" => {
+                let conflicts = [
+                    (!self.orphan, "non-orphan tokens"),
+                    (self.renewable, "renewable tokens"),
+                    (
+                        self.token_explicit_max_ttl.0 > 0,
+                        "tokens with an explicit max TTL",
+                    ),
+                ];
+                for (_, kind) in conflicts.iter().filter(|(applies, _)| *applies) {
+                    problems.push(format!(
+                        "'token_type' cannot be 'batch' when role is set to generate {kind}"
+                    ));
+                }
+            }
+            other => problems.push(format!("invalid 'token_type' value {other:?}")),
+        }
+        if !self.path_suffix.is_empty() && !is_path_suffix(&self.path_suffix) {
+            problems.push(format!(
+                "given role path suffix {:?} is invalid; must match \\w[\\w-.]+\\w and not contain \"..\"",
+                self.path_suffix
             ));
         }
-        networks(&self.token_bound_cidrs).map(drop)
+        problems
     }
+}
+
+/// The lesser of two limits, where 0 is no limit.
+pub(super) fn lesser_limit(one: u64, other: u64) -> u64 {
+    if one == 0 || other == 0 {
+        one.max(other)
+    } else {
+        one.min(other)
+    }
+}
+
+/// Whether `name` is one of `names` or matches one of `globs`.
+fn matches(name: &str, names: &[String], globs: &[String]) -> bool {
+    names.iter().any(|other| other == name) || globs.iter().any(|pattern| glob(pattern, name))
+}
+
+/// Whether `suffix` can be a segment of the path that `sys/leases/revoke-prefix` takes.
+fn is_path_suffix(suffix: &str) -> bool {
+    let is_word = |character: char| character.is_ascii_alphanumeric() || character == '_';
+    suffix.trim_matches(|character| !is_word(character)).len() >= 3
+        && suffix
+            .chars()
+            .all(|character| is_word(character) || "-.".contains(character))
+        && !suffix.contains("..")
 }
 
 /// A role as it is shown: with the older names of what has two.
@@ -219,10 +278,9 @@ pub(super) async fn show(cx: Cx<'_, Sys>, Name { name }: Name) -> Result<Data<Sh
 
 pub(super) async fn change(cx: Cx<'_, Sys>, change: Change<TokenRole>) -> Result<Answer, Failure> {
     let old = cx.store.get::<TokenRole>(&change.name).await?;
-    let mut role = change.onto(old)?;
-    role.allowed_policies = lower(role.allowed_policies);
-    role.disallowed_policies = lower(role.disallowed_policies);
-    role.check()?;
+    let mut role = change.onto(old.clone())?;
+    role.normalize(|field| change.names(field));
+    role.check(old.as_ref())?;
     addresses::settle(&mut role.token_bound_cidrs);
     cx.store.put(&change.name, &role)?;
     let twice = ALIASES.iter().filter(|(old, today)| {
@@ -236,7 +294,7 @@ pub(super) async fn change(cx: Cx<'_, Sys>, change: Change<TokenRole>) -> Result
 }
 
 /// Whether `text` fits `pattern`, in which `*` stands for anything.
-pub(super) fn glob(pattern: &str, text: &str) -> bool {
+fn glob(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('*');
     let first = parts.next().unwrap_or_default();
     let Some(mut rest) = text.strip_prefix(first) else {
@@ -253,10 +311,6 @@ pub(super) fn glob(pattern: &str, text: &str) -> bool {
         }
     }
     rest.ends_with(last)
-}
-
-fn lower(names: Vec<String>) -> Vec<String> {
-    names.into_iter().map(|name| name.to_lowercase()).collect()
 }
 
 #[cfg(test)]

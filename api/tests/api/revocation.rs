@@ -1,0 +1,166 @@
+//! A revocation that reports success has revoked what it names, and nothing else.
+
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+use strongroom_api::{ports::Node as _, request_id::RequestId, storage::Batch};
+
+use crate::support::lab::{Lab, token_in};
+
+const LOOKUP_SELF: &str = "GET auth/token/lookup-self";
+const BY_PREFIX: [&str; 4] = [
+    "sys/leases/revoke-prefix",
+    "sys/leases/revoke-force",
+    "sys/revoke-prefix",
+    "sys/revoke-force",
+];
+
+/// Creates a token through `role`, which it creates too. `namespace` is empty or ends with a slash.
+async fn token(lab: &Lab, namespace: &str, role: &str, body: Value) -> String {
+    let path = format!("{namespace}auth/token/roles/{role}");
+    lab.set(&path, json!({})).await;
+    let path = format!("{namespace}auth/token/create/{role}");
+    token_in(&lab.set(&path, body).await)
+}
+
+/// The ID of the only lease of `role`.
+async fn lease(lab: &Lab, namespace: &str, role: &str) -> String {
+    let folder = format!("auth/token/create/{role}");
+    let request = format!("LIST {namespace}sys/leases/lookup/{folder}");
+    let listed = lab.ask(0, &request, &lab.root, Value::Null).await.json();
+    let names = listed["data"]["keys"].as_array().expect("no lease");
+    assert_eq!(names.len(), 1);
+    format!("{folder}/{}", names[0].as_str().unwrap())
+}
+
+async fn is_valid(lab: &Lab, token: &str) -> bool {
+    lab.codes(LOOKUP_SELF, token).await == [200]
+}
+
+#[tokio::test]
+async fn a_whole_lease_id_is_a_prefix_of_itself() {
+    let lab = Lab::new(1).await;
+    lab.set("sys/namespaces/team", Value::Null).await;
+    let body = json!({ "policies": ["default"], "ttl": "1h" });
+    for namespace in ["", "team/"] {
+        for endpoint in BY_PREFIX {
+            let revoked = token(&lab, namespace, "r", body.clone()).await;
+            let id = lease(&lab, namespace, "r").await;
+            let other = token(&lab, namespace, "r", body.clone()).await;
+            lab.set(&format!("{namespace}{endpoint}/{id}"), Value::Null)
+                .await;
+            assert!(!is_valid(&lab, &revoked).await, "{namespace}{endpoint}");
+            assert!(is_valid(&lab, &other).await, "{namespace}{endpoint}");
+            lab.set("auth/token/revoke", json!({ "token": other }))
+                .await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_lease_of_a_child_namespace_is_never_ignored() {
+    let lab = Lab::new(1).await;
+    lab.set("sys/namespaces/team", Value::Null).await;
+    token(&lab, "team/", "r", json!({ "policies": ["default"] })).await;
+    let id = lease(&lab, "team/", "r").await;
+    for (path, body) in [
+        (format!("revoke-prefix/{id}"), Value::Null),
+        (format!("revoke-force/{id}"), Value::Null),
+        ("revoke".to_owned(), json!({ "url_lease_id": id })),
+    ] {
+        let request = format!("POST sys/leases/{path}");
+        let response = lab.ask(0, &request, &lab.root, body).await;
+        assert_eq!(response.code(), 400, "{path}");
+        assert!(response.errors()[0].contains("team/"), "{response:?}");
+    }
+}
+
+#[tokio::test]
+async fn two_different_lease_ids_are_refused() {
+    let lab = Lab::new(1).await;
+    let token = token(&lab, "", "r", json!({ "ttl": "1h" })).await;
+    let id = lease(&lab, "", "r").await;
+    for (in_path, status) in [("other/lease", 400), (id.as_str(), 204)] {
+        let request = format!("POST sys/leases/revoke/{in_path}");
+        let body = json!({ "lease_id": id });
+        assert_eq!(lab.ask(0, &request, &lab.root, body).await.code(), status);
+        assert_eq!(is_valid(&lab, &token).await, status == 400);
+    }
+}
+
+/// Version 0.1.0 stored no lease for a token without a TTL.
+async fn remove_leases(lab: &Lab) {
+    let mut batch = Batch::default();
+    for name in lab.stored("sys/lease/") {
+        batch.delete(format!("sys/lease/{name}"));
+    }
+    let core = lab.nodes[0].core().unwrap();
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let id = RequestId::random();
+    core.storage().commit(batch, &id, deadline).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_prefix_covers_tokens_without_a_ttl() {
+    for is_from_older_version in [false, true] {
+        for (prefix, spares_other) in [
+            ("auth/token/create/r", true),
+            ("auth/token/create", false),
+            ("auth", false),
+        ] {
+            let lab = Lab::new(1).await;
+            let revoked = token(&lab, "", "r", json!({})).await;
+            let other = token(&lab, "", "r2", json!({})).await;
+            let child = lab.ask(0, "POST auth/token/create/r2", &revoked, json!({}));
+            let child = token_in(&child.await.json());
+            assert!(is_valid(&lab, &child).await);
+            if is_from_older_version {
+                remove_leases(&lab).await;
+            }
+            lab.set(&format!("sys/leases/revoke-prefix/{prefix}"), Value::Null)
+                .await;
+            assert!(!is_valid(&lab, &revoked).await, "{prefix}");
+            assert!(!is_valid(&lab, &child).await, "{prefix}");
+            assert_eq!(is_valid(&lab, &other).await, spares_other, "{prefix}");
+            // As in Vault, the root token of `init` has no lease.
+            assert!(is_valid(&lab, &lab.root).await, "{prefix}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_token_without_a_ttl_has_a_lease() {
+    let lab = Lab::new(1).await;
+    let token = token(&lab, "", "r", json!({})).await;
+    let body = json!({ "lease_id": lease(&lab, "", "r").await });
+    let found = lab.set("sys/leases/lookup", body.clone()).await;
+    assert_eq!(found["data"]["expire_time"], Value::Null);
+    lab.set("sys/leases/revoke", body).await;
+    assert!(!is_valid(&lab, &token).await);
+    assert_eq!(lab.stored("sys/lease/"), [""; 0]);
+}
+
+/// Their entries stay in storage until the leader's next sweep.
+#[tokio::test]
+async fn revoke_orphan_does_not_revive_the_children_of_an_invalid_token() {
+    for expires in [false, true] {
+        let lab = Lab::new(1).await;
+        let top = lab.token(json!({ "policies": ["all"] })).await;
+        let create = async |parent: &str, ttl: &str| {
+            let child = lab.ask(0, "POST auth/token/create", parent, json!({ "ttl": ttl }));
+            token_in(&child.await.json())
+        };
+        let middle = create(&top, "1m").await;
+        let bottom = create(&middle, "1h").await;
+        if expires {
+            lab.cluster.pass(60);
+        } else {
+            lab.set("auth/token/revoke", json!({ "token": top })).await;
+        }
+        assert!(!is_valid(&lab, &bottom).await);
+        let body = json!({ "token": middle });
+        let response = lab.ask(0, "POST auth/token/revoke-orphan", &lab.root, body);
+        assert_eq!(response.await.errors(), ["token to revoke not found"]);
+        assert!(!is_valid(&lab, &bottom).await);
+    }
+}
