@@ -6,7 +6,6 @@
 //! - A token is worth nothing without those above it, or without its namespace. Its policies are that namespace's, and their paths begin there.
 
 use std::{
-    borrow::Cow,
     collections::HashMap,
     sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock, Weak},
 };
@@ -18,7 +17,7 @@ use super::{
     core::Core,
     mounts::MountRows,
     namespaces::Namespace,
-    policy::{Acl, Policy, StoredPolicy, Subject},
+    policy::{Acl, Policy, RequestPath, StoredPolicy, Subject},
     token::{self, Remembered, TokenEntry},
 };
 use crate::{
@@ -58,13 +57,11 @@ impl Standing {
         &self,
         namespace: &Namespace,
         full: &'p str,
-        operation: Operation,
-    ) -> Option<Cow<'p, str>> {
+        _operation: Operation,
+    ) -> Option<RequestPath<'p>> {
         let path = self.namespace.inside(full)?;
-        Some(match self.namespace.inside(namespace.path())? {
-            "" => path.into(),
-            below => self.acl.as_meant_in(below, path, operation),
-        })
+        let below = self.namespace.inside(namespace.path())?;
+        Some(RequestPath::in_namespace(below, path))
     }
 
     /// Whether something in the mount, or namespace, at this full path may be allowed.

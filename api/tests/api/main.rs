@@ -21,6 +21,7 @@ mod limits;
 mod mounts;
 mod once;
 mod pipeline;
+mod policies;
 mod rekey;
 mod revocation;
 mod rewrap;

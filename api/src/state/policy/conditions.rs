@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Fields, Operation, fields::boolean};
+use strongroom_kit::{Fields, Operation};
+
+use super::values;
 
 /// By a parameter's name, in lower case, the values that are meant; none: all.
 pub(super) type Parameters = BTreeMap<String, Vec<Value>>;
@@ -68,10 +70,20 @@ impl Conditions {
         match operation {
             Operation::List | Operation::Delete => true,
             Operation::Read | Operation::Write | Operation::Patch => {
-                self.required.iter().all(|name| fields.contains_key(name))
-                    && (fields.is_empty() || !self.denies(fields) && self.allows(fields))
+                self.required.iter().all(|name| self.is_given(name, fields))
+                    && (fields.is_empty() || !self.denies(fields) && self.allows(operation, fields))
             }
         }
+    }
+
+    /// Handlers take `null` for a missing parameter. An empty value passes every list of allowed values, so it counts only if the
+    /// list names it.
+    fn is_given(&self, name: &str, fields: &Fields) -> bool {
+        let Some(value) = fields.get(name).filter(|value| !value.is_null()) else {
+            return false;
+        };
+        let allowed = self.allowed.get(name).filter(|allowed| !allowed.is_empty());
+        !values::is_empty(value) || allowed.is_none_or(|allowed| values::is_listed(allowed, value))
     }
 
     fn denies(&self, fields: &Fields) -> bool {
@@ -80,23 +92,23 @@ impl Conditions {
                 && fields.iter().any(|(name, value)| {
                     let denied = self.denied.get(&name.to_lowercase());
                     denied.is_some_and(|denied| {
-                        denied.is_empty() || denied.iter().any(|denied| contains(denied, value))
+                        denied.is_empty()
+                            || denied.iter().any(|denied| values::is_denied(denied, value))
                     })
                 })
     }
 
-    fn allows(&self, fields: &Fields) -> bool {
+    fn allows(&self, operation: Operation, fields: &Fields) -> bool {
         let others = self.allowed.contains_key("*");
-        self.allowed.is_empty()
-            || (others && self.allowed.len() == 1)
-            || fields.iter().all(
-                |(name, value)| match self.allowed.get(&name.to_lowercase()) {
-                    Some(allowed) => {
-                        allowed.is_empty() || allowed.iter().any(|allowed| is(allowed, value))
-                    }
-                    None => others,
-                },
-            )
+        let allows = |(name, value): (&String, &Value)| {
+            let Some(allowed) = self.allowed.get(&name.to_lowercase()) else {
+                return others;
+            };
+            // In Vault a repeated query parameter matches no value.
+            let is_repeated = operation == Operation::Read && value.is_array();
+            allowed.is_empty() || !is_repeated && values::is_allowed(allowed, value)
+        };
+        self.allowed.is_empty() || (others && self.allowed.len() == 1) || fields.iter().all(allows)
     }
 
     /// As `resultant-acl` shows them.
@@ -124,52 +136,5 @@ impl Conditions {
                 to.insert(name.to_owned(), seconds.into());
             }
         }
-    }
-}
-
-/// Whether a request's value is the one that a rule allows. A text may begin or end with `*`.
-fn is(meant: &Value, value: &Value) -> bool {
-    match (meant, value) {
-        (Value::String(meant), Value::String(value)) => matches(meant, value),
-        // In Vault a number is never the same as another.
-        (Value::Number(meant), Value::Number(value)) => {
-            meant == value || (meant.as_f64() == value.as_f64() && meant.as_f64().is_some())
-        }
-        _ => meant == value,
-    }
-}
-
-/// Whether a request's value is, or holds, one that a rule denies. Stricter than Vault, where `"5"` goes past a denied `5`, and
-/// `["a", "b"]` or `"a,b"` past a denied `"a"`, although they are taken for the same.
-fn contains(denied: &Value, value: &Value) -> bool {
-    if is(denied, value) || denied.as_str() == Some("*") {
-        return true;
-    }
-    let text = match value {
-        Value::Array(items) => return items.iter().any(|item| contains(denied, item)),
-        Value::String(text) => text.clone(),
-        Value::Number(_) | Value::Bool(_) => value.to_string(),
-        Value::Null | Value::Object(_) => return false,
-    };
-    match denied {
-        Value::String(denied) => {
-            matches(denied, &text) || text.split(',').any(|part| matches(denied, part.trim()))
-        }
-        Value::Bool(denied) => boolean(&text) == Some(*denied) && !text.is_empty(),
-        Value::Number(denied) => text.trim() == denied.to_string(),
-        Value::Null | Value::Array(_) | Value::Object(_) => false,
-    }
-}
-
-/// As Vault has it: a lone `*` is that character.
-fn matches(pattern: &str, text: &str) -> bool {
-    if pattern.len() < 2 {
-        return pattern == text;
-    }
-    match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
-        (Some(end), Some(_)) => text.contains(end.strip_suffix('*').unwrap_or(end)),
-        (Some(end), None) => text.ends_with(end),
-        (None, Some(start)) => text.starts_with(start),
-        (None, None) => pattern == text,
     }
 }

@@ -4,7 +4,11 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{Operation, Rights};
 
-use super::acl::{Acl, Grant, Source, can, names};
+use super::{
+    RequestPath,
+    acl::{Acl, can, names},
+    index::{Grant, Source},
+};
 
 /// Rules that are shown besides those that decide.
 const MAX_OTHERS: usize = 50;
@@ -73,18 +77,36 @@ impl Ruling {
 impl Acl {
     /// Which rules decide about `operation` at `path`.
     #[must_use]
-    pub fn explain(&self, path: &str, operation: Operation) -> Explanation {
-        let path = &*self.as_meant(path, operation);
-        let rights = self.rights(path, operation);
+    pub fn explain<'p>(
+        &self,
+        path: impl Into<RequestPath<'p>>,
+        operation: Operation,
+    ) -> Explanation {
+        let path = path.into();
+        let mut deciding = Vec::<&Grant>::new();
+        let rights = self.decide(&path, operation, |grant| deciding.push(grant));
+        // Of several that must all allow the request, the one that stands in its way.
+        let obstacle = deciding.iter().min_by_key(|grant| {
+            let allows = can(grant.rights, operation);
+            (
+                grant.rights != Rights::DENY,
+                allows,
+                grant.conditions.is_none(),
+            )
+        });
+        let decides = obstacle.copied().filter(|_| rights.is_some());
+        let rights = rights.unwrap_or_default();
         let mut grants = Vec::<&Grant>::new();
-        for grant in self.matching(path, operation).take(MAX_OTHERS) {
-            // A folder that is listed may match with and without its slash.
-            if !grants.iter().any(|known| std::ptr::eq(*known, grant)) {
+        let matching = self
+            .indexes()
+            .flat_map(|index| index.matching(path.text(), operation));
+        for grant in matching.take(MAX_OTHERS) {
+            // A grant may match a folder with and without its slash, and be in both indexes.
+            let mut known = grants.iter().chain(&decides);
+            if !known.any(|known| known.pattern == grant.pattern) {
                 grants.push(grant);
             }
         }
-        let mut grants = grants.into_iter();
-        let decides = grants.next();
         let left_out = self.left_out.iter().take(MAX_OTHERS);
         let wanted = match operation {
             Operation::Read => "read",
@@ -117,7 +139,7 @@ impl Acl {
                 names(rights)
             },
             decided_by: decides.into_iter().flat_map(Ruling::of).collect(),
-            passed_over: grants.flat_map(Ruling::of).collect(),
+            passed_over: grants.into_iter().flat_map(Ruling::of).collect(),
             left_out: left_out
                 .map(|(source, why)| Ruling::new(source, why.to_string()))
                 .collect(),

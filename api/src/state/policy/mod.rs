@@ -7,20 +7,25 @@
 //!   `+` or `*` comes latest; then one without `*` at its end; then fewer `+`; then the longer one.
 //! - Rules with the very same path count together: their capabilities add up, and `deny` wins over all others.
 //! - What no rule matches is denied.
+//! - Listings, and other spellings of a path, have further steps: see docs/policies.md.
 //!
 //! Invariants
 //! - Nothing that a policy says is passed over in silence: what would not be enforced is refused when the policy is written.
 //! - What is known of the caller never acts as a wildcard in a path.
+//! - Nothing is allowed that Vault denies. `api/tests/oracle` checks this.
 //!
-//! Source: Vault's documentation ("Policies"), and the answers of OpenBao 2.7 in `tests/recorded.json`.
+//! Source: Vault's documentation ("Policies"), and the responses of Vault 2.0.1.
 
 mod acl;
 mod conditions;
 mod explain;
+mod index;
 mod pattern;
 mod rules;
+mod spelling;
 mod stored;
 mod subject;
+mod values;
 
 use std::fmt;
 
@@ -29,6 +34,7 @@ pub use strongroom_kit::hcl::HclError as PolicyError;
 pub use self::{
     acl::Acl,
     explain::{Explanation, Ruling},
+    spelling::RequestPath,
     stored::{StoredPolicy, clean_name},
     subject::Subject,
 };

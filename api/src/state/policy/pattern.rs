@@ -27,6 +27,8 @@ pub(super) enum LeftOut {
     Unknown(String),
     #[error("what {{{{{0}}}}} stands for holds a slash, which this policy does not allow")]
     Slash(String),
+    #[error("what {{{{{0}}}}} stands for holds `*` or `+`, so the rule grants nothing")]
+    Wildcard(String),
 }
 
 impl Target {
@@ -93,35 +95,50 @@ impl Target {
             .any(|piece| matches!(piece, Piece::Value(_)))
     }
 
-    /// The path for `subject`.
+    /// The path for `subject`. A `*` or `+` in a value is that character.
     pub(super) fn fill(&self, subject: &Subject, slashes: bool) -> Result<Pattern, LeftOut> {
+        self.fill_with(|selector| match subject.value(selector) {
+            None => Err(LeftOut::Unknown(selector.to_owned())),
+            Some(value) if value.contains('/') && !slashes => {
+                Err(LeftOut::Slash(selector.to_owned()))
+            }
+            Some(value) => Ok(value),
+        })
+    }
+
+    /// The path that Vault uses for `subject`: a value may be empty or hold slashes, but no `*` or `+`.
+    pub(super) fn fill_as_vault(&self, subject: &Subject) -> Result<Pattern, LeftOut> {
+        self.fill_with(|selector| match subject.value_or_empty(selector) {
+            None => Err(LeftOut::Unknown(selector.to_owned())),
+            Some(value) if value.contains(['*', '+']) => {
+                Err(LeftOut::Wildcard(selector.to_owned()))
+            }
+            Some(value) => Ok(value),
+        })
+    }
+
+    fn fill_with<'v>(
+        &self,
+        value: impl Fn(&str) -> Result<&'v str, LeftOut>,
+    ) -> Result<Pattern, LeftOut> {
         let mut parts = Vec::new();
         let mut part = String::new();
         for piece in &self.pieces {
             match piece {
                 Piece::Text(text) => part.push_str(text),
                 Piece::Segment => parts.push(std::mem::take(&mut part)),
-                Piece::Value(selector) => {
-                    let value = subject.value(selector);
-                    let value = value.ok_or_else(|| LeftOut::Unknown(selector.clone()))?;
-                    if value.contains('/') && !slashes {
-                        return Err(LeftOut::Slash(selector.clone()));
-                    }
-                    part.push_str(value);
-                }
+                Piece::Value(selector) => part.push_str(value(selector)?),
             }
         }
         parts.push(part);
-        let length = parts.iter().map(|part| part.len() + 1).sum();
-        let mut parts = parts.into_iter();
-        let head = parts.next().unwrap_or_default();
-        Ok(Pattern {
-            head,
-            glob: self.glob,
-            segments: parts.len(),
-            length: Reverse(length),
-            tail: Reverse(parts.collect()),
-        })
+        // An empty value at the start leaves a leading slash, which means nothing.
+        if let Some(first) = parts.first_mut()
+            && matches!(self.pieces.as_slice(), [Piece::Text(text), Piece::Value(_), ..] if text.is_empty())
+            && first.starts_with('/')
+        {
+            first.remove(0);
+        }
+        Ok(Pattern::new(parts, self.glob))
     }
 }
 
@@ -133,40 +150,113 @@ pub(super) struct Pattern {
     /// Whether anything may follow.
     glob: bool,
     segments: usize,
-    length: Reverse<usize>,
-    /// What follows each `+`, up to the next.
-    tail: Reverse<Vec<String>>,
+    /// Without the `*`: its length, and the text itself.
+    text: Reverse<(usize, String)>,
+    /// What follows the head up to the first wildcard. Empty unless the head ends at a `+` that is no wildcard.
+    lead: String,
+    /// What follows each `+` wildcard, up to the next.
+    tail: Vec<String>,
+}
+
+/// How specific a pattern is; the greater one decides. All exact paths are equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Precedence {
+    Wildcard {
+        head_len: usize,
+        is_closed: bool,
+        segments: Reverse<usize>,
+        len: usize,
+    },
+    Exact,
 }
 
 impl Pattern {
+    /// `parts` are the texts around the `+` wildcards.
+    fn new(parts: Vec<String>, glob: bool) -> Self {
+        let text = parts.join("+");
+        let mut parts = parts.into_iter();
+        let mut head = parts.next().unwrap_or_default();
+        // If any segment starts with `+`, Vault ranks the rule by its first `+`, whether that is a wildcard or not.
+        let is_ranked_by_plus = parts.len() > 0 || text.contains("/+");
+        let plus = head.find('+').filter(|_| is_ranked_by_plus);
+        let lead = plus.map(|at| head.split_off(at)).unwrap_or_default();
+        Self {
+            head,
+            glob,
+            segments: parts.len(),
+            text: Reverse((text.len(), text)),
+            lead,
+            tail: parts.collect(),
+        }
+    }
+
     pub(super) fn is_exact(&self) -> bool {
-        self.segments == 0 && !self.glob
+        self.is_all_head() && !self.glob
     }
 
     /// Whether it is nothing but a head with a `*`.
     pub(super) fn is_prefix(&self) -> bool {
-        self.segments == 0 && self.glob
+        self.is_all_head() && self.glob
+    }
+
+    fn is_all_head(&self) -> bool {
+        self.segments == 0 && self.lead.is_empty()
+    }
+
+    pub(super) fn precedence(&self) -> Precedence {
+        if self.is_exact() {
+            return Precedence::Exact;
+        }
+        let Reverse((len, _)) = self.text;
+        Precedence::Wildcard {
+            head_len: self.head.len(),
+            is_closed: !self.glob,
+            segments: Reverse(self.segments),
+            len,
+        }
+    }
+
+    pub(super) fn matches(&self, path: &str) -> bool {
+        self.matches_by(path, |rest, literal| rest.strip_prefix(literal))
     }
 
     /// Whether it matches a path that begins with its head: `rest` is what follows that.
-    pub(super) fn matches(&self, mut rest: &str) -> bool {
-        for part in &self.tail.0 {
+    pub(super) fn matches_after_head(&self, rest: &str) -> bool {
+        let rest = self.rest_after_tail(rest, |rest, literal| rest.strip_prefix(literal));
+        rest.is_some_and(|rest| self.glob || rest.is_empty())
+    }
+
+    /// Whether it matches `path`, if `strip` removes a literal part of the pattern from the start of the path's rest.
+    pub(super) fn matches_by<'p>(
+        &self,
+        path: &'p str,
+        strip: impl Fn(&'p str, &str) -> Option<&'p str>,
+    ) -> bool {
+        let rest = strip(path, &self.head).and_then(|rest| self.rest_after_tail(rest, &strip));
+        rest.is_some_and(|rest| self.glob || rest.is_empty())
+    }
+
+    fn rest_after_tail<'p>(
+        &self,
+        rest: &'p str,
+        strip: impl Fn(&'p str, &str) -> Option<&'p str>,
+    ) -> Option<&'p str> {
+        let rest = if self.lead.is_empty() {
+            rest
+        } else {
+            strip(rest, &self.lead)?
+        };
+        self.tail.iter().try_fold(rest, |rest, part| {
             let segment = rest.find('/').unwrap_or(rest.len());
-            let after = rest
-                .get(segment..)
-                .and_then(|rest| rest.strip_prefix(part.as_str()));
-            let Some(after) = after else {
-                return false;
-            };
-            rest = after;
-        }
-        self.glob || rest.is_empty()
+            strip(rest.get(segment..)?, part)
+        })
     }
 
     /// Whether something in `folder` (which ends with a slash) can match, or the folder without its slash.
     pub(super) fn reaches(&self, folder: &str) -> bool {
         let mut rest = folder;
-        for (at, part) in std::iter::once(&self.head).chain(&self.tail.0).enumerate() {
+        let first = [self.head.as_str(), &self.lead].concat();
+        for (at, part) in std::iter::once(&first).chain(&self.tail).enumerate() {
             if at > 0 {
                 let segment = rest.find('/').unwrap_or(rest.len());
                 rest = rest.get(segment..).unwrap_or_default();

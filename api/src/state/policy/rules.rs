@@ -1,5 +1,7 @@
 //! From a policy's text to its rules.
 
+use std::convert::identity;
+
 use serde_json::Value;
 use strongroom_kit::{
     Rights, duration,
@@ -38,10 +40,11 @@ pub(super) fn parse(text: &str) -> Result<Vec<Rule>, PolicyError> {
     if let Some(item) = items.iter().find(unknown) {
         return Err(item.error(format!("invalid key {:?}", item.name)));
     }
+    let is_json = text.trim_start().starts_with('{');
     let paths = hcl::labelled(&items, "path")?.into_iter();
     paths
         .map(|(path, settings)| {
-            rule(path, settings).map_err(|PolicyError { line, what }| PolicyError {
+            rule(path, settings, is_json).map_err(|PolicyError { line, what }| PolicyError {
                 line,
                 what: format!("path {:?}: {what}", path.name),
             })
@@ -49,7 +52,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Rule>, PolicyError> {
         .collect()
 }
 
-fn rule(path: &Item, settings: &[Item]) -> Result<Rule, PolicyError> {
+fn rule(path: &Item, settings: &[Item], is_json: bool) -> Result<Rule, PolicyError> {
     let target = Target::parse(&path.name).map_err(|what| path.error(what))?;
     let mut rights = Rights::default();
     let mut conditions = Conditions::default();
@@ -63,8 +66,14 @@ fn rule(path: &Item, settings: &[Item]) -> Result<Rule, PolicyError> {
                 }
             }
             "policy" => rights = rights.and(shorthand(setting)?),
-            "allowed_parameters" => parameters(setting, &mut conditions.allowed)?,
-            "denied_parameters" => parameters(setting, &mut conditions.denied)?,
+            "allowed_parameters" => {
+                let read = if is_json { allowed_in_json } else { identity };
+                parameters(setting, read, &mut conditions.allowed)?;
+            }
+            "denied_parameters" => {
+                let read = if is_json { denied_in_json } else { identity };
+                parameters(setting, read, &mut conditions.denied)?;
+            }
             "required_parameters" => {
                 let names = setting.texts()?;
                 conditions
@@ -145,11 +154,44 @@ fn shorthand(setting: &Item) -> Result<Rights, PolicyError> {
     }
 }
 
-fn parameters(setting: &Item, to: &mut Parameters) -> Result<(), PolicyError> {
+fn parameters(
+    setting: &Item,
+    read: fn(Vec<Value>) -> Vec<Value>,
+    to: &mut Parameters,
+) -> Result<(), PolicyError> {
     for parameter in setting.blocks()?.into_iter().flatten() {
-        conditions::add(to, &parameter.name.to_lowercase(), &parameter.list()?);
+        conditions::add(to, &parameter.name.to_lowercase(), &read(parameter.list()?));
     }
     Ok(())
+}
+
+/// Vault's JSON parser drops booleans from a list. They stay if nothing else is in it, because an empty list allows every value.
+fn allowed_in_json(values: Vec<Value>) -> Vec<Value> {
+    let mut values = flattened(values);
+    if !values.iter().all(Value::is_boolean) {
+        values.retain(|value| !value.is_boolean());
+    }
+    values
+}
+
+/// Vault's JSON parser drops booleans from a list, and an empty list denies every value.
+fn denied_in_json(values: Vec<Value>) -> Vec<Value> {
+    let mut values = flattened(values);
+    if values
+        .iter()
+        .all(|value| value.is_boolean() || *value == Value::Array(Vec::new()))
+    {
+        values.clear();
+    }
+    values
+}
+
+/// Vault's JSON parser reads `[["a", "b"]]` as `["a", "b"]`.
+fn flattened(values: Vec<Value>) -> Vec<Value> {
+    match values.as_slice() {
+        [Value::Array(items)] if !items.is_empty() => flattened(items.clone()),
+        _ => values,
+    }
 }
 
 fn seconds(setting: &Item) -> Result<u64, PolicyError> {

@@ -38,11 +38,17 @@ impl Subject {
     /// What `selector` (the text between the braces) stands for. Something empty is nothing: it would make a path shorter than its
     /// author thought.
     pub(super) fn value(&self, selector: &str) -> Option<&str> {
+        self.value_or_empty(selector)
+            .filter(|value| !value.is_empty())
+    }
+
+    /// What `selector` stands for, even if that is empty.
+    pub(super) fn value_or_empty(&self, selector: &str) -> Option<&str> {
         let value = match selector.strip_prefix("identity.entity.") {
             Some(field) => of_entity(self.entity.as_ref()?, field),
             None => of_group(&self.groups, selector.strip_prefix("identity.groups.")?),
         };
-        value.map(String::as_str).filter(|value| !value.is_empty())
+        value.map(String::as_str)
     }
 }
 

@@ -178,10 +178,10 @@ fn names_are_no_wildcards() {
         path "b/{{identity.entity.name}}" { policy = "deny" }
         path "c/{{identity.entity.name}}/x" { policy = "read" }"#;
     for (name, path, want) in [
-        ("*", "a/*", "list read"),
+        ("*", "a/*", "deny"),
         ("*", "a/other", "deny"),
         ("x*", "a/xy", "deny"),
-        ("+", "c/+/x", "list read"),
+        ("+", "c/+/x", "deny"),
         ("+", "c/other/x", "deny"),
         ("*", "b/*", "deny"),
         ("*", "b/other", "list read"),
@@ -195,6 +195,18 @@ fn names_are_no_wildcards() {
     let policy = Policy::parse("slashes", text).unwrap().with_slashes(true);
     let acl = Acl::new(&[Arc::new(policy)], &somebody("a/b"));
     assert_eq!(acl.capabilities("a/a/b"), ["list", "read"]);
+}
+
+#[test]
+fn a_rule_with_an_unsafe_template_value_still_restricts() {
+    let text =
+        r#"path "a/*" { policy = "write" } path "a/{{identity.entity.name}}" { policy = "read" }"#;
+    for name in ["x/y", "x+y", "*"] {
+        let (acl, path) = (acl(&[text], &somebody(name)), format!("a/{name}"));
+        assert_eq!(acl.capabilities(&path), ["list", "read"], "{name}");
+        assert!(acl.capabilities("a/other").contains(&"update"), "{name}");
+        assert_eq!(acl.explain(&path, Operation::Write).left_out.len(), 1);
+    }
 }
 
 #[test]
@@ -283,7 +295,7 @@ fn a_decision_is_explained() {
             "allowed by the most specific path that matches",
         ),
         (
-            "a/b/",
+            "a/b/c/",
             Operation::List,
             true,
             "allowed if parameters and wrapping are as the rules want them",

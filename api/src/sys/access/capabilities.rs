@@ -12,7 +12,7 @@ use strongroom_kit::{
 use crate::{
     state::{
         mounts::MountTable,
-        policy::{Acl, Explanation, Policy, Subject},
+        policy::{Acl, Explanation, Policy, RequestPath, Subject},
         rights::Standing,
         token,
     },
@@ -82,16 +82,18 @@ fn checked(paths: &[String]) -> Result<&[String], Failure> {
     Ok(paths)
 }
 
-/// What a token's policies call a path of the request's namespace; `None`: it is out of their reach.
-fn in_policies(
+/// Calls `ask` with what a token's policies call a path of the request's namespace; `None`: it is out of their reach.
+fn in_policies<T>(
     cx: At<'_>,
     mounts: &MountTable,
     standing: &Standing,
     (path, operation): (&str, Operation),
-) -> Option<String> {
+    ask: impl FnOnce(RequestPath<'_>) -> T,
+) -> Option<T> {
     let full = cx.engine.namespace.full(path.trim_start_matches('/'));
-    let path = standing.path(mounts.namespace_of(&full), &full, operation)?;
-    Some(path.into_owned())
+    standing
+        .path(mounts.namespace_of(&full), &full, operation)
+        .map(ask)
 }
 
 async fn shown(
@@ -100,9 +102,12 @@ async fn shown(
     paths: &[String],
 ) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
     let mounts = cx.engine.mounts().await?;
-    let at = |path: &str| match in_policies(cx, &mounts, standing, (path, Operation::List)) {
-        Some(path) => standing.acl.capabilities(&path),
-        None => vec!["deny"],
+    let at = |path: &str| {
+        let asked = (path, Operation::List);
+        let names = in_policies(cx, &mounts, standing, asked, |path| {
+            standing.acl.capabilities(path)
+        });
+        names.unwrap_or_else(|| vec!["deny"])
     };
     let mut shown: BTreeMap<_, _> = paths.iter().map(|path| (path.clone(), at(path))).collect();
     if let [path] = paths {
@@ -174,19 +179,36 @@ async fn explain(cx: At<'_>, asked: AskedWhy) -> Result<Data<Explained>, Failure
     };
     if !asked.policies.is_empty() {
         let acl = on_trial(&asked.policies)?;
-        let explain = |path: &String| (path.clone(), acl.explain(path, operation));
+        let explain = |path: &String| {
+            (
+                path.clone(),
+                acl.explain(&as_requested(path, operation), operation),
+            )
+        };
         return Ok(Data(Explained {
             paths: paths.iter().map(explain).collect(),
         }));
     }
     let (standing, mounts) = (whose(cx, &asked).await?, cx.engine.mounts().await?);
-    let explain = |path: &String| match in_policies(cx, &mounts, &standing, (path, operation)) {
-        Some(meant) => (path.clone(), standing.acl.explain(&meant, operation)),
-        None => (path.clone(), Acl::default().explain(path, operation)),
+    let explain = |path: &String| {
+        let asked = as_requested(path, operation);
+        let found = in_policies(cx, &mounts, &standing, (&asked, operation), |path| {
+            standing.acl.explain(path, operation)
+        });
+        let out_of_reach = || Acl::default().explain(path, operation);
+        (path.clone(), found.unwrap_or_else(out_of_reach))
     };
     Ok(Data(Explained {
         paths: paths.iter().map(explain).collect(),
     }))
+}
+
+/// The path as a request has it: that of a listing always ends with a slash.
+fn as_requested(path: &str, operation: Operation) -> String {
+    if operation == Operation::List && !path.ends_with('/') {
+        return format!("{path}/");
+    }
+    path.to_owned()
 }
 
 /// What a token with these texts as its policies could do.

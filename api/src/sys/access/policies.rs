@@ -58,11 +58,7 @@ struct Written {
 }
 
 async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<(), Failure> {
-    let name = clean_name(&written.name);
-    let is_path = !name.is_empty() && name.split('/').all(|part| !part.is_empty());
-    if !is_path {
-        return Err(Failure::bad("policy name missing, or with an empty part"));
-    }
+    let name = checked_name(&written.name)?;
     if matches!(name.as_str(), "root" | "response-wrapping") {
         return Err(Failure::BadRequest(format!(
             "cannot update {name:?} policy"
@@ -86,6 +82,14 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<(), Failure> 
     cx.store.put(&name, &policy)
 }
 
+/// The stored name of a policy. `own/` does not name `own`: a rule for the policies in the folder `own/*` matches that path.
+fn checked_name(name: &str) -> Result<String, Failure> {
+    if name.split('/').any(str::is_empty) {
+        return Err(Failure::bad("policy name missing, or with an empty part"));
+    }
+    Ok(clean_name(name))
+}
+
 /// Vault takes a policy in base64 too.
 fn decoded(text: String) -> String {
     let bytes = STANDARD.decode(text.trim()).ok();
@@ -95,7 +99,7 @@ fn decoded(text: String) -> String {
 }
 
 async fn delete_policy(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(), Failure> {
-    let name = clean_name(&name);
+    let name = checked_name(&name)?;
     match name.as_str() {
         "default" => Err(Failure::bad("cannot delete default policy")),
         "root" | "response-wrapping" => Err(Failure::BadRequest(format!(
@@ -116,7 +120,7 @@ struct Shown {
 }
 
 async fn show(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
-    let name = clean_name(&name);
+    let name = checked_name(&name).map_err(|_| Failure::NotFound)?;
     let policy = StoredPolicy::load(cx.store, &name).await?;
     let policy = policy.ok_or(Failure::NotFound)?;
     Ok(Data(Shown { name, policy }))
@@ -290,6 +294,13 @@ mod tests {
                 Ok(
                     json!({ "keys": ["default", "team/a b", "web", "root"], "policies": ["default", "team/a b", "web", "root"] }),
                 ),
+            ),
+            (Read, "policies/acl/web/", json!({}), Err(Failure::NotFound)),
+            (
+                Delete,
+                "policies/acl/web/",
+                json!({}),
+                bad("policy name missing, or with an empty part"),
             ),
             (Delete, "policies/acl/team/a b", json!({}), Ok(Value::Null)),
             (Delete, "policy/web", json!({}), Ok(Value::Null)),

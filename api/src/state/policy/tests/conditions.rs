@@ -27,10 +27,9 @@ fn parameters_are_looked_at() {
                 ok(json!({ "n": "ummu" })),
                 ok(json!({ "n": "x" })),
                 ok(json!({ "n": true })),
-                ok(json!({ "n": 5 })),
-                ok(json!({ "n": 5.0 })),
+                no(json!({ "n": 5 })),
                 ok(json!({ "n": ["p", "q"] })),
-                no(json!({ "n": ["x"] })),
+                ok(json!({ "n": ["x"] })),
                 no(json!({ "n": "y" })),
                 no(json!({ "n": "5" })),
                 no(json!({ "n": false })),
@@ -72,8 +71,53 @@ fn parameters_are_looked_at() {
             ],
         ),
         (
+            r#"allowed_parameters = { n = ["dev-*", "b", "x,*"] }"#,
+            vec![
+                ok(json!({ "n": ["b", "dev-a"] })),
+                ok(json!({ "n": "b, dev-a" })),
+                ok(json!({ "n": "dev-a," })),
+                ok(json!({ "n": "x,y" })),
+                ok(json!({ "n": [] })),
+                no(json!({ "n": "dev-a,admin" })),
+                no(json!({ "n": "x,y,admin" })),
+                no(json!({ "n": ["dev-a", "admin"] })),
+            ],
+        ),
+        (
+            r#"denied_parameters = { n = [["a", "b"], { k = "v" }] }"#,
+            vec![
+                no(json!({ "n": ["b", "a"] })),
+                no(json!({ "n": "c,b,a" })),
+                no(json!({ "n": "k=v" })),
+                no(json!({ "n": { "j": "w", "k": "v" } })),
+                ok(json!({ "n": ["a", "c"] })),
+            ],
+        ),
+        (
+            r#"denied_parameters = { n = ["admin*", "1h", "false"] }"#,
+            vec![
+                no(json!({ "n": [" ADMIN"] })),
+                no(json!({ "n": 3600 })),
+                no(json!({ "n": "60m" })),
+                no(json!({ "n": "F" })),
+                no(json!({ "n": "" })),
+                ok(json!({ "n": "2h" })),
+                ok(json!({ "n": "a," })),
+            ],
+        ),
+        (
+            r#"required_parameters = ["n"] allowed_parameters = { n = ["a"] }"#,
+            vec![
+                ok(json!({ "n": "a" })),
+                no(json!({ "n": "" })),
+                no(json!({ "n": [] })),
+            ],
+        ),
+        (
             r#"required_parameters = ["N"]"#,
             vec![
+                ok(json!({ "n": "" })),
+                no(json!({ "n": null })),
                 ok(json!({ "n": 1, "m": 1 })),
                 no(json!({ "m": 1 })),
                 no(json!({})),
@@ -85,7 +129,9 @@ fn parameters_are_looked_at() {
             let fields = fields(body.clone());
             let may = |operation| acl.allows("a", operation, &fields, None).is_some();
             assert_eq!(may(Operation::Write), want, "{rule}: {body}");
-            assert_eq!(may(Operation::Read), want, "{rule}: {body}");
+            // In a query a list is a repeated parameter, which no list of values allows.
+            let is_repeated = body["n"].is_array() && rule.contains("allowed_parameters");
+            assert_eq!(may(Operation::Read), want && !is_repeated, "{rule}: {body}");
             assert!(
                 may(Operation::Delete),
                 "{rule}: parameters of a deletion do not matter"
@@ -134,5 +180,20 @@ fn conditions_of_one_path_add_up() {
     ] {
         let answer = acl.allows("a", Operation::Write, &fields(body.clone()), None);
         assert_eq!(answer.is_some(), want, "{body}");
+    }
+}
+
+#[test]
+fn a_nested_list_in_json_is_read_as_vault_reads_it() {
+    let acl = nobody(&[
+        r#"{"path": {"a": {"policy": "write", "denied_parameters": {"n": [["a", "b"]]}}}}"#,
+    ]);
+    for (value, want) in [
+        (json!(["b", "a"]), false),
+        (json!("a"), false),
+        (json!("c"), true),
+    ] {
+        let rights = acl.allows("a", Operation::Write, &fields(json!({ "n": value })), None);
+        assert_eq!(rights.is_some(), want, "{value}");
     }
 }

@@ -40,7 +40,8 @@ fn the_real_server_says_the_same() {
     } in RECORDED.iter()
     {
         let acl = compiled(policies);
-        for (path, want) in capabilities {
+        // For a folder OpenBao chooses another rule than Vault does.
+        for (path, want) in capabilities.iter().filter(|(path, _)| !path.ends_with('/')) {
             let answer = acl.capabilities(path).join(" ");
             assert_eq!(answer, *want, "{path} in {policies:?}");
             assert_eq!(
@@ -82,27 +83,40 @@ fn slow(policies: &[Rules], path: &str) -> String {
                     || (is_glob && at == last && path[at].starts_with(part))
             })
     };
+    let rank = |rule: &String| {
+        let wildcards = rule.matches('+').count();
+        (
+            rule.find(['+', '*']),
+            !rule.ends_with('*'),
+            Reverse(wildcards),
+            rule.len(),
+        )
+    };
+    // The most specific one first.
     let wild = |path: &str| {
-        let rules = rules()
-            .map(|(rule, _)| rule)
-            .filter(|rule| rule.contains(['+', '*']));
-        let best = rules.filter(|rule| matches(rule, path)).max_by_key(|rule| {
-            let wildcards = rule.matches('+').count();
-            (
-                rule.find(['+', '*']),
-                !rule.ends_with('*'),
-                Reverse(wildcards),
-                rule.len(),
-                rule.as_str(),
-            )
-        });
-        best.cloned()
+        let rules = rules().map(|(rule, _)| rule.clone());
+        let mut found: Vec<_> = rules
+            .filter(|rule| rule.contains(['+', '*']) && matches(rule, path))
+            .collect();
+        found.sort_by_key(|rule| Reverse((rank(rule), rule.clone())));
+        found
+    };
+    let says = |rule: &String, capability: &str| {
+        rules().any(|(other, given)| other == rule && given.contains(capability))
+    };
+    let for_folder = |folder: &str| {
+        let chosen = wild(folder).into_iter().next()?;
+        let mut narrower = wild(path)
+            .into_iter()
+            .filter(|rule| rank(rule) > rank(&chosen));
+        let narrower = narrower.find(|rule| says(rule, "deny") || says(rule, "list"));
+        narrower.filter(|rule| says(rule, "deny")).or(Some(chosen))
     };
     let folder = path.strip_suffix('/');
     let rule = exact(path)
         .or_else(|| exact(folder?))
-        .or_else(|| wild(path))
-        .or_else(|| wild(folder?));
+        .or_else(|| for_folder(folder?))
+        .or_else(|| wild(path).into_iter().next());
     let same = rules().filter(|(other, _)| Some(other) == rule.as_ref());
     let mut given: Vec<_> = same
         .flat_map(|(_, given)| given.split_whitespace())
@@ -215,4 +229,88 @@ fn what_is_denied_is_so_however_it_is_written() {
             "{path}"
         );
     }
+}
+
+#[test]
+fn a_listing_follows_vault_but_heeds_a_more_specific_deny() {
+    for (rules, allowed) in [
+        ([("kv/+", "deny"), ("kv/*", "list")], false),
+        ([("kv/+", "list"), ("kv/*", "read")], true),
+        ([("kv/*", "list"), ("kv/d/*", "read")], true),
+        ([("kv/*", "read"), ("kv/d/*", "list")], false),
+        ([("kv/*", "deny"), ("kv/d/*", "list")], false),
+        ([("kv/+", "list"), ("kv/*", "deny")], true),
+        ([("kv/d", "list"), ("kv/d/*", "deny")], true),
+        // Vault lists these.
+        ([("kv/+", "list"), ("kv/d/*", "deny")], false),
+        ([("kv/*", "list"), ("kv/d/*", "deny")], false),
+    ] {
+        let policy = rules.map(|(path, given)| (path.to_owned(), given.to_owned()));
+        let acl = compiled(&[policy.into()]);
+        let rights = acl.allows("kv/d/", Operation::List, &Fields::default(), None);
+        assert_eq!(rights.is_some(), allowed, "{rules:?}");
+        let explained = acl.explain("kv/d/", Operation::List);
+        assert_eq!(explained.allowed, allowed, "{rules:?}");
+    }
+}
+
+#[test]
+fn a_narrower_rule_covers_every_spelling_of_its_object() {
+    for (narrow, path, is_covered) in [
+        ("sys/policies/acl/own", "sys/policies/acl/OWN", true),
+        ("sys/policies/acl/Own", "sys/policies/acl/own/", true),
+        ("sys/policy/team/Own", "sys/policy/TEAM/own", true),
+        ("sys/mounts/kv", "sys/mounts/kv/", true),
+        (
+            "identity/group/name/Admins",
+            "identity/group/name/admins",
+            true,
+        ),
+        (
+            "identity/+/name/Admin*",
+            "identity/entity/name/aDMINs",
+            true,
+        ),
+        ("identity/entity/name/ÄΣ*", "identity/entity/name/äσα", true),
+        (
+            "identity/entity/name/k",
+            "identity/entity/name/\u{212a}",
+            true,
+        ),
+        ("auth/Corp/users/ann", "auth/Corp/users/ANN", true),
+        (
+            "auth/+/users/Ann/password",
+            "auth/Corp/users/ann/password",
+            true,
+        ),
+        ("auth/a/B/role/Web/*", "auth/a/B/role/web/secret-id", true),
+        // These are other objects.
+        ("auth/corp/users/ann", "auth/Corp/users/ann", false),
+        ("auth/token/roles/web", "auth/token/roles/WEB", false),
+        ("sys/mounts/kv", "sys/mounts/KV", false),
+        ("kv/auth/a/b", "kv/auth/a/B", false),
+    ] {
+        for restriction in [
+            r#"capabilities = ["read"]"#,
+            r#"capabilities = ["deny"]"#,
+            r#"policy = "write" required_parameters = ["n"]"#,
+        ] {
+            let text =
+                format!(r#"path "*" {{ policy = "write" }} path "{narrow}" {{ {restriction} }}"#);
+            let acl = nobody(&[&text]);
+            let rights = acl.allows(path, Operation::Write, &Fields::default(), None);
+            assert_eq!(rights.is_none(), is_covered, "{path} under {text}");
+            let explained = acl.explain(path, Operation::Write);
+            let decides = if is_covered { narrow } else { "*" };
+            assert_eq!(explained.decided_by[0].path, decides, "{path} under {text}");
+        }
+    }
+}
+
+#[test]
+fn a_rule_for_another_spelling_grants_nothing() {
+    let acl = nobody(&[r#"
+        path "sys/policies/acl/*" { policy = "read" }
+        path "sys/policies/acl/own" { policy = "write" }"#]);
+    assert_eq!(acl.capabilities("sys/policies/acl/OWN"), ["list", "read"]);
 }

@@ -1,0 +1,111 @@
+//! Other spellings of a request's path that reach the same object: without the trailing slash, and with a name in another case.
+//!
+//! Invariant: a rule for an object cannot be escaped by spelling the object's path differently.
+
+use strongroom_kit::Operation;
+
+use super::pattern::Pattern;
+
+/// Below these paths of the built-in mounts, handlers ignore the case of names. An endpoint that starts to do so needs an entry.
+const CASE_INSENSITIVE: [&str; 7] = [
+    "identity/entity/name/",
+    "identity/group/name/",
+    "sys/config/auditing/request-headers/",
+    "sys/config/ui/headers/",
+    "sys/locked-users/",
+    "sys/policies/acl/",
+    "sys/policy/",
+];
+
+/// A request's path as a token's policies name it. Any string converts into one in the token's own namespace.
+#[derive(Clone, Debug)]
+pub struct RequestPath<'p> {
+    text: &'p str,
+    /// The end of `text`, without the path of a child namespace.
+    local: &'p str,
+}
+
+impl<'p, S: AsRef<str> + ?Sized> From<&'p S> for RequestPath<'p> {
+    fn from(path: &'p S) -> Self {
+        Self::in_namespace("", path.as_ref())
+    }
+}
+
+impl<'p> From<&RequestPath<'p>> for RequestPath<'p> {
+    fn from(path: &Self) -> Self {
+        path.clone()
+    }
+}
+
+impl<'p> RequestPath<'p> {
+    /// `path` begins with `namespace`, the path of a namespace relative to the token's.
+    pub(crate) fn in_namespace(namespace: &str, path: &'p str) -> Self {
+        let text = path.trim_start_matches('/');
+        // Not `strip_prefix`: comparing with an empty string is slow, as `Namespace::inside` says.
+        let local = text.get(namespace.len()..).unwrap_or_default();
+        Self { text, local }
+    }
+
+    pub(super) fn text(&self) -> &'p str {
+        self.text
+    }
+
+    /// Stands for all spellings of the path; `None` if there is only one.
+    pub(super) fn folded(&self, operation: Operation) -> Option<Folded> {
+        let names = case_insensitive_end(self.local);
+        if names.is_empty() && (operation == Operation::List || !self.text.ends_with('/')) {
+            return None;
+        }
+        let fixed = self.text.strip_suffix(names)?;
+        Some(Folded {
+            text: fixed.chars().chain(fold(names)).collect(),
+            from: fixed.len(),
+        })
+    }
+}
+
+/// A path whose end is case-folded.
+pub(super) struct Folded {
+    text: String,
+    /// Where that end begins.
+    from: usize,
+}
+
+impl Folded {
+    /// Whether `pattern` matches any spelling of the path.
+    pub(super) fn matches(&self, pattern: &Pattern) -> bool {
+        let bare = self.text.strip_suffix('/');
+        let mut spellings = [Some(self.text.as_str()), bare].into_iter().flatten();
+        spellings.any(|path| {
+            let folded_len = path.len().saturating_sub(self.from);
+            pattern.matches_by(path, |rest, literal| {
+                let fixed_len = rest.len().saturating_sub(folded_len).min(literal.len());
+                let (fixed, any_case) = literal.split_at_checked(fixed_len)?;
+                fold(any_case).try_fold(rest.strip_prefix(fixed)?, str::strip_prefix)
+            })
+        })
+    }
+}
+
+/// Lower case that does not depend on a letter's position, so that the fold of a prefix is a prefix of the fold.
+pub(super) fn fold(text: &str) -> impl Iterator<Item = char> {
+    let lower = text.chars().flat_map(char::to_lowercase);
+    lower.map(|letter| if letter == 'ς' { 'σ' } else { letter })
+}
+
+/// The end of a path in which case may be ignored. Auth methods ignore it in the names of their roles, users and groups, so all that
+/// follows the first segment of the mount's path counts, and a new method is covered without an entry here.
+fn case_insensitive_end(local: &str) -> &str {
+    let end = match local.split_once('/') {
+        Some(("auth", rest)) => {
+            let inside = rest.split_once('/').filter(|(mount, _)| *mount != "token");
+            inside.map(|(_, inside)| inside)
+        }
+        Some(("identity" | "sys", _)) => {
+            let mut folders = CASE_INSENSITIVE.iter();
+            folders.find_map(|folder| local.strip_prefix(folder))
+        }
+        Some(_) | None => None,
+    };
+    end.unwrap_or_default()
+}

@@ -1,0 +1,153 @@
+//! Compares a parameter's value with the values that a rule allows or denies.
+//!
+//! A rule does not know the parameter's type, and handlers accept one value in several forms (`strongroom_kit::fields`). So a value is
+//! allowed only if every way to read it is allowed, and denied if any way to read it is denied.
+
+use serde_json::Value;
+use strongroom_kit::{duration, fields::boolean};
+use zeroize::Zeroizing;
+
+use super::spelling::fold;
+
+/// Whether `value` is among `allowed`, or is a list (an array, or a string with commas) of which every item is.
+pub(super) fn is_allowed(allowed: &[Value], value: &Value) -> bool {
+    match value {
+        Value::String(text) => is_allowed_text(allowed, text),
+        Value::Array(items) => {
+            is_listed(allowed, value) || items.iter().all(|item| is_listed(allowed, item))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => {
+            is_listed(allowed, value)
+        }
+    }
+}
+
+fn is_allowed_text(allowed: &[Value], text: &str) -> bool {
+    let patterns = || allowed.iter().filter_map(Value::as_str);
+    let is_listed = |item: &str| patterns().any(|pattern| matches(pattern, item));
+    let commas = |text: &str| text.matches(',').count();
+    // Handlers split lists at commas and skip empty items, so a `*` must not hide an item.
+    let matches_whole = |pattern: &str| {
+        matches(pattern, text)
+            && (commas(pattern) == commas(text)
+                || items(text).all(|item| item.is_empty() || is_listed(item)))
+    };
+    text.is_empty() || patterns().any(matches_whole) || items(text).all(is_listed)
+}
+
+/// Whether `value`, taken as a whole, is among `allowed`.
+pub(super) fn is_listed(allowed: &[Value], value: &Value) -> bool {
+    allowed.iter().any(|allowed| match (allowed, value) {
+        (Value::String(pattern), Value::String(text)) => matches(pattern, text),
+        _ => allowed == value && is_comparable(allowed),
+    })
+}
+
+/// In Vault a rule's number, or object within an object, equals nothing that a request holds.
+fn is_comparable(value: &Value) -> bool {
+    match value {
+        Value::Number(_) => false,
+        Value::Array(items) => items.iter().all(is_comparable),
+        Value::Object(fields) => fields.values().all(|v| !v.is_object() && is_comparable(v)),
+        Value::Null | Value::Bool(_) | Value::String(_) => true,
+    }
+}
+
+/// Whether `value` is or holds `denied` in any form. If that is a list or an object: whether it holds all of its items.
+pub(super) fn is_denied(denied: &Value, value: &Value) -> bool {
+    if denied == "*" || holds(value, denied) || is_empty(denied) && is_empty(value) {
+        return true;
+    }
+    let holds_pair = |(name, item): (&String, &Value)| {
+        pair(name, item).is_some_and(|pair| holds_text(value, &pair))
+    };
+    match denied {
+        Value::Array(items) => !items.is_empty() && items.iter().all(|item| is_denied(item, value)),
+        Value::Object(fields) => !fields.is_empty() && fields.iter().all(holds_pair),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {
+            text_of(denied).is_some_and(|denied| holds_text(value, &denied))
+        }
+    }
+}
+
+/// Whether handlers take it for no value or for an empty one.
+pub(super) fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+        Value::Bool(_) | Value::Number(_) => false,
+    }
+}
+
+fn holds(value: &Value, wanted: &Value) -> bool {
+    value == wanted || value.as_array().is_some_and(|items| items.contains(wanted))
+}
+
+fn holds_text(value: &Value, pattern: &str) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(|item| holds_text(item, pattern)),
+        Value::Object(fields) => {
+            let mut pairs = fields.iter().filter_map(|(name, item)| pair(name, item));
+            pattern.contains('=') && pairs.any(|pair| matches(&folded(pattern), &folded(&pair)))
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => text_of(value)
+            .is_some_and(|text| {
+                let (any_case, lower) = (folded(pattern), folded(&text));
+                matches(&any_case, &lower)
+                    || items(&lower).any(|item| matches(&any_case, item))
+                    || is_same_scalar(pattern, text.trim())
+                    || items(&text).any(|item| !item.is_empty() && is_same_scalar(pattern, item))
+            }),
+    }
+}
+
+/// Whether both are the same boolean, number or duration. Handlers read an empty string as `false` or 0.
+fn is_same_scalar(denied: &str, text: &str) -> bool {
+    fn same<T: PartialEq>(read: impl Fn(&str) -> Option<T>, one: &str, other: &str) -> bool {
+        read(one).is_some_and(|one| read(other) == Some(one))
+    }
+    let text = if text.is_empty() { "0" } else { text };
+    !denied.is_empty()
+        && (same(boolean, denied, text)
+            || same(duration::parse, denied, text)
+            || same(|text| text.parse::<f64>().ok(), denied, text))
+}
+
+fn items(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim)
+}
+
+/// A scalar as handlers read it into a string.
+fn text_of(value: &Value) -> Option<Zeroizing<String>> {
+    match value {
+        Value::String(text) => Some(text.clone().into()),
+        Value::Bool(_) | Value::Number(_) => Some(value.to_string().into()),
+        Value::Null | Value::Array(_) | Value::Object(_) => None,
+    }
+}
+
+/// A field of an object in the form `name=value`, which handlers accept too.
+fn pair(name: &str, value: &Value) -> Option<Zeroizing<String>> {
+    Some([name, "=", &text_of(value)?].concat().into())
+}
+
+fn folded(text: &str) -> Zeroizing<String> {
+    let mut folded = Zeroizing::new(String::with_capacity(text.len()));
+    folded.extend(fold(text));
+    folded
+}
+
+/// A pattern may begin or end with `*`. As in Vault, a lone `*` is that character.
+fn matches(pattern: &str, text: &str) -> bool {
+    if pattern.len() < 2 {
+        return pattern == text;
+    }
+    match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
+        (Some(end), Some(_)) => text.contains(end.strip_suffix('*').unwrap_or(end)),
+        (Some(end), None) => text.ends_with(end),
+        (None, Some(start)) => text.starts_with(start),
+        (None, None) => pattern == text,
+    }
+}

@@ -1,0 +1,103 @@
+//! Policies and handlers must read a request the same way.
+
+use serde_json::{Value, json};
+
+use crate::support::lab::{Lab, token_in};
+
+/// A token of `namespace` (empty, or ending with a slash) that has this policy only.
+async fn token_with(lab: &Lab, namespace: &str, policy: &str) -> String {
+    let path = format!("{namespace}sys/policies/acl/tested");
+    lab.set(&path, json!({ "policy": policy })).await;
+    let path = format!("{namespace}auth/token/create");
+    token_in(&lab.set(&path, json!({ "policies": ["tested"] })).await)
+}
+
+#[tokio::test]
+async fn another_spelling_does_not_escape_a_rule_in_any_namespace() {
+    let lab = Lab::new(1).await;
+    lab.set("sys/namespaces/Shop", json!({})).await;
+    lab.set("sys/auth/Corp", json!({ "type": "approle" })).await;
+    lab.set("Shop/sys/auth/Corp", json!({ "type": "approle" }))
+        .await;
+    let body = json!({ "policy": "path \"a\" {}" });
+    // The token's namespace, and the request's relative to it.
+    for (own, below) in [("", ""), ("Shop/", ""), ("", "Shop/")] {
+        let policy = format!(
+            r#"path "*" {{ policy = "sudo" }}
+            path "{below}sys/policies/acl/own" {{ policy = "read" }}
+            path "{below}identity/group/name/Admins" {{ policy = "deny" }}
+            path "{below}auth/Corp/role/web" {{ policy = "deny" }}"#
+        );
+        let token = token_with(&lab, own, &policy).await;
+        for (method, path, is_allowed) in [
+            ("DELETE", "sys/policies/acl/own/", false),
+            ("POST", "sys/policies/acl/OWN", false),
+            ("POST", "sys/policies/acl/OTHER", true),
+            ("POST", "identity/group/name/admins", false),
+            ("POST", "identity/group/name/users", true),
+            ("POST", "auth/Corp/role/WEB", false),
+            ("POST", "auth/Corp/role/OTHER", true),
+        ] {
+            let what = format!("{method} {own}{below}{path}");
+            let response = lab.ask(0, &what, &token, body.clone()).await;
+            assert_eq!(response.status.is_success(), is_allowed, "{what}");
+            assert_eq!(response.code() == 403, !is_allowed, "{what}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_rule_for_a_folder_of_policies_does_not_reach_the_policy_of_that_name() {
+    let lab = Lab::new(1).await;
+    let policy = r#"path "sys/policies/acl/kv/*" { policy = "write" }"#;
+    let token = token_with(&lab, "", policy).await;
+    for (what, token, status) in [
+        ("GET sys/policies/acl/kv/", &token, 404),
+        ("DELETE sys/policies/acl/kv/", &token, 400),
+        ("GET sys/policies/acl/kv", &lab.root, 200),
+    ] {
+        let response = lab.ask(0, what, token, Value::Null).await;
+        assert_eq!(response.code(), status, "{what}");
+    }
+}
+
+#[tokio::test]
+async fn a_list_field_holds_only_what_the_policy_allows() {
+    let lab = Lab::new(1).await;
+    lab.set("sys/auth/approle", json!({ "type": "approle" }))
+        .await;
+    let policy = r#"path "auth/approle/role/+" {
+        policy = "write"
+        allowed_parameters = { token_policies = ["dev-*"] }
+        denied_parameters = { token_policies = ["dev-admin"] }
+    }"#;
+    let token = token_with(&lab, "", policy).await;
+    for (policies, is_allowed) in [
+        (json!("dev-a, dev-b"), true),
+        (json!(["dev-a", "dev-b"]), true),
+        (json!("dev-a,admin"), false),
+        (json!(["dev-a", "admin"]), false),
+        (json!("dev-ADMIN"), false),
+    ] {
+        let body = json!({ "token_policies": policies });
+        let response = lab.ask(0, "POST auth/approle/role/r", &token, body).await;
+        assert_eq!(response.status.is_success(), is_allowed, "{policies}");
+    }
+    let role = lab
+        .ask(0, "GET auth/approle/role/r", &lab.root, Value::Null)
+        .await;
+    assert_eq!(
+        role.json()["data"]["token_policies"],
+        json!(["dev-a", "dev-b"])
+    );
+}
+
+#[tokio::test]
+async fn a_listing_is_explained_as_it_is_decided() {
+    let lab = Lab::new(1).await;
+    let token = token_with(&lab, "", r#"path "kv/*" { capabilities = ["list"] }"#).await;
+    assert_eq!(lab.ask(0, "LIST kv", &token, Value::Null).await.code(), 200);
+    let question = json!({ "paths": ["kv"], "operation": "list", "token": token });
+    let explained = lab.set("sys/capabilities/explain", question).await;
+    assert_eq!(explained["data"]["paths"]["kv"]["allowed"], true);
+}
