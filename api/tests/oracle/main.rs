@@ -22,8 +22,9 @@
     reason = "a test may stop at the first surprise"
 )]
 
-#[allow(dead_code, reason = "no generator uses all of it")]
+#[allow(dead_code, unused_imports, reason = "no generator uses all of it")]
 mod harness;
+mod policy;
 #[allow(dead_code, reason = "shared with the `api` tests, which use the rest")]
 #[path = "../api/support/mod.rs"]
 mod support;
