@@ -197,3 +197,23 @@ fn a_nested_list_in_json_is_read_as_vault_reads_it() {
         assert_eq!(rights.is_some(), want, "{value}");
     }
 }
+
+#[test]
+fn booleans_in_json_allow_no_more_than_in_vault() {
+    for (setting, listed, value, want) in [
+        ("allowed", json!([true]), json!(true), true),
+        // Vault allows this one.
+        ("allowed", json!([true]), json!(false), false),
+        ("allowed", json!([true, "a"]), json!(true), false),
+        ("allowed", json!([true, "a"]), json!("a"), true),
+        ("denied", json!([true]), json!(false), false),
+        ("denied", json!([true, "a"]), json!(false), true),
+    ] {
+        let mut rule = json!({ "policy": "write" });
+        rule[format!("{setting}_parameters")] = json!({ "n": listed });
+        let text = json!({ "path": { "a": rule } }).to_string();
+        let sent = fields(json!({ "n": value }));
+        let rights = nobody(&[&text]).allows("a", Operation::Write, &sent, None);
+        assert_eq!(rights.is_some(), want, "{value} under {text}");
+    }
+}
