@@ -28,6 +28,7 @@ mod policy;
 #[allow(dead_code, reason = "shared with the `api` tests, which use the rest")]
 #[path = "../api/support/mod.rs"]
 mod support;
+mod token;
 
 /// The [`harness::Generator::NAME`] of every generator.
 const GENERATORS: &[&str] = &["policy", "token"];
