@@ -1,10 +1,18 @@
 //! From what a client sent to a handler's struct, with Vault's tolerance.
 //!
 //! The tolerance is in the decoder, not in the fields: a struct says `u64`, `bool`, `String` or `Vec<String>`, and `"5"`,
-//! `1`, `7` and `"a,b"` are taken for them. `null` is absent. No error repeats what was sent: it may be a secret.
+//! `1`, `7` and `"a,b"` are taken for them. No error repeats what was sent: it may be a secret.
+//!
+//! `null` is an empty list, an empty map or `false`, as in Vault: Go clients encode a nil slice that way. In a [`Change`] it is also an
+//! empty string or 0. For any other type, durations and secrets included, and inside a nested struct, the field counts as not sent.
 
 use std::{
-    borrow::Cow, collections::BTreeMap, fmt, fmt::Display, marker::PhantomData, ops::Deref,
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    fmt::Display,
+    marker::PhantomData,
+    ops::Deref,
     str::FromStr,
 };
 
@@ -29,6 +37,26 @@ pub struct Fields(Map<String, Value>);
 impl From<Map<String, Value>> for Fields {
     fn from(fields: Map<String, Value>) -> Self {
         Self(fields)
+    }
+}
+
+impl Fields {
+    /// Rejects a request that sets a field of Vault's which is not implemented, and which would be unsafe to ignore. An empty, `false`
+    /// or zero value is accepted, because clients send those for settings that they do not use.
+    pub fn refuse(&self, is_unsupported: impl Fn(&str) -> bool) -> Result<(), Failure> {
+        let is_set = |value: &Value| match value {
+            Value::Null => false,
+            Value::Bool(flag) => *flag,
+            Value::Number(number) => number.as_u64() != Some(0),
+            Value::String(text) => !matches!(text.as_str(), "" | "false" | "0" | "0s"),
+            Value::Array(items) => !items.is_empty(),
+            Value::Object(fields) => !fields.is_empty(),
+        };
+        let mut fields = self.0.iter();
+        match fields.find(|(name, value)| is_unsupported(name) && is_set(value)) {
+            Some((name, _)) => Err(Failure::BadRequest(format!("{name} is not supported"))),
+            None => Ok(()),
+        }
     }
 }
 
@@ -82,6 +110,10 @@ enum Form<'a> {
     Json(&'a Value),
     /// Between commas.
     Text(Cow<'a, str>),
+    /// A `null` that also stands for an empty string or 0.
+    Empty,
+    /// A `null` that stands for no value, whatever the type.
+    Absent,
 }
 
 impl<'a> Sent<'a> {
@@ -102,6 +134,11 @@ impl<'a> Sent<'a> {
             form: Form::Json(value),
         }
     }
+
+    /// A field that this server has stored, where `null` is a `None`.
+    pub(crate) fn stored(name: &'a str, value: &'a Value) -> Self {
+        Self::json(name, value).null_as(Form::Absent)
+    }
 }
 
 /// What a handler can ask for: `()`, a struct with the fields it wants, a [`Change`] of one, or [`Any`].
@@ -117,8 +154,42 @@ impl<A: DeserializeOwned + JsonSchema + Send + 'static> Ask for A {
     type Fields = A;
 
     fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
-        A::deserialize(Wanted(sent, unknown)).map_err(|Wrong(why)| Failure::BadRequest(why))
+        into_struct(sent, unknown)
     }
+}
+
+fn into_struct<T: DeserializeOwned>(
+    sent: &[Sent<'_>],
+    unknown: &mut Vec<String>,
+) -> Result<T, Failure> {
+    let decoded = T::deserialize(Wanted(sent, unknown, takes_null::<T>));
+    decoded.map_err(|Wrong(why)| Failure::BadRequest(why))
+}
+
+/// Whether the type of this field of `T` has a value for `null`. Serde reveals a field's type only by decoding it.
+fn takes_null<T: DeserializeOwned>(field: &Sent<'_>) -> bool {
+    let alone = std::slice::from_ref(field);
+    match T::deserialize(Wanted(alone, &mut Vec::new(), |_| true)) {
+        Ok(_) => true,
+        // Other fields are found missing only after this one was accepted.
+        Err(Wrong(why)) => why.starts_with(MISSING),
+    }
+}
+
+/// For `deserialize_with`, on a list of which `null` must not mean the empty one.
+pub fn ignore_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+    #[derive(Deserialize)]
+    struct IgnoreNull<T>(T);
+    IgnoreNull::deserialize(from).map(|IgnoreNull(value)| value)
+}
+
+/// For `deserialize_with`, on a string or number outside a [`Change`] of which `null` must mean the empty one or 0.
+pub fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    from: D,
+) -> Result<T, D::Error> {
+    #[derive(Deserialize)]
+    struct NullAsEmpty<T>(T);
+    NullAsEmpty::deserialize(from).map(|NullAsEmpty(value)| value)
 }
 
 /// New values for some fields of a `T`: what was not sent stays as it is. Most of Vault's writes are that.
@@ -126,6 +197,8 @@ pub struct Change<T> {
     /// From the path; empty if that has none.
     pub name: String,
     fields: Fields,
+    /// The fields that were sent. Those that `T` omits when they are empty may be missing from `fields`.
+    sent: BTreeSet<String>,
     of: PhantomData<fn() -> T>,
 }
 
@@ -133,27 +206,37 @@ impl<T: Serialize + DeserializeOwned + JsonSchema + 'static> Ask for Change<T> {
     type Fields = T;
 
     fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
-        let new = T::deserialize(Wanted(sent, unknown));
-        let new = new.map_err(|Wrong(why)| Failure::BadRequest(why))?;
-        let mut fields = json(&new)?;
-        fields.retain(|name, _| {
-            let same = |sent: &&Sent<'_>| sent.name == *name && !sent.is_null();
-            sent.iter().any(|sent| same(&sent) && !sent.is_in_path())
-        });
+        let sent = sent.iter().map(|field| field.clone().null_as(Form::Empty));
+        let sent: Vec<_> = sent.collect();
+        let mut fields = json(&into_struct::<T>(&sent, unknown)?)?;
+        let names = names_taken(&sent, unknown, takes_null::<T>);
+        fields.retain(|name, _| names.contains(name));
         let name = sent.iter().find(|sent| sent.is_in_path());
         let name = name.and_then(|name| name.text(&"a name").ok());
         Ok(Self {
             name: name.unwrap_or_default().into_owned(),
             fields: fields.into(),
+            sent: names,
             of: PhantomData,
         })
     }
+}
+
+/// The fields of the body that have given the struct a value.
+fn names_taken(sent: &[Sent<'_>], unknown: &[String], takes_null: TakesNull) -> BTreeSet<String> {
+    let unknown: BTreeSet<_> = unknown.iter().map(String::as_str).collect();
+    let known = sent
+        .iter()
+        .filter(|field| !field.is_in_path() && !unknown.contains(&*field.name));
+    let taken = known.filter(|field| field.has_value(takes_null));
+    taken.map(|field| field.name.to_string()).collect()
 }
 
 impl<T: Serialize + DeserializeOwned + Default> Change<T> {
     /// The new value; nothing is changed as the default is.
     pub fn onto(&self, old: Option<T>) -> Result<T, Failure> {
         let mut fields = json(&old.unwrap_or_default())?;
+        fields.retain(|name, _| !self.sent.contains(name));
         fields.extend(self.fields.0.clone());
         from_json(fields)
     }
@@ -161,7 +244,7 @@ impl<T: Serialize + DeserializeOwned + Default> Change<T> {
     /// Whether the field was sent.
     #[must_use]
     pub fn names(&self, field: &str) -> bool {
-        self.fields.contains_key(field)
+        self.sent.contains(field)
     }
 
     /// For a field that had another name once, under which it is still taken, and shown to who used it last. Each is its name and
@@ -206,9 +289,8 @@ impl<P: DeserializeOwned + Send + 'static, T: JsonSchema + 'static> Ask for Any<
             .filter(|sent| sent.is_in_path())
             .cloned()
             .collect();
-        let path = P::deserialize(Wanted(&path, &mut Vec::new()));
         Ok(Self {
-            path: path.map_err(|Wrong(why)| Failure::BadRequest(why))?,
+            path: into_struct(&path, &mut Vec::new())?,
             of: PhantomData,
         })
     }
@@ -225,26 +307,32 @@ impl serde::de::Error for Wrong {
     }
 
     fn missing_field(name: &'static str) -> Self {
-        Self(format!("missing {name}"))
+        Self([MISSING, name].concat())
     }
 }
 
+const MISSING: &str = "missing ";
+
 type Names = &'static [&'static str];
+/// See [`takes_null`].
+type TakesNull = fn(&Sent<'_>) -> bool;
 
 /// All fields on their way into one struct, and the names that it does not know.
-struct Wanted<'f, 'a>(&'f [Sent<'a>], &'f mut Vec<String>);
+struct Wanted<'f, 'a>(&'f [Sent<'a>], &'f mut Vec<String>, TakesNull);
 
 impl<'a> Wanted<'_, 'a> {
     /// Not in the generic function that needs it: that is compiled anew for every struct.
     fn known(self, known: Names) -> std::vec::IntoIter<(Cow<'a, str>, Sent<'a>)> {
-        let Self(sent, unknown) = self;
+        let Self(sent, unknown, takes_null) = self;
         let mut wanted: Vec<(_, Sent<'a>)> = Vec::with_capacity(sent.len());
         for field in sent {
             if !known.contains(&&*field.name) {
                 if !field.is_in_path() {
                     unknown.push(field.name.to_string());
                 }
-            } else if !field.is_null() && !wanted.iter().any(|(before, _)| *before == field.name) {
+            } else if field.has_value(takes_null)
+                && !wanted.iter().any(|(before, _)| *before == field.name)
+            {
                 wanted.push((field.name.clone(), field.clone()));
             }
         }
@@ -279,7 +367,19 @@ impl<'de> Deserializer<'de> for Wanted<'_, 'de> {
 
 impl<'a> Sent<'a> {
     fn is_null(&self) -> bool {
-        matches!(self.form, Form::Json(Value::Null))
+        matches!(self.form, Form::Json(Value::Null) | Form::Empty)
+    }
+
+    fn null_as(self, form: Form<'a>) -> Self {
+        if self.is_null() {
+            Self { form, ..self }
+        } else {
+            self
+        }
+    }
+
+    fn has_value(&self, takes_null: TakesNull) -> bool {
+        !matches!(self.form, Form::Absent) && (!self.is_null() || takes_null(self))
     }
 
     fn is_in_path(&self) -> bool {
@@ -301,7 +401,8 @@ impl<'a> Sent<'a> {
             Form::Json(Value::String(text)) => Ok(text.as_str().into()),
             Form::Json(Value::Number(number)) => Ok(number.to_string().into()),
             Form::Json(Value::Bool(flag)) => Ok((if *flag { "true" } else { "false" }).into()),
-            Form::Json(Value::Null | Value::Array(_) | Value::Object(_)) => {
+            Form::Empty => Ok("".into()),
+            Form::Json(Value::Null | Value::Array(_) | Value::Object(_)) | Form::Absent => {
                 Err(self.wrong(expected))
             }
         }
@@ -324,6 +425,9 @@ impl<'a> Sent<'a> {
 
     /// The items of an array, or of one text with commas.
     fn items(&self, expected: &dyn Expected) -> Result<Vec<Self>, Wrong> {
+        if self.is_null() {
+            return Ok(Vec::new());
+        }
         if let Form::Json(Value::Array(items)) = self.form {
             return Ok(items
                 .iter()
@@ -359,6 +463,9 @@ impl<'de> Deserializer<'de> for Sent<'de> {
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
+        if self.is_null() {
+            return visitor.visit_bool(false);
+        }
         match boolean(&self.text(&visitor)?) {
             Some(flag) => visitor.visit_bool(flag),
             None => Err(self.wrong(&visitor)),
@@ -383,8 +490,13 @@ impl<'de> Deserializer<'de> for Sent<'de> {
         name: &'static str,
         visitor: V,
     ) -> Result<V::Value, Wrong> {
-        if name != "Seconds" {
-            return visitor.visit_newtype_struct(self);
+        match name {
+            "IgnoreNull" | "Seconds" | "Secret" if self.is_null() => {
+                return Err(self.wrong(&visitor));
+            }
+            "NullAsEmpty" => return visitor.visit_newtype_struct(self.null_as(Form::Empty)),
+            "Seconds" => {}
+            _ => return visitor.visit_newtype_struct(self),
         }
         let expected = &"seconds, or a duration such as 1h30m";
         let text = self.text(expected)?;
@@ -439,7 +551,7 @@ impl<'de> Deserializer<'de> for Sent<'de> {
             .iter()
             .map(|(name, value)| Sent::json(name, value))
             .collect();
-        Wanted(&fields, &mut Vec::new()).deserialize_struct(name, known, visitor)
+        Wanted(&fields, &mut Vec::new(), |_| false).deserialize_struct(name, known, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -463,6 +575,7 @@ impl<'de> Deserializer<'de> for Sent<'de> {
             Form::Text(text) => visitor.visit_str(&text),
             Form::Path(text) => visitor.visit_str(text),
             Form::Json(json) => json.deserialize_any(visitor).map_err(Wrong::custom),
+            Form::Empty | Form::Absent => visitor.visit_unit(),
         }
     }
 
@@ -656,8 +769,7 @@ mod tests {
 
     #[test]
     fn a_change_leaves_alone_what_was_not_sent() {
-        let (change, unknown) =
-            take::<Change<Role>>(r#"{"count":"9","on":null,"more":1}"#).unwrap();
+        let (change, unknown) = take::<Change<Role>>(r#"{"count":"9","more":1}"#).unwrap();
         assert_eq!(
             (change.name.as_str(), unknown),
             ("web", vec!["more".to_owned()])
@@ -670,6 +782,97 @@ mod tests {
         };
         let new = change.onto(Some(old)).unwrap();
         assert_eq!((new.count, new.on, new.word.as_str()), (9, true, "stays"));
+    }
+
+    #[test]
+    fn null_in_a_change_empties_all_but_durations_and_structs() {
+        let kept = || Role {
+            ttl: Seconds(5),
+            inner: Inner { cas: Some(1) },
+            ..Role::default()
+        };
+        let old = Role {
+            count: 1,
+            on: true,
+            list: vec!["a".to_owned()],
+            word: "a".to_owned(),
+            texts: Texts::from([("k".to_owned(), "v".to_owned())]),
+            whole: 1.into(),
+            ..kept()
+        };
+        let nulls = r#"{"count":null,"on":null,"ttl":null,"list":null,"word":null,"texts":null,"inner":null,"whole":null,"more":null}"#;
+        let (change, unknown) = take::<Change<Role>>(nulls).unwrap();
+        assert_eq!(change.onto(Some(old)).unwrap(), kept());
+        assert_eq!(unknown, ["more"]);
+        assert!(change.names("list") && !change.names("ttl") && !change.names("more"));
+    }
+
+    #[derive(Debug, Default, PartialEq, Deserialize, JsonSchema)]
+    struct Update {
+        name: String,
+        list: Option<Vec<String>>,
+        texts: Option<Texts>,
+        on: Option<bool>,
+        word: Option<String>,
+        count: Option<u64>,
+        ttl: Option<Seconds>,
+        #[serde(default, deserialize_with = "ignore_null")]
+        batch: Option<Vec<String>>,
+        #[serde(default, deserialize_with = "null_as_empty")]
+        template: Option<String>,
+    }
+
+    const NULLS: &str = r#"{"name":null,"list":null,"texts":null,"on":null,"word":null,"count":null,"ttl":null,"batch":null,"template":null}"#;
+
+    #[test]
+    fn null_in_a_request_is_an_empty_collection_or_false() {
+        let want = Update {
+            name: "web".to_owned(),
+            list: Some(Vec::new()),
+            texts: Some(Texts::new()),
+            on: Some(false),
+            template: Some(String::new()),
+            ..Update::default()
+        };
+        assert_eq!(take::<Update>(NULLS).unwrap(), (want, Vec::new()));
+    }
+
+    #[test]
+    fn a_stored_null_is_none() {
+        let fields: Map<String, Value> = serde_json::from_str(NULLS).unwrap();
+        let mut sent = vec![Sent::in_path("name", "")];
+        sent.extend(fields.iter().map(|(name, value)| Sent::stored(name, value)));
+        assert_eq!(Update::take(&sent, &mut Vec::new()), Ok(Update::default()));
+    }
+
+    #[test]
+    fn a_change_empties_a_field_that_is_omitted_when_empty() {
+        #[derive(Default, Serialize, Deserialize, JsonSchema)]
+        #[serde(default)]
+        struct Sparse {
+            #[serde(skip_serializing_if = "Vec::is_empty")]
+            list: Vec<u8>,
+        }
+        for (sent, want) in [("{}", 1), (r#"{"list":[]}"#, 0), (r#"{"list":null}"#, 0)] {
+            let (change, _) = take::<Change<Sparse>>(sent).unwrap();
+            let new = change.onto(Some(Sparse { list: vec![1] })).unwrap();
+            assert_eq!(new.list.len(), want, "{sent}");
+        }
+    }
+
+    #[test]
+    fn an_unsupported_field_is_refused_unless_it_is_empty() {
+        let check = |value: &str| {
+            let json = format!(r#"{{"other":1,"bound":{value}}}"#);
+            let fields = Fields(serde_json::from_str(&json).unwrap());
+            fields.refuse(|name| name == "bound")
+        };
+        for value in ["null", "false", "0", r#""""#, r#""0s""#, "[]", "{}"] {
+            assert_eq!(check(value), Ok(()), "{value}");
+        }
+        for value in ["true", "-1", r#""a""#, r#"[""]"#, r#"{"a":1}"#] {
+            assert_eq!(check(value), Err(Failure::bad("bound is not supported")));
+        }
     }
 
     #[test]

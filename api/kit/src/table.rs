@@ -737,12 +737,13 @@ impl Row {
     /// Adds the fields of a request to `sent`, under their current names.
     fn add_fields<'a>(&self, fields: &'a Fields, sent: &mut Vec<Sent<'a>>) {
         for (name, value) in fields.iter() {
-            match self.aliases.iter().find(|(old, _)| old == name) {
-                // Under its own name it counts.
-                Some((_, today)) if fields.contains_key(*today) => {}
-                Some((_, today)) => sent.push(Sent::json(today, value)),
-                None => sent.push(Sent::json(name, value)),
+            if !self.aliases.iter().any(|(old, _)| old == name) {
+                sent.push(Sent::json(name, value));
             }
+        }
+        // Last, because the first value of a field counts.
+        for (old, today) in self.aliases {
+            sent.extend(fields.get(*old).map(|value| Sent::json(today, value)));
         }
     }
 }
@@ -750,7 +751,7 @@ impl Row {
 fn all_of(fields: &Fields) -> Vec<Sent<'_>> {
     let fields = fields.iter();
     fields
-        .map(|(name, value)| Sent::json(name, value))
+        .map(|(name, value)| Sent::stored(name, value))
         .collect()
 }
 

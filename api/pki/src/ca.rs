@@ -93,6 +93,7 @@ with_subject! {
         /// 0: as is usual.
         key_bits: u32,
         /// Authorities that may follow it; -1: any number.
+        #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
         max_path_length: Option<i64>,
         /// Domains that it may sign for.
         permitted_dns_domains: Vec<String>,
@@ -137,6 +138,7 @@ with_subject! {
         /// Takes subject and extensions from the request.
         use_csr_values: bool,
         /// Authorities that may follow it; -1: any number.
+        #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
         max_path_length: Option<i64>,
         /// Domains that it may sign for.
         permitted_dns_domains: Vec<String>,

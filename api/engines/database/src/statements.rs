@@ -26,11 +26,13 @@ pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Stri
     enum Sent {
         One(String),
         Many(Vec<String>),
+        Null,
     }
     Ok(match Sent::deserialize(from)? {
         Sent::One(text) if text.trim().is_empty() => Vec::new(),
         Sent::One(text) => vec![text],
         Sent::Many(texts) => texts,
+        Sent::Null => Vec::new(),
     })
 }
 

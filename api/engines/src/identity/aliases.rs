@@ -42,6 +42,10 @@ pub(crate) async fn change(
     cx: Cx<'_>,
     mut ask: Wanted,
 ) -> Result<Option<Data<AliasMade>>, Failure> {
+    let is_persona = cx.request.path.starts_with("persona");
+    cx.request
+        .fields
+        .refuse(|name| is_persona && name == "metadata")?;
     if let Some(metadata) = &ask.custom_metadata {
         check::custom_metadata(metadata)?;
     }

@@ -43,6 +43,7 @@ pub(crate) struct Made {
 
 /// Makes or changes one.
 pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
+    cx.request.fields.refuse(|name| name == "scim_client_id")?;
     let store = cx.store;
     if cx.request.path.starts_with("group/name/") {
         // Who may change what has this name may not change whatever they like.
@@ -84,6 +85,19 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Ma
     if let Some(metadata) = ask.metadata {
         check::metadata("group", &metadata)?;
         new.metadata = metadata;
+    }
+    if new.external {
+        // `null` is what a read returns for no members. It must not remove those that logins have added.
+        let is_null = |name: &str| {
+            cx.request
+                .fields
+                .get(name)
+                .is_some_and(serde_json::Value::is_null)
+        };
+        ask.member_entity_ids
+            .take_if(|_| is_null("member_entity_ids"));
+        ask.member_group_ids
+            .take_if(|_| is_null("member_group_ids"));
     }
     if new.external && ask.member_entity_ids.is_some() {
         return Err(Failure::bad(

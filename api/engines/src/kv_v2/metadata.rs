@@ -191,7 +191,7 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Changes) -> Result<Answer, Failu
     if !is_secret(&new.path) {
         return Err(Failure::bad("missing path"));
     }
-    // `null` is no field elsewhere, but here people empty them by it.
+    // In a patch `null` empties them, and an empty map does not.
     let custom_metadata = cx.request.fields.get("custom_metadata");
     let empties = custom_metadata.is_some_and(Value::is_null);
     let is_nothing = new.cas_required.is_none()

@@ -46,6 +46,7 @@ pub(super) struct Encrypt {
     /// Instead of the latest.
     key_version: i64,
     /// Many at once, instead of all that.
+    #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Plain>>,
     /// Status of the answer when some of a batch have failed; 400 if nothing is said.
     partial_failure_response_code: Option<u16>,
@@ -228,6 +229,7 @@ pub(super) struct Decrypt {
     /// `rewrap`: instead of the latest.
     key_version: i64,
     /// Many at once, instead of all that.
+    #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Sealed>>,
     /// Status of the answer when some of a batch have failed; 400 if nothing is said.
     partial_failure_response_code: Option<u16>,

@@ -55,6 +55,7 @@ pub(super) struct Ask {
     /// `verify`: as `hmac` has given it.
     hmac: Option<String>,
     /// Many at once, instead of all that.
+    #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Item>>,
     /// `sha2-224`, `sha2-256` (the default), `sha2-384`, `sha2-512`, the same with `sha3`, `sha1` for what is old; `none`: see `prehashed`.
     hash_algorithm: String,

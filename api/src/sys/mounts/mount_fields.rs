@@ -407,10 +407,11 @@ pub(super) fn flag(fields: &Fields, name: &str) -> Result<Option<bool>, ApiError
     }
 }
 
-/// A list of texts, or one text with commas.
+/// A list of texts, or one text with commas. `null` is the empty list.
 fn list(fields: &Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
     let list: Vec<String> = match fields.get(name) {
-        None | Some(Value::Null) => return Ok(None),
+        None => return Ok(None),
+        Some(Value::Null) => Vec::new(),
         Some(Value::String(items)) => items
             .split(',')
             .map(|item| item.trim().to_owned())

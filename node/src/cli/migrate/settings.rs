@@ -90,7 +90,7 @@ pub(super) fn is_same(wanted: &Object, there: &Object) -> bool {
         .all(|(name, value)| agree(value, there.get(name).unwrap_or(&Value::Null)))
 }
 
-/// What to send. `null` would leave a list as it is `there`.
+/// What to send. In version 0.1.0, `null` would leave a list as it is `there`.
 pub(super) fn body(wanted: &Object, there: &Object) -> Object {
     let sent = |(name, value): (&String, &Value)| {
         let value = match (value, there.get(name)) {

@@ -52,6 +52,7 @@ pub(crate) struct Wanted {
     /// The named key that signs tokens.
     key: Option<String>,
     /// More of what tokens say: a JSON object, as it is or in base64, with places such as `{{identity.entity.name}}`.
+    #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
     template: Option<String>,
     /// How long tokens are valid: a day if nothing is said, and no longer than the key is known.
     ttl: Option<Seconds>,
