@@ -5,11 +5,16 @@
 //! - A key verifies with algorithms of its own kind only, and with a single one if it says which.
 //! - What a token says counts only after one of the given keys has verified it, but for [`Token::unverified`], which says so.
 
+use std::{collections::BTreeSet, fmt};
+
 use aws_lc_rs::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use serde::Deserialize;
+use serde::{
+    Deserialize, Deserializer as _,
+    de::{IgnoredAny, MapAccess, Visitor},
+};
 use serde_json::Value;
 use x509_parser::{
     oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_SIG_ED25519},
@@ -266,6 +271,28 @@ pub(crate) enum NoToken {
     Critical,
 }
 
+/// RFC 7515, section 4. A derived struct would also take an array, and repetitions of members that it does not know.
+fn is_object_with_unique_names(json: &[u8]) -> bool {
+    struct Unique;
+    impl<'de> Visitor<'de> for Unique {
+        type Value = bool;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<bool, A::Error> {
+            let (mut names, mut is_unique) = (BTreeSet::new(), true);
+            while let Some((name, IgnoredAny)) = members.next_entry::<String, _>()? {
+                is_unique &= names.insert(name);
+            }
+            Ok(is_unique)
+        }
+    }
+    let mut json = serde_json::Deserializer::from_slice(json);
+    (&mut json).deserialize_map(Unique).unwrap_or(false)
+}
+
 /// A token that may be anybody's.
 pub(crate) struct Token<'t> {
     /// How it says to be signed.
@@ -288,6 +315,7 @@ impl<'t> Token<'t> {
             alg: String,
             kid: Option<String>,
             crit: Option<Value>,
+            b64: Option<bool>,
         }
         let (signed, signature) = text.rsplit_once('.').ok_or(NoToken::Parts)?;
         let (header, claims) = signed.split_once('.').ok_or(NoToken::Parts)?;
@@ -296,8 +324,12 @@ impl<'t> Token<'t> {
         }
         let header = BASE64_URL_SAFE_NO_PAD.decode(header);
         let header = header.map_err(|_| NoToken::Form)?;
+        if !is_object_with_unique_names(&header) {
+            return Err(NoToken::Form);
+        }
         let header: Header = serde_json::from_slice(&header).map_err(|_| NoToken::Form)?;
-        if header.crit.is_some() {
+        // With `b64: false` the signer means the payload as it stands, not what it decodes to (RFC 7797).
+        if header.crit.is_some() || header.b64 == Some(false) {
             return Err(NoToken::Critical);
         }
         let signature = BASE64_URL_SAFE_NO_PAD.decode(signature);

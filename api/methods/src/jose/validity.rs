@@ -48,6 +48,16 @@ pub(crate) fn check(claims: &Value, expected: Expected<'_>, now: u64) -> Result<
     if !is("sub", expected.subject) {
         return Err("invalid subject (sub) claim");
     }
+    // It would otherwise pass for a token without an audience.
+    let is_wellformed = claims
+        .get("aud")
+        .is_none_or(|audience| match audience.as_array() {
+            Some(all) => all.iter().all(Value::is_string),
+            None => audience.is_string() || audience.is_null(),
+        });
+    if !is_wellformed {
+        return Err("invalid audience (aud) claim: expected a string or a list of strings");
+    }
     let is_for = audiences(claims);
     let is_for = |wanted: &String| is_for.contains(&wanted.as_str());
     if !expected.audiences.is_empty() && !expected.audiences.iter().any(is_for) {

@@ -31,10 +31,27 @@ fn listed(value: &Value) -> Option<&[Value]> {
     }
 }
 
+/// A JSON number as sign, significant digits and power of ten. Equal for equal numbers, however they are written; floats would round.
+fn decimal(text: &str) -> Option<(bool, String, i64)> {
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let all = [whole.trim_start_matches('-'), fraction].concat();
+    let digits = all.trim_end_matches('0');
+    if digits.is_empty() {
+        return Some((false, String::new(), 0));
+    }
+    let shift =
+        i64::try_from(all.len() - digits.len()).ok()? - i64::try_from(fraction.len()).ok()?;
+    let exponent = exponent.parse::<i64>().ok()?.checked_add(shift)?;
+    let digits = digits.trim_start_matches('0').to_owned();
+    Some((whole.starts_with('-'), digits, exponent))
+}
+
 fn is_same(one: &Value, other: &Value) -> bool {
     match (one, other) {
         (Value::Number(one), Value::Number(other)) => {
-            one == other || (one.as_f64().is_some() && one.as_f64() == other.as_f64())
+            let exact = decimal(&one.to_string());
+            one == other || (exact.is_some() && exact == decimal(&other.to_string()))
         }
         _ => one == other,
     }

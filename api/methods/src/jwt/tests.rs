@@ -510,3 +510,52 @@ fn only_logins_are_open() {
         );
     }
 }
+
+#[tokio::test]
+async fn numeric_bound_claims_are_compared_exactly() {
+    let signer = Signer::new("a");
+    let mount = with_key(&signer).await;
+    let number = |text: &str| serde_json::from_str::<Value>(text).unwrap();
+    for (bound, claim, admits) in [
+        ("9007199254740993", "9007199254740993", true),
+        ("9007199254740993", "9007199254740992", false),
+        ("9007199254740993", "9007199254740992.0", false),
+        (
+            "123456789012345678901234567890",
+            "123456789012345678901234567891",
+            false,
+        ),
+        ("0.1", "0.10000000000000000001", false),
+        ("1", "-1", false),
+        ("1", "10", false),
+        ("100", "1.0e2", true),
+        ("0.50", "5E-1", true),
+        ("0", "-0.0", true),
+    ] {
+        let role = json!({"bound_claims": {"n": number(bound)}});
+        assert_eq!(say(&mount, "role/dev", role).await, "");
+        let jwt = signer.sign(&with(json!({"n": number(claim)})));
+        assert_eq!(
+            log_in(&mount, "dev", &jwt).await.is_ok(),
+            admits,
+            "{bound} {claim}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_malformed_audience_does_not_pass_for_none() {
+    let signer = Signer::new("a");
+    let mount = with_key(&signer).await;
+    let role = json!({"bound_audiences": [], "bound_subject": "bob"});
+    assert_eq!(say(&mount, "role/dev", role).await, "");
+    let jwt = |audience: Value| signer.sign(&with(json!({"aud": audience})));
+    assert!(log_in(&mount, "dev", &jwt(json!([]))).await.is_ok());
+    for audience in [json!(5), json!([5]), json!({"a": "b"})] {
+        assert!(
+            refused(&mount, "dev", &jwt(audience))
+                .await
+                .contains("invalid audience")
+        );
+    }
+}

@@ -185,6 +185,17 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
             ask.name, key.verification_ttl.0
         )));
     }
+    let clients = clients::all(store).await?;
+    let mut clients = clients.iter().filter(|(_, client)| client.key == ask.name);
+    // Only when it is set: a stored key that is already too short for a client can still have its other settings changed.
+    if ask.verification_ttl.is_some()
+        && clients.any(|(_, client)| client.id_token_ttl > key.verification_ttl)
+    {
+        return Err(Failure::BadRequest(format!(
+            "unable to update key {:?} because it is currently referenced by one or more clients with an id_token_ttl greater than {} seconds",
+            ask.name, key.verification_ttl.0
+        )));
+    }
     key.allowed_client_ids = ask.allowed_client_ids.unwrap_or(key.allowed_client_ids);
     let algorithm = match ask.algorithm {
         Some(name) => serde_json::from_value(name.into())

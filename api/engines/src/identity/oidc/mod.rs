@@ -294,12 +294,16 @@ async fn fault(cx: Cx<'_>, ask: &Question) -> Result<Option<&'static str>, Failu
         return Ok(Some("unable to validate the token signature"));
     };
     let entity = by_id::<Entity>(cx.store, &claims.sub).await?;
+    // A role's template may set it.
+    let not_before = claims.more.get("nbf").map(Value::as_u64);
     Ok(if claims.iss != issuer(cx).await? {
         Some("error validating claims: invalid issuer claim (iss)")
     } else if !ask.client_id.is_empty() && ask.client_id != claims.aud {
         Some("error validating claims: invalid audience claim (aud)")
     } else if claims.exp <= cx.now() {
         Some("error validating claims: token is expired (exp)")
+    } else if not_before.is_some_and(|time| time.is_none_or(|time| time > cx.now())) {
+        Some("error validating claims: token not valid yet (nbf)")
     } else {
         match entity {
             None => Some("entity was not found"),

@@ -22,7 +22,7 @@ const RESERVED: [&str; 10] = [
 
 /// Finds what cannot be.
 pub(crate) fn check(template: &str) -> Result<(), Failure> {
-    let claims = fill(template, &Standing::default(), 0)?;
+    let claims = render(template, &Standing::default(), 0)?;
     match claims.keys().find(|name| RESERVED.contains(&name.as_str())) {
         Some(name) => Err(Failure::BadRequest(format!(
             "top level key {name:?} not allowed. Restricted keys: {}",
@@ -38,6 +38,13 @@ pub(crate) fn fill(
     who: &Standing,
     now: u64,
 ) -> Result<Map<String, Value>, Failure> {
+    let mut claims = render(template, who, now)?;
+    // `check` cannot see a claim whose name comes from the entity's data.
+    claims.retain(|name, _| !RESERVED.contains(&name.as_str()));
+    Ok(claims)
+}
+
+fn render(template: &str, who: &Standing, now: u64) -> Result<Map<String, Value>, Failure> {
     if template.is_empty() {
         return Ok(Map::new());
     }

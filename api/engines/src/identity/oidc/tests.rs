@@ -185,3 +185,65 @@ async fn the_default_key_is_made_when_a_role_wants_it() {
     let refused = mount.run(Operation::Write, "oidc/role/r", "{}").await;
     assert_eq!(refused.unwrap_err(), Failure::Denied);
 }
+
+/// Makes the key `k` for all clients and an entity with this metadata. Returns the entity's ID.
+async fn key_and_entity(mount: &TestMount<'_>, metadata: Value) -> String {
+    let key = json!({ "algorithm": "ES256", "allowed_client_ids": "*" });
+    assert_eq!(write(mount, "oidc/key/k", key).await, Value::Null);
+    let entity = write(mount, "entity", json!({ "metadata": metadata })).await;
+    entity["id"].as_str().unwrap().to_owned()
+}
+
+#[tokio::test]
+async fn introspection_heeds_a_templates_nbf() {
+    let table = endpoints();
+    let mut mount = TestMount::new(&table);
+    let id = key_and_entity(&mount, json!({})).await;
+    mount.entity_id = &id;
+    let role = json!({ "key": "k", "template": r#"{"nbf":{{time.now.plus.1h}}}"# });
+    write(&mount, "oidc/role/r", role).await;
+    let token = json!({ "token": get(&mount, "oidc/token/r").await["token"] });
+    for is_active in [false, true] {
+        let verdict = write(&mount, "oidc/introspect", token.clone()).await;
+        assert_eq!(verdict["active"], is_active, "{verdict}");
+        mount.now_ms += 3_600_000;
+    }
+    write(&mount, "oidc/role/r", json!({ "template": null })).await;
+    assert_eq!(get(&mount, "oidc/role/r").await["template"], "");
+}
+
+#[tokio::test]
+async fn entity_data_cannot_name_a_reserved_claim() {
+    let table = endpoints();
+    let mut mount = TestMount::new(&table);
+    let id = key_and_entity(&mount, json!({ "claim": "sub" })).await;
+    mount.entity_id = &id;
+    let role =
+        json!({ "key": "k", "template": r#"{ {{identity.entity.metadata.claim}}: "admin" }"# });
+    assert_eq!(write(&mount, "oidc/role/r", role).await, Value::Null);
+    let given = get(&mount, "oidc/token/r").await;
+    let token = super::Unchecked::parse(given["token"].as_str().unwrap()).unwrap();
+    let store = Transaction::new(&mount.data);
+    let public = store.need::<PublicKey>(&token.key).await.unwrap();
+    assert_eq!(token.claims::<Value>(&public).unwrap()["sub"], *id);
+}
+
+#[tokio::test]
+async fn a_key_stays_verifiable_for_its_clients_id_tokens() {
+    let table = endpoints();
+    let mount = TestMount::new(&table);
+    key_and_entity(&mount, json!({})).await;
+    write(
+        &mount,
+        "oidc/client/c",
+        json!({ "key": "k", "id_token_ttl": 900 }),
+    )
+    .await;
+    let refused = write(&mount, "oidc/key/k", json!({ "verification_ttl": 899 })).await;
+    assert!(
+        refused.to_string().contains("clients with an id_token_ttl"),
+        "{refused}"
+    );
+    let accepted = write(&mount, "oidc/key/k", json!({ "verification_ttl": 900 })).await;
+    assert_eq!(accepted, Value::Null);
+}
