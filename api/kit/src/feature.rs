@@ -24,6 +24,9 @@ pub enum Feature {
     SealKeyTracking,
     /// Every node maintains the versions of the folders that logins list, so a follower can make a listing a condition.
     FolderVersions,
+    /// Settings of auth methods and PKI roles: `alias_metadata`, `allowed_organizations`, `ocsp_this_update_max_age`,
+    /// `use_annotations_as_alias_metadata` and `serial_number_source`. Tokens of `cert` are bound to their certificate's key IDs.
+    RoleConstraints,
 }
 
 impl Feature {
@@ -31,7 +34,10 @@ impl Feature {
     #[must_use]
     pub const fn level(self) -> u32 {
         match self {
-            Self::DowngradeProtection | Self::SealKeyTracking | Self::FolderVersions => 2,
+            Self::DowngradeProtection
+            | Self::SealKeyTracking
+            | Self::FolderVersions
+            | Self::RoleConstraints => 2,
         }
     }
 
@@ -41,7 +47,20 @@ impl Feature {
             Self::DowngradeProtection => "downgrade protection",
             Self::SealKeyTracking => "seal key tracking",
             Self::FolderVersions => "folder versions",
+            Self::RoleConstraints => "this setting",
         }
+    }
+
+    /// As [`Feature::require`], for a request field that needs this feature if it `is_set`.
+    ///
+    /// # Errors
+    /// `BadRequest`, which names the field.
+    pub fn require_for(self, field: &str, is_set: bool, active: u32) -> Result<(), Failure> {
+        if !is_set {
+            return Ok(());
+        }
+        let named = |failure| Failure::BadRequest(format!("{field}: {failure}"));
+        self.require(active).map_err(named)
     }
 
     /// Rejects a request that needs this feature in a cluster at level `active`.

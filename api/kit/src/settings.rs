@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, Seconds, addresses};
+use super::{Failure, Seconds, addresses, fields::Texts};
 
 /// How a token shall be. Names are Vault's without `token_`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -27,6 +27,9 @@ pub struct TokenSettings {
     pub r#type: String,
     /// Addresses it may be used from; none: all.
     pub bound_cidrs: Vec<String>,
+    /// The `custom_metadata` of the entity alias, if the login creates one.
+    #[serde(skip_serializing_if = "Texts::is_empty")]
+    pub alias_metadata: Texts,
 }
 
 impl TokenSettings {
@@ -61,13 +64,16 @@ impl TokenSettings {
 }
 
 /// Declares the settings of a role or user of an auth method: its own fields, and those about tokens which all methods have. The
-/// struct gets the methods `settle`, to be called before it is stored, and `token_settings`.
+/// struct gets the methods `settle_at`, to be called before it is stored, and `token_settings`.
 #[macro_export]
 macro_rules! with_token_settings {
     ($(#[$about:meta])* $visible:vis struct $name:ident { $($(#[$field_about:meta])* $field_visible:vis $field:ident: $kind:ty,)* }) => {
         $(#[$about])*
         $visible struct $name {
             $($(#[$field_about])* $field_visible $field: $kind,)*
+            /// The `custom_metadata` of an entity alias that a login creates. Existing aliases are not changed.
+            #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+            pub alias_metadata: $crate::fields::Texts,
             /// Addresses that tokens may be used from; none: all.
             pub token_bound_cidrs: Vec<String>,
             /// The longest that a token can be valid, whatever else is said; 0: no such limit.
@@ -98,6 +104,13 @@ macro_rules! with_token_settings {
                 self.token_settings().check()
             }
 
+            /// As `settle`, and rejects settings that a cluster at this feature level must not store.
+            $visible fn settle_at(&mut self, feature_level: u32) -> Result<(), $crate::Failure> {
+                let is_set = !self.alias_metadata.is_empty();
+                $crate::Feature::RoleConstraints.require_for("alias_metadata", is_set, feature_level)?;
+                self.settle()
+            }
+
             /// How tokens shall be.
             $visible fn token_settings(&self) -> $crate::TokenSettings {
                 $crate::TokenSettings {
@@ -110,6 +123,7 @@ macro_rules! with_token_settings {
                     no_default_policy: self.token_no_default_policy,
                     r#type: self.token_type.clone(),
                     bound_cidrs: self.token_bound_cidrs.clone(),
+                    alias_metadata: self.alias_metadata.clone(),
                 }
             }
         }

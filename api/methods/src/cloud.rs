@@ -105,20 +105,10 @@ pub(crate) fn refuse_unsupported<R: Bounds>(
     change: &Change<R>,
     others: &[&str],
 ) -> Result<(), Failure> {
-    let unset = [
-        Value::Null,
-        json!(""),
-        json!([]),
-        json!(false),
-        json!("false"),
-    ];
-    for (name, value) in cx.request.fields.iter() {
-        let matters = name.starts_with("bound_") || others.contains(&name.as_str());
-        if matters && !change.names(name) && !unset.contains(value) {
-            return Err(Failure::BadRequest(format!("{name} is not supported")));
-        }
-    }
-    Ok(())
+    let matters = |name: &str| name.starts_with("bound_") || others.contains(&name);
+    cx.request
+        .fields
+        .refuse(|name| matters(name) && !change.names(name))
 }
 
 /// Whether there is no bound, or `value` is known and in it.

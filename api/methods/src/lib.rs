@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, sync::LazyLock};
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use strongroom_kit::{Endpoints, Failure, fields::Texts, made};
+use strongroom_kit::{Cx, Endpoints, Failure, fields::Texts, made};
 
 /// For settings whose `token_*` fields had other names once: see [`Change::renamed`](strongroom_kit::Change::renamed).
 macro_rules! renamed {
@@ -38,6 +38,8 @@ mod kubernetes;
 mod ldap;
 pub mod lockout;
 mod named;
+#[cfg(test)]
+mod tests;
 mod userpass;
 
 pub use aws::sigv4;
@@ -77,6 +79,17 @@ const OLDER_NAMES: &[(&str, &str)] = &[
     ("policies", "token_policies"),
     ("ttl", "token_ttl"),
 ];
+
+/// Rejects Vault's settings for rotating the mount's own credentials, which would otherwise never be rotated unnoticed.
+fn refuse_rotation(cx: Cx<'_>) -> Result<(), Failure> {
+    let names = [
+        "rotation_period",
+        "rotation_policy",
+        "rotation_schedule",
+        "rotation_window",
+    ];
+    cx.request.fields.refuse(|name| names.contains(&name))
+}
 
 /// The same text for the same policies.
 fn policies_as_text(policies: &[String]) -> String {

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Seconds};
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds};
 
 use crate::{
     asn1::{self, Known},
@@ -104,6 +104,10 @@ pub(crate) struct Role {
     pub(crate) province: Vec<String>,
     /// Whether there must be a common name.
     pub(crate) require_cn: bool,
+    /// Where the subject's serial number comes from: `json-csr` (the default) is the request's `serial_number` or else the CSR's, `json`
+    /// ignores the CSR's.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) serial_number_source: String,
     /// For servers of TLS.
     pub(crate) server_flag: bool,
     /// Of the hash that is signed; 0: as is usual.
@@ -176,6 +180,7 @@ impl Default for Role {
             postal_code: Vec::new(),
             province: Vec::new(),
             require_cn: true,
+            serial_number_source: String::new(),
             server_flag: true,
             signature_bits: 0,
             street_address: Vec::new(),
@@ -246,6 +251,22 @@ impl Role {
         self.settle_bounds()?;
         if self.issuer_ref.is_empty() {
             DEFAULT.clone_into(&mut self.issuer_ref);
+        }
+        Ok(())
+    }
+
+    fn settle_serial_number_source(&mut self, feature_level: u32) -> Result<(), Failure> {
+        let feature = Feature::RoleConstraints;
+        match self.serial_number_source.as_str() {
+            "json" => feature.require_for("serial_number_source", true, feature_level)?,
+            // Clients send the default, which older nodes apply but cannot read.
+            "json-csr" if feature_level < feature.level() => self.serial_number_source.clear(),
+            "" | "json-csr" => {}
+            _ => {
+                return Err(Failure::bad(
+                    "unknown serial_number_source: must be json-csr or json",
+                ));
+            }
         }
         Ok(())
     }
@@ -350,6 +371,7 @@ pub(crate) async fn alter(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Fa
 
 async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure> {
     role.settle()?;
+    role.settle_serial_number_source(cx.store.feature_level())?;
     // What is not stored cannot be found when its lease ends.
     let is_overruled = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;

@@ -69,6 +69,7 @@ impl Template {
         let from_csr =
             |kind: Known| csr.map_or_else(Vec::new, |csr| x509::parts(csr.subject(), kind));
         let serial_number = match wanted.serial_number.as_str() {
+            "" if role.serial_number_source == "json" => None,
             "" => from_csr(asn1::SERIAL_NUMBER).into_iter().next(),
             number => Some(number.to_owned()),
         };

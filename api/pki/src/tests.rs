@@ -552,3 +552,43 @@ fn only_what_is_public_needs_no_token() {
         );
     }
 }
+
+#[test]
+fn serial_number_source_json_ignores_the_csrs() {
+    let (table, files) = (endpoints(), Files::new());
+    let mount = mount_of(&table);
+    root(&mount);
+    files.openssl("req -new -newkey ed25519 -nodes -keyout key.pem -out csr.pem -subj /CN=a/serialNumber=fromcsr");
+    let csr = std::fs::read_to_string(files.0.path().join("csr.pem")).unwrap();
+    let role = |source: &str| json!({ "allow_any_name": true, "key_type": "any", "allowed_serial_numbers": "*", "ttl": "1h", "serial_number_source": source });
+    for (source, requested, want) in [
+        ("json-csr", "", Some("fromcsr")),
+        ("json", "", None),
+        ("json", "fromjson", Some("fromjson")),
+    ] {
+        write(&mount, "roles/r", role(source));
+        let signed = write(
+            &mount,
+            "sign/r",
+            json!({ "csr": csr, "serial_number": requested }),
+        );
+        files.write("leaf.pem", text(&signed, "certificate"));
+        let subject = files.openssl("x509 -in leaf.pem -noout -subject -nameopt sep_multiline");
+        let number = subject
+            .lines()
+            .find_map(|line| line.trim().strip_prefix("serialNumber="));
+        assert_eq!(number, want, "{source}: {subject}");
+    }
+    mount.data.set_feature_level(1);
+    for (source, why) in [
+        ("csr", "unknown serial_number_source"),
+        ("json", "needs feature level 2"),
+    ] {
+        let refused = mount
+            .data(Operation::Write, "roles/r", role(source))
+            .unwrap_err();
+        assert!(refused.to_string().contains(why), "{refused}");
+    }
+    let stored = write(&mount, "roles/r", role("json-csr"));
+    assert_eq!(stored.get("serial_number_source"), None);
+}

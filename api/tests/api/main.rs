@@ -12,6 +12,7 @@
 mod audit;
 mod cluster;
 mod deposed;
+mod fields;
 mod format0;
 mod generate_root;
 mod here;

@@ -11,6 +11,7 @@
 //! | `mfa/` | a second factor at logins |
 //! | the others | the endpoints |
 
+mod alias_metadata;
 mod aliases;
 mod check;
 mod entities;
@@ -30,6 +31,7 @@ use strongroom_kit::{Endpoint, Endpoints, Kept, delete, list, read, write};
 
 use records::{Entity, Group};
 
+pub use alias_metadata::of_grant;
 pub use mfa::{
     AnyOf, Constraint, Constraints, Shown, Verdict, Waiting, check, demands, take, wait,
 };

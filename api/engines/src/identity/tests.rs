@@ -126,6 +126,30 @@ fn login(data: &MemoryRows, mount: &str, name: &str, note: &str, groups: &[&str]
 }
 
 #[test]
+fn alias_metadata_is_the_custom_metadata_of_a_new_alias_only() {
+    let data = MemoryRows::default();
+    for (name, team, want) in [("ann", "a", "a"), ("ann", "b", "a"), ("bob", "b", "b")] {
+        let alias = Alias {
+            name: name.to_owned(),
+            ..Alias::default()
+        };
+        let mut grant = strongroom_kit::Grant::default();
+        grant
+            .token
+            .alias_metadata
+            .insert("team".to_owned(), team.to_owned());
+        let who = within(&data, async |store| {
+            let logged_in = super::of_grant(store, 1, "u1", &alias, &grant).await?;
+            standing(store, &logged_in.entity_id).await
+        });
+        assert_eq!(
+            who.unwrap().entity.aliases["u1"].custom_metadata["team"],
+            want
+        );
+    }
+}
+
+#[test]
 fn who_logs_in_again_is_the_same_and_writes_only_what_is_new() {
     let table = endpoints();
     let mount = TestMount::new(&table);

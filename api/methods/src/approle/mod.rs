@@ -179,7 +179,7 @@ async fn need(cx: Cx<'_>, name: &str) -> Result<Role, Failure> {
 
 /// Stores `role` with new settings, if they are in order.
 async fn save(cx: Cx<'_>, mut role: Role, mut settings: Settings) -> Result<Answer, Failure> {
-    settings.settle()?;
+    settings.settle_at(cx.store.feature_level())?;
     addresses::check("secret_id_bound_cidrs", &settings.secret_id_bound_cidrs)?;
     let bound = [&settings.secret_id_bound_cidrs, &settings.token_bound_cidrs];
     if !settings.bind_secret_id && bound.iter().all(|blocks| blocks.is_empty()) {

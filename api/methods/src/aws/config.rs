@@ -59,6 +59,7 @@ pub(super) async fn show_client(cx: Cx<'_>, (): ()) -> Result<Data<Client>, Fail
 }
 
 pub(super) async fn change_client(cx: Cx<'_>, change: Change<Client>) -> Result<(), Failure> {
+    crate::refuse_rotation(cx)?;
     let client = change.onto(cx.store.get("").await?)?;
     for endpoint in [&client.iam_endpoint, &client.sts_endpoint] {
         let is_url = Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));

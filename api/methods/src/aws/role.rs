@@ -102,7 +102,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failu
     )?;
     let old = named::find::<Role>(cx, &change.name).await?;
     let mut role = change.onto(old.clone())?;
-    role.settle()?;
+    role.settle_at(cx.store.feature_level())?;
     require(
         matches!(&*role.auth_type, "" | "iam"),
         "only auth_type iam is supported",

@@ -77,6 +77,7 @@ impl Settings {
 }
 
 async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
+    crate::refuse_rotation(cx)?;
     let settings = change.onto(cx.store.get("").await?)?;
     require(is_name(&settings.tenant_id), "tenant_id is required")?;
     require(!settings.resource.is_empty(), "resource is required")?;

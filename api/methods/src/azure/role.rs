@@ -135,7 +135,7 @@ impl Bounds for Role {
 pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
     cloud::refuse_unsupported(cx, &change, &[])?;
     let mut role = change.onto(named::find(cx, &change.name).await?)?;
-    role.settle()?;
+    role.settle_at(cx.store.feature_level())?;
     let bounds = [
         &role.bound_group_ids,
         &role.bound_locations,

@@ -1,5 +1,6 @@
 //! Parses a client's certificate, and checks whether a role trusts it.
 
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime, pem::PemObject as _};
 use std::time::Duration;
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage};
@@ -22,6 +23,7 @@ pub(super) fn of_pem(text: &str) -> Vec<CertificateDer<'static>> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Facts {
     pub(super) common_name: String,
+    pub(super) organizations: Vec<String>,
     pub(super) units: Vec<String>,
     pub(super) dns: Vec<String>,
     pub(super) emails: Vec<String>,
@@ -65,6 +67,7 @@ impl Facts {
         }
         let mut facts = Self {
             common_name: common_name(certificate.subject()),
+            organizations: texts(certificate.subject().iter_organization()),
             units: texts(certificate.subject().iter_organizational_unit()),
             serial: certificate.serial.to_string(),
             issuer: certificate.issuer().as_raw().to_vec(),
@@ -111,6 +114,38 @@ fn is_valid_at(certificate: &X509Certificate<'_>, now: u64) -> bool {
     now.is_some_and(|now| certificate.validity().is_valid_at(now))
 }
 
+pub(super) fn is_ca(certificate: &[u8]) -> bool {
+    x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| parsed.is_ca())
+}
+
+/// The issuer of a certificate that a role trusts directly: one of the `configured` certificates, or of those `shown` by the client.
+pub(super) fn issuer_of(
+    own: &[u8],
+    configured: &[CertificateDer<'_>],
+    shown: &[Vec<u8>],
+) -> Option<Vec<u8>> {
+    let key_id = Facts::of(own)?.authority_key_id;
+    let (_, parsed) = x509_parser::parse_x509_certificate(own).ok()?;
+    // A second key that fits a given signature is easy to compute, so a client's word counts only for the key that the CA has named.
+    let is_named = |candidate: &&[u8]| {
+        x509_parser::parse_x509_certificate(candidate).is_ok_and(|(_, candidate)| {
+            let key = &candidate.public_key().subject_public_key.data;
+            colons(digest(&SHA1_FOR_LEGACY_USE_ONLY, key).as_ref()) == key_id
+        })
+    };
+    let has_issued = |candidate: &&[u8]| {
+        x509_parser::parse_x509_certificate(candidate).is_ok_and(|(_, candidate)| {
+            candidate.subject().as_raw() == parsed.issuer().as_raw()
+                && parsed
+                    .verify_signature(Some(candidate.public_key()))
+                    .is_ok()
+        })
+    };
+    let shown = shown.iter().map(Vec::as_slice).filter(is_named);
+    let mut candidates = configured.iter().map(|one| &**one).chain(shown);
+    candidates.find(has_issued).map(<[u8]>::to_vec)
+}
+
 /// The certificates from the client's up to one of `trusted`, if there is such a way; `now` in seconds since the Unix epoch.
 pub(super) fn trusted(
     shown: &[Vec<u8>],
@@ -122,6 +157,10 @@ pub(super) fn trusted(
         // The role knows this very client.
         let (_, parsed) = x509_parser::parse_x509_certificate(own).ok()?;
         return is_valid_at(&parsed, now).then(|| vec![own.clone()]);
+    }
+    if !is_ca(trusted.first()?) {
+        // The role is for single clients. Their CA is listed for revocation checks, not to admit its other clients.
+        return None;
     }
     let own_der = CertificateDer::from(own.as_slice());
     let client = EndEntityCert::try_from(&own_der).ok()?;

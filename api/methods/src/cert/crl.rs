@@ -19,8 +19,14 @@ use super::chain::Facts;
 
 /// Largest list that is fetched, bytes.
 const MAX_LIST: usize = 32 << 20;
+/// How often a list is fetched: by each node that handles logins, and by the leader, which stores it.
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_secs(10 * 60);
+const UNCACHED: Ages = Ages {
+    fresh: Duration::ZERO,
+    usable: Duration::ZERO,
+};
 const AGES: Ages = Ages {
-    fresh: Duration::from_secs(10 * 60),
+    fresh: REFRESH_INTERVAL,
     usable: Duration::from_secs(7 * 24 * 60 * 60),
 };
 static FETCHED: LazyLock<Memory<Revoked, CallError>> = LazyLock::new(|| Memory::new(1_000));
@@ -39,7 +45,7 @@ struct Revoked {
 pub(crate) struct List {
     /// Empty: it was given as such.
     url: String,
-    /// As of when it was stored.
+    /// As of the last [`refresh`].
     revoked: Revoked,
 }
 
@@ -66,7 +72,7 @@ fn parse(list: &[u8]) -> Option<Revoked> {
     })
 }
 
-async fn fetched(url: &str) -> Result<Arc<Revoked>, CallError> {
+async fn fetched(url: &str, ages: Ages) -> Result<Arc<Revoked>, CallError> {
     let fetch = async {
         let trust = Trust::default();
         let call = Call::get(url, &trust)
@@ -79,7 +85,7 @@ async fn fetched(url: &str) -> Result<Arc<Revoked>, CallError> {
         };
         list.ok_or_else(|| CallError::Broken("there is no list of revoked certificates".to_owned()))
     };
-    FETCHED.get(url, AGES, fetch).await
+    FETCHED.get(url, ages, fetch).await
 }
 
 /// Whether one of `chain` is on a list of the mount.
@@ -88,19 +94,50 @@ pub(super) async fn is_revoked(cx: Cx<'_>, chain: &[Facts]) -> Result<bool, Fail
         let Some(list) = cx.store.get::<List>(&name).await? else {
             continue;
         };
-        let newer = match list.url.as_str() {
+        let cached = match list.url.as_str() {
             "" => None,
-            url => fetched(url).await.ok(),
+            url => fetched(url, AGES).await.ok(),
         };
-        let revoked = newer.as_deref().unwrap_or(&list.revoked);
-        let is_on = |one: &Facts| {
-            revoked.serials.contains(&one.serial) && revoked.issuer == hex(&one.issuer)
+        let has_one = |revoked: &Revoked| {
+            chain.iter().any(|one| {
+                revoked.serials.contains(&one.serial) && revoked.issuer == hex(&one.issuer)
+            })
         };
-        if chain.iter().any(is_on) {
+        // Either may be the newer one: this node may have been unable to fetch what the leader has stored.
+        if has_one(&list.revoked) || cached.as_deref().is_some_and(has_one) {
             return Ok(true);
         }
     }
     Ok(false)
+}
+
+/// Stores the current content of every list that has a URL, so that it outlasts a restart while the URL is down.
+pub(super) async fn refresh(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    let mut outcome = Ok(());
+    for name in cx.store.names::<List>("").await? {
+        // One list that cannot be stored must not hold up the others.
+        outcome = outcome.and(refresh_one(cx, &name).await);
+    }
+    outcome
+}
+
+async fn refresh_one(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
+    let list = cx.store.get::<List>(name).await?;
+    let Some(mut list) = list.filter(|list| !list.url.is_empty()) else {
+        return Ok(());
+    };
+    match fetched(&list.url, UNCACHED).await {
+        Ok(current) if *current == list.revoked => Ok(()),
+        Ok(current) => {
+            list.revoked = Revoked::clone(&current);
+            cx.store.put(name, &list)?;
+            cx.store.save().await
+        }
+        Err(error) => {
+            tracing::warn!(%error, "a CRL cannot be fetched; the stored one stays in use");
+            Ok(())
+        }
+    }
 }
 
 /// A list, or where it is.
@@ -119,7 +156,7 @@ pub(super) async fn change(cx: Cx<'_>, New { name, crl, url }: New) -> Result<()
         ("", "") => return Err(Failure::bad("one of 'crl' or 'url' must be provided")),
         ("", url) => {
             FETCHED.try_again(url);
-            let list = fetched(url).await;
+            let list = fetched(url, UNCACHED).await;
             let list =
                 list.map_err(|why| Failure::BadRequest(format!("error fetching CRL: {why}")))?;
             Revoked::clone(&list)

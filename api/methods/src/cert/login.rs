@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Alias, Cx, Failure, Grant, TokenSettings, addresses, fields::Texts};
+use strongroom_kit::{Alias, Cx, Failure, Feature, Grant, TokenSettings, addresses, fields::Texts};
 
 use super::{
     chain::Facts,
@@ -103,18 +103,27 @@ pub(super) async fn login(cx: Cx<'_>, Login { name }: Login) -> Result<Grant, Fa
             Texts::new()
         },
     };
+    let mut internal = Texts::from([
+        ("name".to_owned(), name),
+        ("common_name".to_owned(), client.common_name.clone()),
+        ("policies".to_owned(), role.policies_as_text()),
+    ]);
+    if cx.store.feature_level() >= Feature::RoleConstraints.level() {
+        internal.insert("key_ids".to_owned(), key_ids(&client));
+    }
     Ok(Grant {
         display_name: role.display_name.clone(),
         alias: Some(alias),
         metadata,
-        internal: Texts::from([
-            ("name".to_owned(), name),
-            ("common_name".to_owned(), client.common_name),
-            ("policies".to_owned(), role.policies_as_text()),
-        ]),
+        internal,
         token: role.token_settings(),
         ..Grant::default()
     })
+}
+
+/// The subject and authority key IDs, which a renewal must present again.
+fn key_ids(client: &Facts) -> String {
+    [&client.subject_key_id, " ", &client.authority_key_id].concat()
 }
 
 /// Whose login it would be.
@@ -132,9 +141,12 @@ pub(super) struct Renewal {
     name: String,
     common_name: String,
     policies: String,
+    /// `None`: the token was issued at feature level 1.
+    #[serde(default)]
+    key_ids: Option<String>,
 }
 
-/// A token lives on as its role says now, for who still has a certificate for it. It may be a newer one of the same client.
+/// A token lives on as its role says now, for who still has a certificate for it. It may be a newer one for the same name, key and CA.
 pub(super) async fn renew(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Failure> {
     let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
     let role = if settings.disable_binding {
@@ -142,7 +154,10 @@ pub(super) async fn renew(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Fa
         role::find(cx, &kept.name).await?.ok_or_else(gone)?
     } else {
         let found = find(cx, &kept.name).await?;
-        if found.client.common_name != kept.common_name {
+        let has_other_key = kept
+            .key_ids
+            .is_some_and(|ids| ids != key_ids(&found.client));
+        if found.client.common_name != kept.common_name || has_other_key {
             return Err(Failure::bad(
                 "client identity during renewal not matching client identity used during login",
             ));

@@ -26,7 +26,7 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("config",        config::change,                      "Changes settings of the mount"),
         list  ("certs",         names::<role::Role>,                 "Names of all roles"),
         read  ("certs/{name}",  role::show,                          "Settings of a role"),
-        write ("certs/{name}",  role::change,                        "Makes or changes a role"),
+        write ("certs/{name}",  role::change,                        "Makes or changes a role").also(&[("lease", "ttl")]),
         delete("certs/{name}",  role::remove,                        "Removes a role"),
         list  ("crls",          names::<crl::List>,                  "Names of all lists of revoked certificates"),
         read  ("crls/{name}",   crl::show,                           "What is on a list"),
@@ -36,4 +36,5 @@ pub(crate) fn endpoints() -> Endpoints {
     ])
     .renews_by(login::renew)
     .tells_roles_by(login::role_name)
+    .regularly(crl::REFRESH_INTERVAL, crl::refresh)
 }

@@ -29,6 +29,11 @@ const AGES: Ages = Ages {
     fresh: Duration::from_secs(5 * 60),
     usable: Duration::from_secs(5 * 60),
 };
+/// For a second query after a response that is not valid: at most one a second for each certificate.
+const RETRY: Ages = Ages {
+    fresh: Duration::from_secs(1),
+    usable: Duration::from_secs(1),
+};
 static ANSWERS: LazyLock<Memory<Vec<u8>, CallError>> = LazyLock::new(|| Memory::new(1_000));
 
 /// id-kp-OCSPSigning, 1.3.6.1.5.5.7.3.9.
@@ -52,8 +57,10 @@ pub(super) struct Wanted<'a> {
     pub(super) signers: Vec<CertificateDer<'static>>,
     /// All servers must say that it is good.
     pub(super) all: bool,
-    /// Lets clients in of whom nothing can be learned.
+    /// Admits a client if the servers are unreachable or do not know its certificate.
     pub(super) fail_open: bool,
+    /// Seconds since a response's `thisUpdate`, at most; 0: no limit.
+    pub(super) max_age: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,14 +147,14 @@ fn time(der: &[u8]) -> Option<(u64, &[u8])> {
     Some((u64::try_from(time).ok()?, rest))
 }
 
-/// What `answer` says of the certificate with this id. `None`: nothing that counts.
-fn status(
+/// What `answer` says of the certificate with this id, and its `thisUpdate`. `None`: nothing that counts.
+fn dated_status(
     answer: &[u8],
     id: &[u8],
     issuer: &CertificateDer<'_>,
     signers: &[CertificateDer<'_>],
     now: u64,
-) -> Option<Status> {
+) -> Option<(Status, u64)> {
     let (answer, _) = expect(answer, SEQUENCE)?;
     // successful(0).
     let (outcome, answer) = expect(answer, 0x0a)?;
@@ -196,11 +203,12 @@ fn status(
         if now + SKEW < since || now > until.saturating_add(SKEW) {
             return None;
         }
-        return Some(match status.tag {
+        let status = match status.tag {
             0x80 => Status::Good,
             0xa1 => Status::Revoked,
             _ => Status::Unknown,
-        });
+        };
+        return Some((status, since));
     }
     None
 }
@@ -252,7 +260,7 @@ fn servers(certificate: &X509Certificate<'_>) -> Vec<String> {
     urls.collect()
 }
 
-async fn ask(url: &str, id: &[u8]) -> Result<Arc<Vec<u8>>, CallError> {
+async fn ask(url: &str, id: &[u8], ages: Ages) -> Result<Arc<Vec<u8>>, CallError> {
     let name: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
     let fetch = async {
         let trust = Trust::default();
@@ -263,7 +271,7 @@ async fn ask(url: &str, id: &[u8]) -> Result<Arc<Vec<u8>>, CallError> {
             .await?;
         Ok(answer.body.to_vec())
     };
-    ANSWERS.get(&[url, " ", &name].concat(), AGES, fetch).await
+    ANSWERS.get(&[url, " ", &name].concat(), ages, fetch).await
 }
 
 /// Whether the first certificate of `chain`, which goes up to an authority, is good.
@@ -276,8 +284,9 @@ pub(super) async fn is_good(
     now: u64,
 ) -> Result<bool, &'static str> {
     let [own, issuer, ..] = chain else {
-        // A single client that the role knows: nobody else can say more of it.
-        return Ok(true);
+        return Err(
+            "OCSP needs the certificate's issuer, in certificate or ocsp_ca_certificates of the role",
+        );
     };
     let unclear = "no OCSP server says whether the certificate was revoked";
     let parse = |der| x509_parser::parse_x509_certificate(der).map_err(|_| unclear);
@@ -291,26 +300,47 @@ pub(super) async fn is_good(
     } else {
         wanted.servers
     };
-    let mut good = 0;
+    if servers.is_empty() {
+        return Err("neither the certificate nor the role names an OCSP server");
+    }
+    let (mut good, mut is_invalid) = (0, false);
     for url in servers {
-        let answer = ask(url, &id).await;
-        if let Err(error) = &answer {
-            tracing::warn!(%error, "an OCSP server cannot be asked");
-        }
-        let answer = answer.ok();
-        match answer.and_then(|answer| status(&answer, &id, &issuer, &wanted.signers, now)) {
-            Some(Status::Revoked) => return Ok(false),
-            Some(Status::Good) if !wanted.all => return Ok(true),
-            Some(Status::Good) => good += 1,
-            Some(Status::Unknown) | None => {}
+        match query(url, &id, &issuer, wanted, now).await {
+            Ok(Some(Status::Revoked)) => return Ok(false),
+            Ok(Some(Status::Good)) if !wanted.all => return Ok(true),
+            Ok(Some(Status::Good)) => good += 1,
+            Ok(Some(Status::Unknown)) => {}
+            Ok(None) => is_invalid = true,
+            Err(error) => tracing::warn!(%error, "an OCSP server cannot be asked"),
         }
     }
-    let is_clear = good > 0 && good == servers.len();
-    if is_clear || wanted.fail_open {
+    if is_invalid {
+        Err("an OCSP response is malformed, not signed for the issuer, or too old")
+    } else if good == servers.len() || wanted.fail_open {
         Ok(true)
     } else {
         Err(unclear)
     }
+}
+
+/// What one server says. `None`: its response is invalid.
+async fn query(
+    url: &str,
+    id: &[u8],
+    issuer: &CertificateDer<'_>,
+    wanted: &Wanted<'_>,
+    now: u64,
+) -> Result<Option<Status>, CallError> {
+    let check = |response: &[u8]| {
+        let (status, this_update) = dated_status(response, id, issuer, &wanted.signers, now)?;
+        let is_recent = wanted.max_age == 0 || now.saturating_sub(this_update) <= wanted.max_age;
+        (is_recent || status == Status::Revoked).then_some(status)
+    };
+    if let Some(status) = check(&ask(url, id, AGES).await?) {
+        return Ok(Some(status));
+    }
+    // A cached response may have become too old since it was fetched.
+    Ok(check(&ask(url, id, RETRY).await?))
 }
 
 #[cfg(test)]

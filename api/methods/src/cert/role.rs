@@ -2,7 +2,9 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, with_token_settings};
+use strongroom_kit::{
+    Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, with_token_settings,
+};
 
 use super::{
     chain::{self, Facts},
@@ -27,12 +29,15 @@ with_token_settings! {
         allowed_names: Vec<String>,
         /// Organizational units, of which a certificate must have one.
         allowed_organizational_units: Vec<String>,
+        /// Organizations (`O`), of which a certificate must have one.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        allowed_organizations: Vec<String>,
         /// URIs, of which a certificate must have one.
         allowed_uri_sans: Vec<String>,
         /// Older name of `token_bound_cidrs`.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_cidrs: Option<Vec<String>>,
-        /// Certificates in PEM: authorities, or single clients.
+        /// Certificates in PEM: CAs, or single clients. If the first is a client's, CAs after it serve only for revocation checks.
         certificate: String,
         /// Name of the clients, for people; empty: the role's.
         pub(super) display_name: String,
@@ -43,12 +48,15 @@ with_token_settings! {
         ocsp_ca_certificates: String,
         /// Asks an OCSP server at every login whether the certificate was revoked.
         ocsp_enabled: bool,
-        /// Lets clients in of whom no server says anything.
+        /// Admits a client if the OCSP servers are unreachable or do not know its certificate. An invalid response still refuses it.
         ocsp_fail_open: bool,
         /// Asks all servers, and wants all to say that the certificate is good.
         ocsp_query_all_servers: bool,
         /// Servers to ask instead of those that the certificate names.
         ocsp_servers_override: Vec<String>,
+        /// Maximum age of an OCSP response, by its `thisUpdate`; 0: no limit.
+        #[serde(skip_serializing_if = "is_zero")]
+        ocsp_this_update_max_age: Seconds,
         /// Older name of `token_period`.
         #[serde(skip_serializing_if = "Option::is_none")]
         period: Option<Seconds>,
@@ -63,6 +71,10 @@ with_token_settings! {
     }
 }
 
+fn is_zero(seconds: &Seconds) -> bool {
+    seconds.0 == 0
+}
+
 /// A role as it is stored.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Role(Settings);
@@ -75,7 +87,16 @@ impl Kept for Role {
 impl Settings {
     /// The certificates from the client's up to one that the role trusts; `None`: it trusts none of them.
     pub(super) fn trusts(&self, shown: &[Vec<u8>], now: u64) -> Option<Vec<Vec<u8>>> {
-        chain::trusted(shown, &chain::of_pem(&self.certificate), now)
+        let trusted = chain::of_pem(&self.certificate);
+        let mut chain = chain::trusted(shown, &trusted, now)?;
+        if let [own] = chain.as_slice()
+            && self.ocsp_enabled
+        {
+            let configured = [trusted, chain::of_pem(&self.ocsp_ca_certificates)].concat();
+            let issuer = chain::issuer_of(own, &configured, shown);
+            chain.extend(issuer);
+        }
+        Some(chain)
     }
 
     /// Whether the role is for this client.
@@ -96,6 +117,7 @@ impl Settings {
             && one_of(&self.allowed_email_sans, &client.emails)
             && one_of(&self.allowed_uri_sans, &client.uris)
             && one_of(&self.allowed_organizational_units, &client.units)
+            && one_of(&self.allowed_organizations, &client.organizations)
             && self.required_extensions.iter().all(has)
     }
 
@@ -109,6 +131,7 @@ impl Settings {
             signers: chain::of_pem(&self.ocsp_ca_certificates),
             all: self.ocsp_query_all_servers,
             fail_open: self.ocsp_fail_open,
+            max_age: self.ocsp_this_update_max_age.0,
         };
         match ocsp::is_good(chain, &wanted, now).await? {
             true => Ok(()),
@@ -129,7 +152,27 @@ impl Settings {
         names.join(",")
     }
 
-    fn check(&self) -> Result<(), Failure> {
+    /// Whether OCSP is enabled for a single client whose issuer the role does not have.
+    fn lacks_issuer(&self) -> bool {
+        let own = chain::of_pem(&self.certificate);
+        let configured = [own.clone(), chain::of_pem(&self.ocsp_ca_certificates)].concat();
+        let mut clients = own.iter().filter(|one| !chain::is_ca(one));
+        self.ocsp_enabled && clients.any(|one| chain::issuer_of(one, &configured, &[]).is_none())
+    }
+
+    fn check(&self, feature_level: u32) -> Result<(), Failure> {
+        for (field, is_set) in [
+            (
+                "allowed_organizations",
+                !self.allowed_organizations.is_empty(),
+            ),
+            (
+                "ocsp_this_update_max_age",
+                self.ocsp_this_update_max_age.0 > 0,
+            ),
+        ] {
+            Feature::RoleConstraints.require_for(field, is_set, feature_level)?;
+        }
         let certificates = chain::of_pem(&self.certificate);
         let Some(first) = certificates.first() else {
             return Err(Failure::bad("failed to parse certificate"));
@@ -171,16 +214,21 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     let mut role = change.onto(find(cx, &name).await?)?;
     renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl, period token_period,
         bound_cidrs token_bound_cidrs);
-    role.settle()?;
+    role.settle_at(cx.store.feature_level())?;
     if let Some(older) = &mut role.bound_cidrs {
         older.clone_from(&role.token_bound_cidrs);
     }
-    role.check()?;
+    role.check(cx.store.feature_level())?;
     if role.display_name.is_empty() {
         role.display_name.clone_from(&name);
     }
     let mount = cx.request.mount;
     let mut answer = Answer::default();
+    if role.lacks_issuer() {
+        answer = answer.warn(
+            "OCSP needs the CA that issued the client's certificate: add it to certificate or ocsp_ca_certificates. Without it, logins fail unless the client presents it",
+        );
+    }
     for (field, given, what, most) in [
         (
             "ttl",

@@ -13,6 +13,8 @@ use strongroom_kit::{
 
 use crate::table;
 
+mod revocation;
+
 type Issuer = CertifiedIssuer<'static, KeyPair>;
 
 fn authority(name: &str) -> CertificateParams {
@@ -38,6 +40,9 @@ fn client(name: &str) -> CertificateParams {
     params
         .distinguished_name
         .push(DnType::OrganizationalUnitName, "ops");
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "Ours");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.serial_number = Some(SerialNumber::from(4711));
     params.subject_alt_names = vec![
@@ -181,6 +186,8 @@ async fn a_role_is_for_clients_with_certain_names() {
         (json!({"allowed_uri_sans": "spiffe://example.org/*"}), false),
         (json!({"allowed_organizational_units": "ops"}), true),
         (json!({"allowed_organizational_units": "dev"}), false),
+        (json!({"allowed_organizations": "Other,Ou*"}), true),
+        (json!({"allowed_organizations": "Other,ours,ops"}), false),
         (json!({"required_extensions": "1.2.3.45:hel*"}), true),
         (
             json!({"required_extensions": "1.2.3.45:hel*,1.2.3.46:x"}),
@@ -329,4 +336,92 @@ fn only_logins_are_open() {
         .map(|row| row.pattern)
         .collect();
     assert_eq!(open, ["login"]);
+}
+
+#[tokio::test]
+async fn renewing_takes_the_key_and_ca_of_the_login() {
+    let (ca, other_ca) = (root("ca"), root("other"));
+    let mut params = client("web");
+    // These two make rcgen write the key IDs.
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.use_authority_key_identifier_extension = true;
+    let key = KeyPair::generate().unwrap();
+    let for_key = |by: &Issuer| params.signed_by(&key, by).unwrap().der().to_vec();
+    let mut mount = mount(&ca, vec![for_key(&ca)]).await;
+    let both = json!({"certificate": ca.pem() + &other_ca.pem()});
+    mount.run(Write, "certs/web", both).await.unwrap();
+    let kept = log_in(&mount, "").await.unwrap().internal;
+    for (what, certificate, renews) in [
+        ("reissued", for_key(&ca), true),
+        ("another key", signed(&params, &ca), false),
+        ("another CA", for_key(&other_ca), false),
+    ] {
+        mount.certificates = vec![certificate];
+        assert_eq!(mount.renew(&kept).await.is_ok(), renews, "{what}");
+    }
+    // Older nodes must be able to read the token.
+    mount.data.set_feature_level(1);
+    let kept = log_in(&mount, "").await.unwrap().internal;
+    assert!(kept.keys().eq(["common_name", "name", "policies"]));
+    assert!(mount.renew(&kept).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_ca_after_a_clients_certificate_admits_no_other_client() {
+    let ca = root("ca");
+    let own = client("web")
+        .signed_by(&KeyPair::generate().unwrap(), &ca)
+        .unwrap();
+    let mut mount = mount(&ca, vec![own.der().to_vec()]).await;
+    let role = json!({"certificate": own.pem() + &ca.pem()});
+    mount.run(Write, "certs/web", role).await.unwrap();
+    assert!(log_in(&mount, "").await.is_ok());
+    mount.certificates = vec![signed(&client("web"), &ca)];
+    assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNKNOWN);
+}
+
+#[tokio::test]
+async fn lease_is_an_older_name_of_the_ttl() {
+    let ca = root("ca");
+    let mount = mount(&ca, vec![signed(&client("web"), &ca)]).await;
+    for (role, ttl) in [
+        (json!({"lease": 77}), 77),
+        (json!({"lease": 77, "ttl": 5}), 5),
+        (json!({"lease": 66, "ttl": null}), 66),
+    ] {
+        mount.run(Write, "certs/web", role).await.unwrap();
+        assert_eq!(log_in(&mount, "").await.unwrap().token.ttl.0, ttl);
+    }
+}
+
+#[tokio::test]
+async fn newer_constraints_need_feature_level_2_and_are_omitted_when_unset() {
+    let mount = mount(&root("ca"), Vec::new()).await;
+    for (field, set, unset) in [
+        ("allowed_organizations", json!(["Ours"]), json!(null)),
+        ("ocsp_this_update_max_age", json!(5), json!(0)),
+        ("alias_metadata", json!({"a": "b"}), json!({})),
+    ] {
+        let write = |value: &Value| mount.data(Write, "certs/web", json!({field: value}));
+        let read = || {
+            mount
+                .data(Read, "certs/web", "{}")
+                .unwrap()
+                .get(field)
+                .cloned()
+        };
+        mount.data.set_feature_level(1);
+        let refused = write(&set).unwrap_err().to_string();
+        assert!(
+            refused.starts_with(field) && refused.contains("level 2"),
+            "{refused}"
+        );
+        write(&unset).unwrap();
+        assert_eq!(read(), None);
+        mount.data.set_feature_level(2);
+        write(&set).unwrap();
+        assert_eq!(read(), Some(set));
+        write(&unset).unwrap();
+        assert_eq!(read(), None);
+    }
 }

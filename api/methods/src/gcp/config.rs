@@ -93,6 +93,7 @@ impl Settings {
 }
 
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
+    crate::refuse_rotation(cx)?;
     let mut new = change.onto(cx.store.get("").await?)?;
     if let Some(file) = new
         .credentials

@@ -71,7 +71,7 @@ impl Role {
     }
 
     fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Answer, Failure> {
-        self.settle()?;
+        self.settle_at(cx.store.feature_level())?;
         self.bound_labels.take_if(|labels| labels.is_empty());
         if !self.is_for_instances() {
             require(self.r#type == "iam", "role type must be iam or gce")?;

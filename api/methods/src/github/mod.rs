@@ -66,7 +66,7 @@ async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> 
     };
     let before = which(&old);
     let mut new = change.onto(Some(old))?;
-    new.settle()?;
+    new.settle_at(cx.store.feature_level())?;
     require(
         is_name(&new.organization),
         "organization is a required parameter",

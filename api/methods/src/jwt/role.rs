@@ -229,7 +229,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     let mut role = change.onto(Some(old.unwrap_or_else(Settings::new)))?;
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
-    role.settle()?;
+    role.settle_at(cx.store.feature_level())?;
     if let Some(older) = &mut role.bound_cidrs {
         older.clone_from(&role.token_bound_cidrs);
     }

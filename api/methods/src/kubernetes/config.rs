@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Secret, remote::Trust};
+use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Kept, Secret, remote::Trust};
 use zeroize::Zeroizing;
 
 use crate::jose::key_of_pem;
@@ -29,6 +29,9 @@ pub(super) struct Settings {
     pub(super) pem_keys: Vec<String>,
     /// The token that the API is asked with. Empty: that of the pod that the server runs in, or else of who logs in.
     token_reviewer_jwt: Secret,
+    /// Copies the service account's annotations `vault.hashicorp.com/alias-metadata-KEY` into the alias metadata at each login.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) use_annotations_as_alias_metadata: bool,
 }
 
 impl Default for Settings {
@@ -41,6 +44,7 @@ impl Default for Settings {
             kubernetes_host: String::new(),
             pem_keys: Vec::new(),
             token_reviewer_jwt: Secret::default(),
+            use_annotations_as_alias_metadata: false,
         }
     }
 }
@@ -61,6 +65,8 @@ pub(super) struct Shown {
     pem_keys: Vec<String>,
     /// Whether there is a `token_reviewer_jwt`.
     token_reviewer_jwt_set: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    use_annotations_as_alias_metadata: bool,
 }
 
 pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
@@ -73,6 +79,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
         kubernetes_host: settings.kubernetes_host,
         pem_keys: settings.pem_keys,
         token_reviewer_jwt_set: !settings.token_reviewer_jwt.reveal().is_empty(),
+        use_annotations_as_alias_metadata: settings.use_annotations_as_alias_metadata,
     }))
 }
 
@@ -80,6 +87,11 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
     if new.kubernetes_host.is_empty() {
         return Err(Failure::bad("no host provided"));
     }
+    Feature::RoleConstraints.require_for(
+        "use_annotations_as_alias_metadata",
+        new.use_annotations_as_alias_metadata,
+        cx.store.feature_level(),
+    )?;
     // The pod's token would be sent to a host of a tenant's choice.
     new.disable_local_ca_jwt |= !cx.request.mounts.may_use_host();
     if new.disable_local_ca_jwt && new.kubernetes_ca_cert.is_empty() {

@@ -72,7 +72,25 @@ pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Gran
     if is.as_ref().as_ref() != Some(&says) {
         return Err(Failure::Denied);
     }
-    Ok(grant(role, &settings, says, &claims))
+    let annotations = match config.use_annotations_as_alias_metadata {
+        true => annotations(&api, &says).await?,
+        false => Texts::new(),
+    };
+    grant(role, &settings, says, &claims, annotations)
+}
+
+/// The alias metadata that the annotations of a reviewed service account ask for.
+async fn annotations(api: &Api<'_>, account: &Account) -> Result<Texts, Failure> {
+    let path = [&account.namespace, "/serviceaccounts/", &account.name].concat();
+    let found = api.metadata(&path).await.map_err(|error| {
+        tracing::warn!(%error, "the annotations of a service account cannot be read");
+        Failure::Away("failed to get service account".to_owned())
+    })?;
+    let annotations = found.annotations.iter().filter_map(|(name, value)| {
+        let key = name.strip_prefix("vault.hashicorp.com/alias-metadata-")?;
+        Some((key.to_owned(), value.clone()))
+    });
+    Ok(annotations.collect())
 }
 
 /// What the token says; signed by one of the cluster's keys, if they are known.
@@ -156,8 +174,8 @@ async fn check_namespace(
     if namespace.is_empty() || !namespace.bytes().all(is_name) {
         return Err(not());
     }
-    match api.labels(namespace).await {
-        Ok(labels) if selector.selects(&labels) => Ok(()),
+    match api.metadata(namespace).await {
+        Ok(found) if selector.selects(&found.labels) => Ok(()),
         Ok(_) => Err(not()),
         Err(error) => {
             tracing::warn!(%error, "the labels of a namespace cannot be read");
@@ -166,7 +184,13 @@ async fn check_namespace(
     }
 }
 
-fn grant(role: String, settings: &role::Settings, account: Account, claims: &Value) -> Grant {
+fn grant(
+    role: String,
+    settings: &role::Settings,
+    account: Account,
+    claims: &Value,
+    mut annotations: Texts,
+) -> Result<Grant, Failure> {
     let Account {
         namespace,
         name,
@@ -185,19 +209,25 @@ fn grant(role: String, settings: &role::Settings, account: Account, claims: &Val
         ("service_account_secret_name".to_owned(), secret.to_owned()),
         ("service_account_uid".to_owned(), uid),
     ]);
+    if let Some(key) = metadata.keys().find(|key| annotations.contains_key(*key)) {
+        return Err(Failure::BadRequest(format!(
+            "an annotation of the service account sets the reserved alias metadata key {key:?}"
+        )));
+    }
+    annotations.extend(metadata.clone());
     let alias = Alias {
         name: alias,
-        metadata: metadata.clone(),
+        metadata: annotations,
     };
     metadata.insert("role".to_owned(), role.clone());
-    Grant {
+    Ok(Grant {
         display_name,
         alias: Some(alias),
         metadata,
         token: settings.token_settings(),
         internal: Texts::from([("role".to_owned(), role)]),
         ..Grant::default()
-    }
+    })
 }
 
 /// Whose login it would be.

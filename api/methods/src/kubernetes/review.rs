@@ -1,4 +1,4 @@
-//! What the Kubernetes API says: whose a token is (`authentication.k8s.io/v1`, TokenReview), and which labels a namespace has.
+//! What the Kubernetes API says: whose a token is (`authentication.k8s.io/v1`, TokenReview), and the labels and annotations of objects.
 
 use std::{
     sync::{Arc, LazyLock},
@@ -24,7 +24,7 @@ const AGES: Ages = Ages {
 const MOST: usize = 1_000;
 
 static REVIEWS: LazyLock<Memory<Option<Account>, CallError>> = LazyLock::new(|| Memory::new(MOST));
-static LABELS: LazyLock<Memory<Texts, CallError>> = LazyLock::new(|| Memory::new(MOST));
+static OBJECTS: LazyLock<Memory<Metadata, CallError>> = LazyLock::new(|| Memory::new(MOST));
 
 /// A service account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +32,14 @@ pub(super) struct Account {
     pub(super) namespace: String,
     pub(super) name: String,
     pub(super) uid: String,
+}
+
+/// Part of a Kubernetes object's `metadata`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Metadata {
+    pub(super) labels: Texts,
+    pub(super) annotations: Texts,
 }
 
 /// A cluster's API, and the token it is asked with.
@@ -112,30 +120,24 @@ impl Api<'_> {
         REVIEWS.get(&question, AGES, fetch).await
     }
 
-    /// The labels of a namespace.
-    pub(super) async fn labels(&self, namespace: &str) -> Result<Arc<Texts>, CallError> {
+    /// The metadata of the object at `path` below `/api/v1/namespaces/`: a namespace, or a service account in one.
+    pub(super) async fn metadata(&self, path: &str) -> Result<Arc<Metadata>, CallError> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
-        struct Namespace {
+        struct Object {
             metadata: Metadata,
         }
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
-        struct Metadata {
-            labels: Texts,
-        }
         let fetch = async {
-            let url = self.url(&["/api/v1/namespaces/", namespace].concat());
+            let url = self.url(&["/api/v1/namespaces/", path].concat());
             let call = Call::get(&url, &self.trust).bearer(&self.bearer);
             let answer = call.send().await?;
             if !answer.is_success() {
                 return Err(wrong(&answer));
             }
-            let found: Namespace =
-                serde_json::from_slice(&answer.body).map_err(|_| wrong(&answer))?;
-            Ok(found.metadata.labels)
+            let found: Object = serde_json::from_slice(&answer.body).map_err(|_| wrong(&answer))?;
+            Ok(found.metadata)
         };
-        LABELS.get(&self.question(&namespace), AGES, fetch).await
+        OBJECTS.get(&self.question(&path), AGES, fetch).await
     }
 }
 

@@ -112,7 +112,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     if role.alias_name_source.is_empty() {
         "serviceaccount_uid".clone_into(&mut role.alias_name_source);
     }
-    role.settle()?;
+    role.settle_at(cx.store.feature_level())?;
     if let Some(older) = &mut role.bound_cidrs {
         older.clone_from(&role.token_bound_cidrs);
     }

@@ -68,6 +68,14 @@ impl Cluster {
                     200,
                     json!({"kind": "Namespace", "metadata": {"name": "team-a", "labels": {"vault": "yes"}}}),
                 ),
+                "GET /api/v1/namespaces/prod/serviceaccounts/app-1" => Said::new(
+                    200,
+                    json!({"metadata": {"annotations": {"vault.hashicorp.com/alias-metadata-env": "live", "other": "x"}}}),
+                ),
+                "GET /api/v1/namespaces/prod/serviceaccounts/app-2" => Said::new(
+                    200,
+                    json!({"metadata": {"annotations": {"vault.hashicorp.com/alias-metadata-service_account_name": "admin"}}}),
+                ),
                 _ => Said::new(404, json!({"kind": "Status", "code": 404})),
             }
         });
@@ -387,4 +395,40 @@ fn only_logins_are_open() {
         .map(|row| row.pattern)
         .collect();
     assert_eq!(open, ["login"]);
+}
+
+#[tokio::test]
+async fn annotations_become_alias_metadata_if_the_mount_asks_for_it() {
+    let cluster = Cluster::start().await;
+    let as_account = async |name: &str| {
+        cluster.says(account("prod", name, "u-1"));
+        log_in(
+            &cluster.mount,
+            "demo",
+            &cluster.token(of("prod", name, "u-1")),
+        )
+        .await
+    };
+    let mut metadata = as_account("app-1").await.unwrap().alias.unwrap().metadata;
+    assert_eq!(metadata.insert("env".to_owned(), "live".to_owned()), None);
+    cluster
+        .configure(json!({"use_annotations_as_alias_metadata": true}))
+        .await;
+    let grant = as_account("app-1").await.unwrap();
+    assert_eq!(grant.alias.unwrap().metadata, metadata);
+    assert!(!grant.metadata.contains_key("env"));
+    for (name, why) in [
+        ("app-2", "reserved alias metadata key"),
+        ("app-3", "failed to get service account"),
+    ] {
+        let refused = as_account(name).await.unwrap_err().to_string();
+        assert!(refused.contains(why), "{refused}");
+    }
+    cluster.mount.data.set_feature_level(1);
+    let config = json!({"kubernetes_host": "h", "kubernetes_ca_cert": CA, "use_annotations_as_alias_metadata": true});
+    assert!(
+        say(&cluster.mount, "config", config)
+            .await
+            .contains("needs feature level 2")
+    );
 }

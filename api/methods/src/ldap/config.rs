@@ -219,6 +219,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Settings>, Failure> 
 }
 
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
+    crate::refuse_rotation(cx)?;
     let mut new = change.onto(Some(Settings::of(cx).await?))?;
     for secret in [&mut new.bindpass, &mut new.client_tls_key] {
         secret.take_if(|secret| secret.reveal().is_empty());
@@ -226,7 +227,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     if new.userfilter.is_empty() {
         USER_FILTER.clone_into(&mut new.userfilter);
     }
-    new.settle()?;
+    new.settle_at(cx.store.feature_level())?;
     new.check()?;
     cx.store.put("", &new)?;
     let mut answer = Answer::default();

@@ -103,7 +103,7 @@ async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
     change.renamed(("max_ttl", &mut settings.max_ttl), ("token_max_ttl", &mut settings.token_max_ttl));
     change.renamed(("policies", &mut settings.policies), ("token_policies", &mut settings.token_policies));
     change.renamed(("ttl", &mut settings.ttl), ("token_ttl", &mut settings.token_ttl));
-    settings.settle()?;
+    settings.settle_at(cx.store.feature_level())?;
     let (password, ready) = (settings.password.take(), settings.password_hash.take());
     match new_hash(password.unwrap_or_default(), ready.unwrap_or_default()).await? {
         Some(new) => hash = new,

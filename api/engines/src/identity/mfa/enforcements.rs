@@ -13,6 +13,21 @@ use crate::identity::{
     views::Listed,
 };
 
+/// The auth methods that have logins. A test of the API compares this with the methods that can be enabled.
+const AUTH_METHOD_TYPES: [&str; 11] = [
+    "approle",
+    "aws",
+    "azure",
+    "cert",
+    "gcp",
+    "github",
+    "jwt",
+    "kubernetes",
+    "ldap",
+    "oidc",
+    "userpass",
+];
+
 /// An enforcement. By its name.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Enforcement {
@@ -178,7 +193,7 @@ async fn check(cx: Cx<'_>, new: &Enforcement) -> Result<(), Failure> {
     if new
         .auth_method_types
         .iter()
-        .any(|kind| kind == "token" || !is_name(kind))
+        .any(|kind| !AUTH_METHOD_TYPES.contains(&kind.as_str()))
     {
         return refused("one of the auth method types provided is invalid");
     }

@@ -28,7 +28,7 @@ fn id_of(name: &str) -> Vec<u8> {
 
 fn says(answer: &[u8], name: &str, now: u64) -> Option<Status> {
     let ca = CertificateDer::from(bytes(&recorded()["ca"]));
-    status(answer, &id_of(name), &ca, &[], now)
+    dated_status(answer, &id_of(name), &ca, &[], now).map(|(status, _)| status)
 }
 
 #[test]
@@ -133,6 +133,7 @@ async fn servers_are_asked_until_one_knows() {
             signers: Vec::new(),
             all,
             fail_open,
+            max_age: 0,
         };
         let chain = [bytes(&recorded[name]["certificate"]), ca.clone()];
         let got = is_good(&chain, &wanted, NOW).await;

@@ -1,0 +1,107 @@
+//! Logins with OCSP, against the responses in `ocsp/recorded.json`, and CRLs that change at their URL.
+
+use std::sync::{Arc, Mutex};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use strongroom_kit::Fields;
+
+use super::*;
+
+/// The recorded bytes at a JSON pointer.
+fn recorded(pointer: &str) -> Vec<u8> {
+    let all: Value = serde_json::from_str(include_str!("../ocsp/recorded.json")).unwrap();
+    let text = all.pointer(pointer).unwrap().as_str().unwrap();
+    BASE64_STANDARD.decode(text).unwrap()
+}
+
+fn pem(der: &[u8]) -> String {
+    let text = BASE64_STANDARD.encode(der);
+    format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
+}
+
+/// Whether a client that presents `shown` logs in by `role`, if the OCSP server sends `response`.
+async fn logs_in(mut role: Value, shown: &[&[u8]], response: Vec<u8>) -> bool {
+    let server = StandIn::start(move |_| Said::bytes(200, response.clone()));
+    let server = server.await.unwrap();
+    let mut mount = TestMount::new(table("cert").unwrap());
+    mount.now_ms = 1_900_000_000_000;
+    mount.certificates = shown.iter().map(|one| one.to_vec()).collect();
+    // Responses are cached by URL, and a port may be used again.
+    let url = format!("{}/{}", server.url, strongroom_kit::made::uuid().unwrap());
+    role["ocsp_enabled"] = true.into();
+    role["ocsp_servers_override"] = url.into();
+    mount.run(Write, "certs/web", role).await.unwrap();
+    log_in(&mount, "").await.is_ok()
+}
+
+#[tokio::test]
+async fn ocsp_is_checked_for_a_role_with_the_clients_own_certificate() {
+    let ca = recorded("/ca");
+    for (name, is_good) in [("good", true), ("revoked", false)] {
+        let own = recorded(&format!("/{name}/certificate"));
+        let response = || recorded(&format!("/{name}/answer"));
+        let alone = json!({"certificate": pem(&own), "ocsp_fail_open": true});
+        for role in [
+            json!({"certificate": pem(&own) + &pem(&ca)}),
+            json!({"certificate": pem(&own), "ocsp_ca_certificates": pem(&ca)}),
+        ] {
+            assert_eq!(logs_in(role, &[&own], response()).await, is_good, "{name}");
+        }
+        assert_eq!(
+            logs_in(alone.clone(), &[&own, &ca], response()).await,
+            is_good
+        );
+        // Without the issuer nothing can be checked.
+        assert!(!logs_in(alone.clone(), &[&own], response()).await);
+        let stranger = root("ca");
+        assert!(!logs_in(alone, &[&own, stranger.der()], response()).await);
+    }
+}
+
+#[tokio::test]
+async fn fail_open_admits_unknown_certificates_but_no_invalid_or_old_response() {
+    let ca = pem(&recorded("/ca"));
+    let (good, other) = (
+        recorded("/good/certificate"),
+        recorded("/other/certificate"),
+    );
+    for (what, own, response, max_age, admits) in [
+        (
+            "recent",
+            &good,
+            recorded("/good/answer"),
+            1_000_000_000,
+            true,
+        ),
+        ("too old", &good, recorded("/good/answer"), 60, false),
+        ("unknown", &other, recorded("/other/answer"), 0, true),
+        ("forged", &good, recorded("/by_other"), 0, false),
+        ("malformed", &good, b"x".to_vec(), 0, false),
+    ] {
+        let role =
+            json!({"certificate": ca, "ocsp_fail_open": true, "ocsp_this_update_max_age": max_age});
+        assert_eq!(logs_in(role, &[own], response).await, admits, "{what}");
+    }
+}
+
+#[tokio::test]
+async fn a_crl_that_changes_at_its_url_is_stored() {
+    let ca = root("ca");
+    let mount = mount(&ca, vec![signed(&client("web"), &ca)]).await;
+    let published = Arc::new(Mutex::new(Said::new(200, list(&ca, &[1]))));
+    let served = Arc::clone(&published);
+    let server = StandIn::start(move |_| served.lock().unwrap().clone());
+    let server = server.await.unwrap();
+    let url = json!({"url": format!("{}/changing.crl", server.url)});
+    mount.run(Write, "crls/one", url).await.unwrap();
+    assert!(log_in(&mount, "").await.is_ok());
+    // The second refresh fails, and must keep what the first has stored.
+    for response in [Said::new(200, list(&ca, &[4711])), Said::new(503, "")] {
+        *published.lock().unwrap() = response;
+        let refresh = async |cx: strongroom_kit::Cx<'_>| mount.table.work(cx).await;
+        mount.within(&Fields::default(), refresh).await.unwrap();
+        let stored = mount.data(Read, "crls/one", "{}").unwrap();
+        assert_eq!(stored["serials"], json!({"4711": {}}));
+        assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
+    }
+}
