@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use strongroom_kit::{
     Change, Data, Endpoint, Failure, Keys, Name, Seconds, delete, list, read, write,
 };
@@ -49,6 +50,12 @@ async fn config(cx: At<'_>, (): ()) -> Result<Data<Config>, Failure> {
 }
 
 async fn change_config(cx: At<'_>, change: Change<Config>) -> Result<(), Failure> {
+    let absolute = cx.request.fields.get("absolute_rate_limit_exempt_paths");
+    if absolute.is_some_and(|paths| ![json!(null), json!(""), json!([])].contains(paths)) {
+        return Err(Failure::bad(
+            "absolute_rate_limit_exempt_paths is not supported; list the paths in rate_limit_exempt_paths, with their namespace",
+        ));
+    }
     let mut quotas = stored(cx).await?;
     quotas.config = change.onto(Some(quotas.config.clone()))?;
     cx.store.put("", &quotas)
@@ -151,6 +158,23 @@ struct NewRate {
     role: String,
     /// Whether a quota for a whole namespace counts in those below it too; if nothing is said, only that for everywhere does.
     inheritable: Option<bool>,
+    /// What requests are counted by. Only `ip`, the default, is supported.
+    group_by: String,
+    /// Must be 0: it applies only to grouping by entity, which is not supported.
+    secondary_rate: f64,
+}
+
+impl NewRate {
+    fn check_grouping(&self) -> Result<(), Failure> {
+        Err(Failure::BadRequest(match self.group_by.as_str() {
+            "" | "ip" if self.secondary_rate == 0.0 => return Ok(()),
+            "" | "ip" => "secondary rate is only valid when using entity-based grouping".to_owned(),
+            mode @ ("none" | "entity_then_ip" | "entity_then_none") => {
+                format!("grouping mode {mode:?} is not supported; requests are grouped by \"ip\"")
+            }
+            mode => format!("invalid grouping mode {mode:?}"),
+        }))
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -163,6 +187,8 @@ struct ShownRate {
     block_interval: Seconds,
     role: String,
     inheritable: bool,
+    group_by: &'static str,
+    secondary_rate: u8,
 }
 
 async fn rates(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
@@ -184,6 +210,8 @@ async fn rate(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownRate>, Failur
         rate: found.rate,
         interval: found.interval,
         block_interval: found.block_interval,
+        group_by: "ip",
+        secondary_rate: 0,
         role: found.scope.role,
         inheritable: found.inheritable,
     }))
@@ -193,6 +221,7 @@ async fn set_rate(cx: At<'_>, new: NewRate) -> Result<(), Failure> {
     if !new.rate.is_finite() || new.rate <= 0.0 {
         return Err(Failure::bad("'rate' is invalid"));
     }
+    new.check_grouping()?;
     let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
     let scope = scope(&mounts, &new.path, &new.role)?;
     let rate = Rate {

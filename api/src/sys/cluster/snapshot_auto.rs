@@ -148,10 +148,10 @@ async fn get<T: serde::de::DeserializeOwned>(
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        listing("storage/raft/snapshot-auto/config",         list,   "Names of all schedules of snapshots"),
-        reading("storage/raft/snapshot-auto/config/{name}", read,   "A schedule of snapshots"),
-        writing("storage/raft/snapshot-auto/config/{name}", write,  "Makes or changes a schedule of snapshots").runs(Where::Leader),
-        removal("storage/raft/snapshot-auto/config/{name}", delete, "Removes a schedule of snapshots").runs(Where::Leader),
+        listing("storage/raft/snapshot-auto/config",         list,   "Names of all schedules of snapshots").sudo(),
+        reading("storage/raft/snapshot-auto/config/{name}", read,   "A schedule of snapshots").sudo(),
+        writing("storage/raft/snapshot-auto/config/{name}", write,  "Makes or changes a schedule of snapshots").runs(Where::Leader).sudo(),
+        removal("storage/raft/snapshot-auto/config/{name}", delete, "Removes a schedule of snapshots").runs(Where::Leader).sudo(),
         reading("storage/raft/snapshot-auto/status/{name}", status, "What came of a schedule of snapshots"),
     ]
 }

@@ -45,6 +45,26 @@ async fn quotas_are_kept_with_their_mounts() {
 }
 
 #[tokio::test]
+async fn settings_that_are_not_enforced_are_refused() {
+    let (_cluster, nodes, token) = Cluster::start(1).await;
+    let (none, quota) = (|| Value::Null, "sys/quotas/rate-limit/q");
+    #[rustfmt::skip]
+    check(&nodes[0], &token, &[
+        ("POST", quota, json!({ "rate": 99, "group_by": "none" }), 400, json!("grouping mode \"none\" is not supported; requests are grouped by \"ip\"")),
+        ("POST", quota, json!({ "rate": 99, "group_by": "entity_then_ip", "secondary_rate": 3 }), 400, none()),
+        ("POST", quota, json!({ "rate": 99, "group_by": "entity_then_none" }), 400, none()),
+        ("POST", quota, json!({ "rate": 99, "group_by": "IP" }), 400, json!("invalid grouping mode \"IP\"")),
+        ("POST", quota, json!({ "rate": 99, "secondary_rate": "-1" }), 400, json!("secondary rate is only valid when using entity-based grouping")),
+        ("GET", quota, none(), 404, none()),
+        ("POST", quota, json!({ "rate": 99, "group_by": "" }), 204, none()),
+        ("POST", quota, json!({ "rate": 99, "group_by": "ip", "secondary_rate": 0 }), 204, none()),
+        ("GET", quota, none(), 200, json!({ "data": { "group_by": "ip", "secondary_rate": 0 } })),
+        ("POST", "sys/quotas/config", json!({ "absolute_rate_limit_exempt_paths": ["kv/a"] }), 400, none()),
+        ("POST", "sys/quotas/config", json!({ "absolute_rate_limit_exempt_paths": [] }), 204, none()),
+    ]).await;
+}
+
+#[tokio::test]
 async fn too_many_requests_are_refused_on_every_node() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     let none = || Value::Null;
