@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 
 use super::hash::{Digits, digits};
 
-/// No line is longer: a record's data are bounded, and so is what else it says.
+/// No line is longer: a record that would be is truncated.
 pub(super) const MAX_LINE: usize = 4 << 20;
 
 /// Bytes that a line has more than its record, at most.

@@ -1,9 +1,10 @@
 //! What a device writes instead of secrets: `hmac-sha256:` and the HMAC-SHA256 under the device's salt, as Vault does.
 
 use hmac::{Hmac, KeyInit, Mac};
-use memchr::memchr2;
+use memchr::{memchr, memchr2};
 use sha2::Sha256;
-use zeroize::Zeroizing;
+
+use super::buffer::Buffer;
 
 const PREFIX: &str = "hmac-sha256:";
 
@@ -21,6 +22,14 @@ impl Hasher {
         [PREFIX, shown(&self.digits(secret))].concat()
     }
 
+    /// Adds the hash as a JSON string.
+    fn write(&self, secret: &[u8], out: &mut Buffer) {
+        out.push(b'"');
+        out.extend_from_slice(PREFIX.as_bytes());
+        out.extend_from_slice(&self.digits(secret));
+        out.push(b'"');
+    }
+
     fn digits(&self, secret: &[u8]) -> Digits {
         let mut mac = self.0.clone();
         mac.update(secret);
@@ -28,56 +37,113 @@ impl Hasher {
     }
 }
 
-/// Adds a JSON text to `out`, on one line, and if there is a `hasher` with hashes in the place of its strings. Names of fields stay, and so do
-/// strings whose nearest name is one of `plain`. It neither recurses nor builds a tree, so that neither depth nor size of an answer matters.
+/// What [`rewrite`] replaces.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Rules<'a> {
+    /// `None`: nothing is hashed.
+    pub(super) hasher: Option<&'a Hasher>,
+    /// Values whose nearest field name is one of these are not hashed.
+    pub(super) plain: &'a [String],
+    pub(super) numbers: Numbers,
+    /// Whether the top-level `keys` and `key_info` are replaced by their lengths.
+    pub(super) elide_lists: bool,
+}
+
+/// Whether numbers are hashed. A number has the hash of its digits.
+#[derive(Clone, Copy, Default)]
+pub(super) enum Numbers {
+    #[default]
+    Plain,
+    /// Except below these top-level fields.
+    Hashed { except: &'static [&'static str] },
+}
+
+/// Adds a JSON text to `out`, on one line, with hashes in the place of its values. Field names, booleans and `null` stay. It neither recurses
+/// nor builds a tree, so neither depth nor size matters, and no copy of a value is left behind.
 ///
-/// `None`: it is no JSON, or `out` would become longer than `room`; what `out` holds is then useless.
-pub(super) fn rewrite(
-    json: &[u8],
-    hasher: Option<&Hasher>,
-    plain: &[String],
-    out: &mut Vec<u8>,
-    room: usize,
-) -> Option<()> {
-    // For each open object or array whether its strings stay.
+/// `None`: it is not JSON, or `out` would become longer than `room`; what `out` holds is then useless.
+pub(super) fn rewrite(json: &[u8], rules: Rules<'_>, out: &mut Buffer, room: usize) -> Option<()> {
+    // For each open object or array whether its values stay.
     let mut stay = vec![false];
-    let mut space = Zeroizing::default();
+    let mut space = Buffer::default();
+    let mut hashes_numbers = matches!(rules.numbers, Numbers::Hashed { .. });
+    let mut elides = false;
     let mut rest = json;
-    while let Some((byte, behind)) = rest.split_first() {
+    while let Some(byte) = rest.first() {
         if out.len() > room {
             return None;
         }
-        if *byte != b'"' {
-            match byte {
-                b'{' => stay.push(false),
-                b'[' => stay.push(*stay.last()?),
-                b'}' | b']' => drop(stay.pop()?),
-                _ => {}
+        let (token, behind) = rest.split_at_checked(token_length(rest)?)?;
+        let hasher = rules.hasher.filter(|_| stay.last() != Some(&true));
+        match (byte, hasher) {
+            (b'"', _) if behind.trim_ascii_start().first() == Some(&b':') => {
+                let name = unescaped(token, &mut space)?;
+                *stay.last_mut()? = rules.plain.iter().any(|plain| plain.as_bytes() == name);
+                if stay.len() == 2 {
+                    elides = rules.elide_lists && matches!(name, b"keys" | b"key_info");
+                    if let Numbers::Hashed { except } = rules.numbers {
+                        hashes_numbers = except.iter().all(|field| field.as_bytes() != name);
+                    }
+                }
+                out.extend_from_slice(token);
             }
-            if !byte.is_ascii_whitespace() {
-                out.push(*byte);
+            (b'"', Some(hasher)) => hasher.write(unescaped(token, &mut space)?, out),
+            (b'-' | b'0'..=b'9', Some(hasher)) if hashes_numbers => hasher.write(token, out),
+            (b'{' | b'[', _) if elides => {
+                let count;
+                (count, rest) = count_items(rest)?;
+                out.extend_from_slice(count.to_string().as_bytes());
+                continue;
             }
-            rest = behind;
-            continue;
-        }
-        let (text, behind) = rest.split_at_checked(length(rest)?)?;
-        let is_name = behind.trim_ascii_start().first() == Some(&b':');
-        if is_name {
-            let name = unescaped(text, &mut space)?;
-            *stay.last_mut()? = plain.iter().any(|plain| plain.as_bytes() == name);
-        }
-        let stays = is_name || *stay.last()?;
-        if let Some(hasher) = hasher.filter(|_| !stays) {
-            out.push(b'"');
-            out.extend_from_slice(PREFIX.as_bytes());
-            out.extend_from_slice(&hasher.digits(unescaped(text, &mut space)?));
-            out.push(b'"');
-        } else {
-            out.extend_from_slice(text);
+            _ if byte.is_ascii_whitespace() => {}
+            _ => {
+                match byte {
+                    b'{' => stay.push(false),
+                    b'[' => stay.push(*stay.last()?),
+                    b'}' | b']' => drop(stay.pop()?),
+                    _ => {}
+                }
+                out.extend_from_slice(token);
+            }
         }
         rest = behind;
     }
     (out.len() <= room).then_some(())
+}
+
+/// Length of the token that `json` begins with; `None` if JSON has no such token.
+#[inline]
+fn token_length(json: &[u8]) -> Option<usize> {
+    let is_numeric = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E');
+    match json {
+        [b'"', ..] => length(json),
+        [
+            b'{' | b'}' | b'[' | b']' | b':' | b',' | b' ' | b'\t' | b'\r' | b'\n',
+            ..,
+        ] => Some(1),
+        [b'-' | b'0'..=b'9', ..] => Some(json.iter().take_while(is_numeric).count()),
+        _ => ["true", "false", "null"]
+            .into_iter()
+            .find(|word| json.starts_with(word.as_bytes()))
+            .map(str::len),
+    }
+}
+
+/// The number of items in the array or object that `json` begins with, and what follows it.
+fn count_items(json: &[u8]) -> Option<(usize, &[u8])> {
+    let mut rest = json.get(1..)?.trim_ascii_start();
+    let mut count = usize::from(!matches!(rest.first()?, b'}' | b']'));
+    let mut depth = 1_usize;
+    while depth > 0 {
+        match rest.first()? {
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth -= 1,
+            b',' if depth == 1 => count += 1,
+            _ => {}
+        }
+        rest = rest.get(token_length(rest)?..)?;
+    }
+    Some((count, rest))
 }
 
 /// A SHA-256 hash in hex.
@@ -109,13 +175,44 @@ fn length(text: &[u8]) -> Option<usize> {
     }
 }
 
-/// What a JSON string (with its quotes) says; in `space`, if it is not there as it is.
-fn unescaped<'t>(text: &'t [u8], space: &'t mut Zeroizing<String>) -> Option<&'t [u8]> {
-    if memchr::memchr(b'\\', text).is_some() {
-        *space = Zeroizing::new(serde_json::from_slice(text).ok()?);
-        return Some(space.as_bytes());
+/// The value of a JSON string (with its quotes); in `space`, if it has escapes. `serde_json` would leave it in a buffer that nobody wipes.
+fn unescaped<'t>(text: &'t [u8], space: &'t mut Buffer) -> Option<&'t [u8]> {
+    let mut rest = text.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
+    if memchr(b'\\', rest).is_none() {
+        return Some(rest);
     }
-    text.strip_prefix(b"\"")?.strip_suffix(b"\"")
+    space.truncate(0);
+    space.reserve(rest.len());
+    while let Some(at) = memchr(b'\\', rest) {
+        let (plain, escape) = rest.split_at_checked(at)?;
+        space.extend_from_slice(plain);
+        let (character, length) = escaped(escape)?;
+        space.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        rest = escape.get(length..)?;
+    }
+    space.extend_from_slice(rest);
+    Some(space)
+}
+
+/// The character that the escape at the start of `text` stands for, and the escape's length. Source: RFC 8259, section 7.
+fn escaped(text: &[u8]) -> Option<(char, usize)> {
+    let character = match text.get(1)? {
+        byte @ (b'"' | b'\\' | b'/') => char::from(*byte),
+        b'b' => '\x08',
+        b'f' => '\x0c',
+        b'n' => '\n',
+        b'r' => '\r',
+        b't' => '\t',
+        _ => {
+            let units = text.as_chunks::<6>().0.iter().map_while(|escape| {
+                let digits = str::from_utf8(escape.strip_prefix(b"\\u")?).ok()?;
+                u16::from_str_radix(digits, 16).ok()
+            });
+            let character = char::decode_utf16(units).next()?.ok()?;
+            return Some((character, 6 * character.len_utf16()));
+        }
+    };
+    Some((character, 2))
 }
 
 #[cfg(test)]
@@ -128,6 +225,7 @@ mod tests {
     /// The slow, obvious way.
     fn hashed(hasher: &Hasher, value: &Value, plain: &[String], stays: bool) -> Value {
         match value {
+            Value::Number(number) if !stays => hasher.hash(number.as_str().as_bytes()).into(),
             Value::String(text) if !stays => Value::String(hasher.hash(text.as_bytes())),
             Value::Array(items) => items
                 .iter()
@@ -163,13 +261,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn strings_are_hashed_and_nothing_else(value in value(), pretty: bool) {
+        fn strings_and_numbers_are_hashed_and_nothing_else(value in value(), pretty: bool) {
             let hasher = Hasher::new("salt");
             let plain = ["a".to_owned(), "\"".to_owned()];
             let json = if pretty { serde_json::to_vec_pretty(&value) } else { serde_json::to_vec(&value) };
             for (used, want) in [(None, value.clone()), (Some(&hasher), hashed(&hasher, &value, &plain, false))] {
-                let mut out = Vec::new();
-                rewrite(json.as_ref().unwrap(), used, &plain, &mut out, usize::MAX).unwrap();
+                let mut out = Buffer::default();
+                let numbers = Numbers::Hashed { except: &[] };
+                let rules = Rules { hasher: used, plain: &plain, numbers, elide_lists: false };
+                rewrite(json.as_ref().unwrap(), rules, &mut out, usize::MAX).unwrap();
                 prop_assert!(!out.contains(&b'\n'));
                 prop_assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), want);
             }
@@ -177,7 +277,28 @@ mod tests {
 
         #[test]
         fn bytes_that_are_no_json_do_no_harm(bytes in prop::collection::vec(prop::sample::select(b"\"\\{}[]:,a\xff".as_slice()), 0..20)) {
-            let _ = rewrite(&bytes, Some(&Hasher::new("salt")), &[], &mut Vec::new(), usize::MAX);
+            let rules = Rules { hasher: Some(&Hasher::new("salt")), ..Rules::default() };
+            let _ = rewrite(&bytes, rules, &mut Buffer::default(), usize::MAX);
+        }
+
+        #[test]
+        fn escapes_mean_what_they_do_to_serde_json(inside in r#"(a|é|\\[\\"/bfnrtx]|\\u(00e9|0000|D83D|de00|20)){0,6}"#) {
+            let text = format!("\"{inside}\"");
+            let want = serde_json::from_str::<String>(&text).ok();
+            let mut space = Buffer::default();
+            prop_assert_eq!(unescaped(text.as_bytes(), &mut space), want.as_ref().map(String::as_bytes));
+        }
+
+        #[test]
+        fn only_top_level_lists_are_elided(keys in value(), other in value()) {
+            let mut data = json!({ "keys": keys, "other": { "keys": other } });
+            let rules = Rules { elide_lists: true, ..Rules::default() };
+            let mut out = Buffer::default();
+            rewrite(&serde_json::to_vec_pretty(&data).unwrap(), rules, &mut out, usize::MAX).unwrap();
+            if let Some(length) = keys.as_array().map(Vec::len).or(keys.as_object().map(Map::len)) {
+                data["keys"] = length.into();
+            }
+            prop_assert_eq!(serde_json::from_slice::<Value>(&out).unwrap(), data);
         }
     }
 
@@ -194,9 +315,12 @@ mod tests {
     #[test]
     fn no_more_is_written_than_there_is_room_for() {
         let json = json!({ "keys": vec!["a"; 1000] }).to_string();
-        let mut out = Vec::new();
-        let hasher = Hasher::new("salt");
-        let done = rewrite(json.as_bytes(), Some(&hasher), &[], &mut out, 1000);
+        let mut out = Buffer::default();
+        let rules = Rules {
+            hasher: Some(&Hasher::new("salt")),
+            ..Rules::default()
+        };
+        let done = rewrite(json.as_bytes(), rules, &mut out, 1000);
         assert!(done.is_none() && out.len() < 1100, "{}", out.len());
     }
 }

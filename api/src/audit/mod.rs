@@ -9,9 +9,12 @@
 //! - Every line of a device on a node holds the hash of the one before it.
 //! - A secret is written as its HMAC under a salt that each device has of its own, the same on all nodes.
 
+mod buffer;
 mod chain;
+mod errors;
 mod filter;
 mod hash;
+mod json;
 mod record;
 mod settings;
 mod sink;
@@ -20,7 +23,7 @@ mod writer;
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -79,8 +82,19 @@ pub struct Device {
 }
 
 impl Device {
-    /// Finds out whether it can work, here at least. The error is for who enables it.
-    pub(crate) async fn try_out(&self) -> Result<(), String> {
+    /// Checks that it can work beside the devices of `table`, on this node at least. The error is for the operator who enables it.
+    pub(crate) async fn try_out(&self, table: &Table) -> Result<(), String> {
+        // Not in `Settings::parse`: a stored device that has the option must keep working.
+        if self
+            .options
+            .get("exclude")
+            .is_some_and(|rules| !rules.is_empty())
+        {
+            return Err(
+                "option \"exclude\" is not supported: no field can be left out of audit records"
+                    .to_owned(),
+            );
+        }
         let target = Settings::parse(&self.kind, &self.options)?.target;
         let (done, outcome) = oneshot::channel();
         let failed = match &target {
@@ -96,16 +110,26 @@ impl Device {
         };
         // Opening can block for ever, a pipe that nobody reads for one: not on a thread that the runtime waits for at its end.
         let work = std::thread::Builder::new().name("audit-try".to_owned());
-        let started = work.spawn(move || done.send(Sink::try_out(&target)));
+        let files = table.devices.iter();
+        let files = files.filter_map(|(name, device)| Some((name.clone(), device.file()?)));
+        let (files, own): (Vec<_>, _) = (files.collect(), self.file());
+        let check = {
+            let failed = failed.clone();
+            move || {
+                Sink::try_out(&target).map_err(|error| format!("{failed}: {error}"))?;
+                own.map_or(Ok(()), |own| check_unused(&own, &files))
+            }
+        };
+        let started = work.spawn(move || done.send(check()));
         started.map_err(|error| format!("{failed}: {error}"))?;
         match timeout(PATIENCE, outcome).await {
-            Ok(Ok(result)) => result.map_err(|error| format!("{failed}: {error}")),
+            Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(format!("{failed}: it does not answer")),
         }
     }
 
     /// The file that it writes, if it does.
-    pub(crate) fn file(&self) -> Option<PathBuf> {
+    fn file(&self) -> Option<PathBuf> {
         match Settings::parse(&self.kind, &self.options).ok()?.target {
             Target::File { path, .. } => Some(path),
             Target::Stdout | Target::Discard | Target::Syslog { .. } | Target::Socket { .. } => {
@@ -118,6 +142,17 @@ impl Device {
     #[must_use]
     pub(crate) fn hash(&self, text: &str) -> String {
         hash::Hasher::new(self.salt.reveal()).hash(text.as_bytes())
+    }
+}
+
+/// Refuses a file that one of `others`, device paths and their files, writes under any name: two writers would break each other's hash chain.
+fn check_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String> {
+    let mut others = others.iter();
+    match others.find(|(_, other)| other == file || sink::is_same_file(other, file)) {
+        Some((device, _)) => Err(format!(
+            "\"file_path\" {file:?} already in use on device: \"{device}/\""
+        )),
+        None => Ok(()),
     }
 }
 
@@ -236,11 +271,12 @@ impl Audit {
         let devices = self.devices.load_full();
         let mut texts = Vec::new();
         let mut queued = Queued::default();
-        for device in devices.wanted(record) {
+        for (at, device) in devices.wanted(record) {
             let writing = device.writing(&devices.headers);
             let text = writing.map(|writing| writing.record(record, None, None));
             queued.add(device, text.as_ref()).await;
-            texts.push(text.filter(|text| text.bytes.len() <= MAX_KEPT));
+            let kept = text.filter(|text| text.bytes.len() <= MAX_KEPT && !text.is_truncated);
+            texts.extend(kept.map(|text| (at, text)));
         }
         let version = devices.version;
         (queued, Begun { version, texts })
@@ -256,8 +292,8 @@ impl Audit {
         let devices = self.devices.load_full();
         let begun = begun.filter(|begun| begun.version == devices.version);
         let mut queued = Queued::default();
-        for (at, device) in devices.wanted(record).enumerate() {
-            let first = begun.and_then(|begun| begun.texts.get(at)?.as_ref());
+        for (at, device) in devices.wanted(record) {
+            let first = begun.and_then(|begun| begun.text_of(at));
             let writing = device.writing(&devices.headers);
             let text = writing.map(|writing| writing.record(record, Some(answer), first));
             queued.add(device, text.as_ref()).await;
@@ -320,12 +356,20 @@ async fn one_of(tickets: &[Ticket]) -> bool {
 pub(crate) struct Begun {
     /// Of the devices. They are not held: one that is disabled lets go of its file at once.
     version: u64,
-    texts: Vec<Option<Text>>,
+    /// With the device's place among all: filters may choose other devices for the response.
+    texts: Vec<(usize, Text)>,
+}
+
+impl Begun {
+    fn text_of(&self, device: usize) -> Option<&Text> {
+        let found = self.texts.iter().find(|(at, _)| *at == device);
+        found.map(|(_, text)| text)
+    }
 }
 
 impl Devices {
-    /// Devices that get the record.
-    fn wanted(&self, record: &Record<'_>) -> impl Iterator<Item = &Running> {
+    /// Devices that get the record, with their places among all.
+    fn wanted(&self, record: &Record<'_>) -> impl Iterator<Item = (usize, &Running)> {
         let subject = record.subject();
         let is_wanted = move |device: &&Running| match &device.work {
             Some((settings, _)) => {
@@ -340,7 +384,9 @@ impl Devices {
             let settings = device.work.as_ref().map(|(settings, _)| settings);
             settings.is_some_and(|settings| settings.is_fallback)
         };
-        all().filter(move |device| is_wanted(device) || nobody && is_fallback(device))
+        all()
+            .enumerate()
+            .filter(move |(_, device)| is_wanted(device) || nobody && is_fallback(device))
     }
 }
 

@@ -9,20 +9,32 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::HeaderMap;
 use quick_cache::sync::Cache;
 use serde::Serialize;
-use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use strongroom_kit::{Fields, Operation, answer::object_text};
 use zeroize::Zeroizing;
 
 use super::{
     Header,
+    buffer::Buffer,
+    errors,
     filter::Subject,
-    hash::{Hasher, rewrite},
+    hash::{Hasher, Numbers, Rules, rewrite},
+    json::{Object, object},
     settings::Format,
 };
 
 /// The data of a request, or of an answer, take at most so much of a record. What would take more is there as one hash.
 const MAX_DATA: usize = 1 << 20;
+/// No value of a truncated record is cut to less, bytes: a hash fits.
+const MIN_VALUE: usize = 128;
+/// Request headers that carry credentials. They are hashed whatever the operator has configured.
+const CREDENTIALS: [&str; 5] = [
+    "authorization",
+    "cookie",
+    "proxy-authorization",
+    "x-vault-mfa",
+    "x-vault-token",
+];
 /// Callers whose part of a record a device keeps, and the longest such part, bytes.
 const CALLERS: usize = 1024;
 const MAX_CALLER: usize = 2048;
@@ -190,6 +202,26 @@ impl<'a> Record<'a> {
             path: self.path,
         }
     }
+
+    /// Numbers in a response are hashed where a client has stored them. Those that the server adds, such as versions, are no secrets.
+    fn response_numbers(&self) -> Numbers {
+        let mount = self.mount.unwrap_or_default();
+        let point = mount.path.strip_prefix(self.namespace).unwrap_or_default();
+        let inside = self.path.strip_prefix(point).unwrap_or_default();
+        let except: &[&str] = match (mount.kind, self.operation, inside.split_once('/')) {
+            ("kv", "read", Some(("data" | "subkeys", _))) => &["metadata"],
+            ("kv", "read", Some(("metadata", _))) => &[
+                "current_metadata_version",
+                "current_version",
+                "max_versions",
+                "oldest_version",
+            ],
+            ("kv" | "cubbyhole", "read", _) => &[],
+            _ if self.path == "sys/wrapping/unwrap" => &[],
+            _ => return Numbers::Plain,
+        };
+        Numbers::Hashed { except }
+    }
 }
 
 /// Writes records as one device wants them.
@@ -212,15 +244,17 @@ impl Default for Callers {
 
 /// What is the same in all records of a token's requests.
 struct Caller {
-    /// Of `auth`.
-    fields: Vec<u8>,
+    /// Of `auth`, behind its `{`.
+    fields: Buffer,
     client_id: String,
     known: Known,
 }
 
 /// A record as one device gets it.
 pub(super) struct Text {
-    pub(super) bytes: Vec<u8>,
+    pub(super) bytes: Buffer,
+    /// Whether values were cut so that the device can take it.
+    pub(super) is_truncated: bool,
     /// Where the value of `time` is.
     time: Range<usize>,
     /// Where the fields are that say whose request it is.
@@ -244,14 +278,36 @@ impl Writing<'_> {
         answer: Option<&Answered<'_>>,
         first: Option<&Text>,
     ) -> Text {
-        let mut bytes = Vec::with_capacity(2048);
+        let mut text = self.limited(record, answer, first, None);
+        let mut limit = self.format.max_record / 2;
+        while text.bytes.len() > self.format.max_record && limit >= MIN_VALUE {
+            // Without the cache of callers, which must neither give nor get a part of another length.
+            let record = Record {
+                auth_key: None,
+                ..*record
+            };
+            text = self.limited(&record, answer, None, Some(limit));
+            limit /= 4;
+        }
+        text
+    }
+
+    /// `limit`: the most bytes of any one value.
+    fn limited(
+        &self,
+        record: &Record<'_>,
+        answer: Option<&Answered<'_>>,
+        first: Option<&Text>,
+        limit: Option<usize>,
+    ) -> Text {
+        let mut bytes = Buffer::with_capacity(2048);
         bytes.extend_from_slice(self.format.prefix.as_bytes());
         let (mut time_at, mut caller, mut request) = (0..0, 0..0, 0..0);
-        object(&mut bytes, |out| {
+        object(&mut bytes, limit, |out| {
             out.name("time");
             // Both records have the time at which the request came.
             time_at = match first.and_then(|first| first.bytes.get(first.time.clone())) {
-                Some(time) => out.part(|out| out.0.extend_from_slice(time)),
+                Some(time) => out.part(|out| out.raw(time)),
                 None => out.part(|out| out.quoted(&time(record.time_ms))),
             };
             let kind = if answer.is_some() {
@@ -262,12 +318,12 @@ impl Writing<'_> {
             out.word("type", kind);
             let first = first.and_then(Text::caller_and_request);
             let known = record.auth.as_ref().filter(|_| first.is_none());
-            let known = known.map(|auth| self.caller(auth, record.auth_key));
+            let known = known.map(|auth| self.caller(auth, record.auth_key, limit));
             out.object("auth", |out| {
                 caller = out.part(|out| match (&known, first) {
-                    (Some(known), _) => out.0.extend_from_slice(&known.fields),
+                    (Some(known), _) => out.raw(known.fields.get(1..).unwrap_or_default()),
                     (None, Some((caller, _))) if record.auth.is_some() => {
-                        out.0.extend_from_slice(caller);
+                        out.raw(caller);
                     }
                     // Of a login, whose it turned out to be.
                     (None, _) => match answer.and_then(|answer| answer.auth.as_ref()) {
@@ -286,37 +342,39 @@ impl Writing<'_> {
             });
             out.object("request", |out| {
                 request = out.part(|out| match first {
-                    Some((_, request)) => out.0.extend_from_slice(request),
+                    Some((_, request)) => out.raw(request),
                     None => self.request(out, record, known.as_deref()),
                 });
             });
             if let Some(answer) = answer {
                 out.object("response", |out| self.response(out, record, answer));
             }
-            out.text("error", answer.map_or(record.error, |answer| answer.error));
+            match answer.map_or(record.error, |answer| answer.error) {
+                error if self.format.raw => out.text("error", error),
+                error => out.text("error", &errors::without_secrets(error)),
+            }
+            out.flag("truncated", limit.is_some());
         });
         Text {
             bytes,
+            is_truncated: limit.is_some(),
             time: time_at,
             caller,
             request,
         }
     }
 
-    fn caller(&self, auth: &Auth<'_>, key: Option<&AuthKey>) -> Arc<Caller> {
+    fn caller(&self, auth: &Auth<'_>, key: Option<&AuthKey>, limit: Option<usize>) -> Arc<Caller> {
         let key = key.filter(|_| !self.format.raw);
         if let Some(caller) = key.and_then(|key| self.callers.0.get(key)) {
             return caller;
         }
         let known = self.known(auth);
-        let mut fields = Vec::with_capacity(512);
-        // As they stand at the beginning of an object.
-        fields.push(b'{');
-        let out = &mut Object(&mut fields);
+        let mut fields = Buffer::with_capacity(512);
+        let out = &mut Object::open(&mut fields, limit);
         self.auth(out, auth, &known);
         out.number("remaining_uses", auth.uses);
         out.flag("entity_created", auth.entity_created);
-        fields.remove(0);
         let caller = Arc::new(Caller {
             fields,
             client_id: client_id(auth),
@@ -358,7 +416,12 @@ impl Writing<'_> {
         if let Some(fields) = record.fields.filter(|fields| !fields.is_empty()) {
             // A map of JSON values is always one.
             let json = object_text(fields).unwrap_or_default();
-            self.data(out, &json, mount.plain_request_keys);
+            let rules = Rules {
+                plain: mount.plain_request_keys,
+                numbers: Numbers::Hashed { except: &[] },
+                ..Rules::default()
+            };
+            self.data(out, &json, rules);
         }
         if let Some(client) = record.client {
             out.text("remote_address", &client.ip().to_canonical().to_string());
@@ -399,33 +462,33 @@ impl Writing<'_> {
             out.object("secret", |out| out.text("lease_id", answer.lease_id));
         }
         match answer.data {
-            Some(data) if self.format.elide_lists && record.operation == "list" => {
-                let elided = elided(data);
-                self.data(
-                    out,
-                    elided.as_deref().map_or(data, Vec::as_slice),
-                    mount.plain_response_keys,
-                );
+            Some(data) => {
+                let rules = Rules {
+                    plain: mount.plain_response_keys,
+                    numbers: record.response_numbers(),
+                    elide_lists: self.format.elide_lists && record.operation == "list",
+                    ..Rules::default()
+                };
+                self.data(out, data, rules);
             }
-            Some(data) => self.data(out, data, mount.plain_response_keys),
             None if !answer.error.is_empty() => out.object("data", |out| {
                 out.text("error", &self.secret(answer.error));
             }),
             None => {}
         }
-        out.texts("warnings", answer.warnings);
+        out.list("warnings", answer.warnings);
     }
 
     fn auth(&self, out: &mut Object<'_>, auth: &Auth<'_>, known: &Known) {
         out.text("client_token", &known.token);
         out.text("accessor", &known.accessor);
         out.text("display_name", auth.display_name);
-        out.texts("policies", auth.policies);
-        out.texts("token_policies", auth.token_policies);
-        out.texts("identity_policies", auth.identity_policies);
+        out.list("policies", auth.policies);
+        out.list("token_policies", auth.token_policies);
+        out.list("identity_policies", auth.identity_policies);
         out.flag("no_default_policy", auth.no_default_policy);
         if let Some(metadata) = auth.metadata.filter(|metadata| !metadata.is_empty()) {
-            out.value("metadata", metadata);
+            out.map("metadata", metadata);
         }
         out.text("entity_id", auth.entity_id);
         out.text("namespace_path", auth.namespace);
@@ -439,9 +502,10 @@ impl Writing<'_> {
     fn headers(&self, out: &mut Object<'_>, sent: &HeaderMap) {
         let mut headers = BTreeMap::new();
         for (name, Header { hmac }) in self.headers {
+            // `hmac` holds for a device with `log_raw` too, as in Vault.
+            let is_hashed = *hmac || !self.format.raw && CREDENTIALS.contains(&name.as_str());
             let values = sent.get_all(name).iter().map(|value| {
-                // In Vault too, whatever is said about the rest.
-                if *hmac {
+                if is_hashed {
                     return self.hasher.hash(value.as_bytes());
                 }
                 String::from_utf8_lossy(value.as_bytes()).into_owned()
@@ -452,29 +516,28 @@ impl Writing<'_> {
             }
         }
         if !headers.is_empty() {
-            out.value("headers", &headers);
+            out.map("headers", &headers);
         }
     }
 
-    /// `json` is an object.
-    fn data(&self, out: &mut Object<'_>, json: &[u8], plain: &[String]) {
+    /// Data that are too long, or not a JSON object, are written as one hash.
+    fn data(&self, out: &mut Object<'_>, json: &[u8], rules: Rules<'_>) {
         if json == b"{}" {
             return;
         }
-        out.name("data");
-        let start = out.0.len();
-        let room = start.saturating_add(MAX_DATA);
         let hasher = (!self.format.raw).then_some(self.hasher);
-        let fits = rewrite(json, hasher, plain, out.0, room);
-        if fits.is_none() {
-            out.0.truncate(start);
-            object(out.0, |out| out.text("too_long", &self.hasher.hash(json)));
+        let is_written = json.starts_with(b"{")
+            && out.try_field("data", MAX_DATA, |out, room| {
+                rewrite(json, Rules { hasher, ..rules }, out, room)
+            });
+        if !is_written {
+            out.object("data", |out| out.text("too_long", &self.hasher.hash(json)));
         }
     }
 
     fn known(&self, auth: &Auth<'_>) -> Known {
         Known {
-            token: self.secret(auth.client_token).into_owned(),
+            token: Zeroizing::new(self.secret(auth.client_token).into_owned()),
             accessor: self.accessor(auth.accessor).into_owned(),
         }
     }
@@ -497,7 +560,7 @@ impl Writing<'_> {
 
 /// A token and its accessor, hashed once for all the places where they stand.
 struct Known {
-    token: String,
+    token: Zeroizing<String>,
     accessor: String,
 }
 
@@ -528,119 +591,13 @@ fn allowed_by(out: &mut Object<'_>, allowed: bool, policies: &[String]) {
         r#type: "acl",
     });
     let policies: Vec<_> = policies.collect();
-    if !policies.is_empty() {
-        out.value("granting_policies", &policies);
-    }
-}
-
-/// A list's answer with the lengths of `keys` and `key_info` in their places.
-fn elided(json: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
-    let mut data: Map<String, Value> = serde_json::from_slice(json).ok()?;
-    for name in ["keys", "key_info"] {
-        let length = match data.get(name) {
-            Some(Value::Array(items)) => items.len(),
-            Some(Value::Object(fields)) => fields.len(),
-            Some(Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_)) | None => {
-                continue;
-            }
-        };
-        data.insert(name.to_owned(), length.into());
-    }
-    serde_json::to_vec(&data).ok().map(Zeroizing::new)
+    out.list("granting_policies", &policies);
 }
 
 /// RFC 3339, UTC.
 fn time(ms: u64) -> String {
     let time = jiff::Timestamp::from_millisecond(i64::try_from(ms).unwrap_or(i64::MAX));
     time.map_or_else(|_| String::new(), |time| time.to_string())
-}
-
-/// A JSON object on its way.
-struct Object<'o>(&'o mut Vec<u8>);
-
-fn object(out: &mut Vec<u8>, fill: impl FnOnce(&mut Object<'_>)) {
-    out.push(b'{');
-    fill(&mut Object(out));
-    out.push(b'}');
-}
-
-impl Object<'_> {
-    /// `name` needs no escapes. Inlined, so that its length is known where it is copied.
-    #[inline(always)]
-    fn name(&mut self, name: &str) {
-        if self.0.last() != Some(&b'{') {
-            self.0.push(b',');
-        }
-        self.0.push(b'"');
-        self.0.extend_from_slice(name.as_bytes());
-        self.0.extend_from_slice(b"\":");
-    }
-
-    /// Texts, numbers, and lists and maps of texts: they cannot fail to be JSON.
-    fn value(&mut self, name: &str, value: &impl Serialize) {
-        self.name(name);
-        let _ = serde_json::to_writer(&mut *self.0, value);
-    }
-
-    #[inline(always)]
-    fn text(&mut self, name: &str, text: &str) {
-        if !text.is_empty() {
-            self.name(name);
-            self.quoted(text);
-        }
-    }
-
-    /// `word` needs no escapes.
-    #[inline(always)]
-    fn word(&mut self, name: &str, word: &'static str) {
-        self.name(name);
-        self.0.push(b'"');
-        self.0.extend_from_slice(word.as_bytes());
-        self.0.push(b'"');
-    }
-
-    fn quoted(&mut self, text: &str) {
-        // Without an early end, so that many bytes are looked at at once.
-        let is_plain = |all, byte| all & (byte >= b' ') & (byte != b'"') & (byte != b'\\');
-        if !text.bytes().fold(true, is_plain) {
-            // Writing to a `Vec` cannot fail.
-            let _ = serde_json::to_writer(&mut *self.0, text);
-            return;
-        }
-        self.0.push(b'"');
-        self.0.extend_from_slice(text.as_bytes());
-        self.0.push(b'"');
-    }
-
-    fn texts(&mut self, name: &str, texts: &[String]) {
-        if !texts.is_empty() {
-            self.value(name, &texts);
-        }
-    }
-
-    fn number(&mut self, name: &str, number: u64) {
-        if number != 0 {
-            self.value(name, &number);
-        }
-    }
-
-    fn flag(&mut self, name: &str, flag: bool) {
-        if flag {
-            self.value(name, &flag);
-        }
-    }
-
-    /// Where that is which `fill` adds.
-    fn part(&mut self, fill: impl FnOnce(&mut Self)) -> Range<usize> {
-        let start = self.0.len();
-        fill(self);
-        start..self.0.len()
-    }
-
-    fn object(&mut self, name: &str, fill: impl FnOnce(&mut Object<'_>)) {
-        self.name(name);
-        object(self.0, fill);
-    }
 }
 
 #[cfg(test)]

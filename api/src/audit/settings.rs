@@ -4,10 +4,17 @@ use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use strongroom_kit::{duration, fields};
 
-use super::filter::Filter;
+use super::{
+    chain::{ADDED, MAX_LINE},
+    filter::Filter,
+};
 
 /// Longer ones could smuggle something else than records into a file.
-const MAX_PREFIX: usize = 32;
+pub(super) const MAX_PREFIX: usize = 32;
+/// The largest payload of a UDP datagram over IPv4, bytes.
+const MAX_UDP: usize = 65_507;
+/// Bytes of a datagram to syslog: less than the default send buffer of a Unix socket on Linux, 212,992.
+const MAX_SYSLOG: usize = 200_000;
 
 /// A device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +37,8 @@ pub(super) struct Format {
     pub(super) elide_lists: bool,
     /// Stands in front of every record.
     pub(super) prefix: String,
+    /// A record of more bytes is truncated: the target, or `verify`, could not take it.
+    pub(super) max_record: usize,
 }
 
 /// Where records go.
@@ -87,6 +96,7 @@ impl Settings {
             ));
         }
         let filter = options.get("filter").map(Filter::parse).transpose();
+        let max_record = target.max_line() - ADDED;
         let settings = Self {
             target,
             format: Format {
@@ -94,6 +104,7 @@ impl Settings {
                 hash_accessors: options.flag("hmac_accessor", true)?,
                 elide_lists: options.flag("elide_list_responses", false)?,
                 prefix: prefix.to_owned(),
+                max_record,
             },
             filter: filter.map_err(|why| format!("invalid filter: {why}"))?,
             is_fallback: options.flag("fallback", false)?,
@@ -102,6 +113,19 @@ impl Settings {
             return Err("cannot configure a fallback device with a filter".to_owned());
         }
         Ok(settings)
+    }
+}
+
+impl Target {
+    fn max_line(&self) -> usize {
+        match self {
+            Self::Socket {
+                kind: SocketKind::Udp,
+                ..
+            } => MAX_UDP,
+            Self::Syslog { .. } => MAX_SYSLOG,
+            Self::File { .. } | Self::Stdout | Self::Discard | Self::Socket { .. } => MAX_LINE,
+        }
     }
 }
 

@@ -4,16 +4,18 @@
 //!
 //! Invariants
 //! - A line counts as written when the kernel has all of it.
+//! - A file that holds something other than audit records is never appended to, and its mode is never changed.
 //! - The hash chain goes on where it was: across errors, a new file, and restarts, after which the last line is looked for in the file, or in the
 //!   one that it was renamed to.
 
 use std::{
     fmt::Write as _,
-    fs::{self, DirBuilder, File, OpenOptions, TryLockError},
+    fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError},
     io::{self, Read as _, Seek as _, SeekFrom, Write},
     mem,
     net::{TcpStream, ToSocketAddrs as _, UdpSocket},
     num::NonZero,
+    ops::Range,
     os::unix::{
         fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _},
         net::{UnixDatagram, UnixStream},
@@ -23,15 +25,21 @@ use std::{
     time::Duration,
 };
 
+use memchr::memmem;
 use rustix::fs::{Advice, fadvise};
+use zeroize::{Zeroize as _, Zeroizing};
 
 use super::{
     chain::{self, Link, MAX_LINE},
-    settings::{SocketKind, Target},
+    settings::{MAX_PREFIX, SocketKind, Target},
     writer::BATCH,
 };
 
 const SYSLOG: &str = "/dev/log";
+/// What every record begins with, behind the prefix.
+const START: &str = r#"{"time":"#;
+/// Bytes at the start of a file that are searched for a record.
+const HEAD: u64 = 64 << 10;
 /// Files beside an empty one that are looked at for the one before it.
 const MAX_SIBLINGS: usize = 10_000;
 /// Whenever so many bytes have been written to a file, the kernel is told that they need not stay in memory.
@@ -58,6 +66,7 @@ enum Open {
         /// Bytes written since [`release`].
         cached: u64,
     },
+    Tcp(TcpStream),
     Stream(Box<dyn Write + Send>),
     Datagrams(SendLine),
     Nowhere,
@@ -75,14 +84,6 @@ impl Sink {
 
     /// Whether something can be written there, without writing anything.
     pub(super) fn try_out(target: &Target) -> io::Result<()> {
-        if let Target::File { path, .. } = target
-            && !is_log(path)?
-        {
-            // Who may enable a device must not be able to spoil any file that the server may write.
-            return Err(io::Error::other(
-                "the file holds something else than audit records",
-            ));
-        }
         Open::new(target).map(drop)
     }
 
@@ -106,6 +107,8 @@ impl Sink {
     fn write_once(&mut self, records: &[&[u8]]) -> (usize, io::Result<()>) {
         let mut text = mem::take(&mut self.text);
         let outcome = self.write_through(&mut text, records);
+        // It has not grown while it held lines: there is no other copy.
+        text.as_mut_slice().zeroize();
         text.clear();
         text.shrink_to(2 * BATCH);
         self.text = text;
@@ -134,10 +137,13 @@ impl Sink {
     }
 
     fn opened(&mut self) -> io::Result<(&mut Open, &mut Link)> {
-        // A file that somebody has deleted takes everything and keeps nothing.
-        if let Some(Open::File { file, .. }) = &self.open
-            && file.metadata()?.nlink() == 0
-        {
+        // A deleted file, and a connection that the receiver has closed, take a write and keep nothing.
+        let is_gone = match &self.open {
+            Some(Open::File { file, .. }) => file.metadata()?.nlink() == 0,
+            Some(Open::Tcp(stream)) => is_closed(stream)?,
+            Some(Open::Stream(_) | Open::Datagrams(_) | Open::Nowhere) | None => false,
+        };
+        if is_gone {
             self.open = None;
         }
         let open = match &mut self.open {
@@ -183,7 +189,7 @@ impl Open {
                 let _ = write!(start, "<{priority}>{tag}[{}]: ", std::process::id());
                 Self::Datagrams(Box::new(move |line| {
                     let line = line.strip_suffix(b"\n").unwrap_or(line);
-                    socket.send(&[start.as_bytes(), line].concat())
+                    socket.send(&Zeroizing::new([start.as_bytes(), line].concat()))
                 }))
             }
             Target::Socket {
@@ -198,6 +204,7 @@ impl Open {
     fn send(&mut self, text: &[u8], lines: &[(usize, Link)]) -> (usize, io::Result<()>) {
         match self {
             Self::Nowhere => (text.len(), Ok(())),
+            Self::Tcp(stream) => pour(stream, text),
             Self::Stream(stream) => pour(stream, text),
             Self::File {
                 file,
@@ -260,6 +267,20 @@ fn pour(to: &mut impl Write, text: &[u8]) -> (usize, io::Result<()>) {
     (sent, to.flush())
 }
 
+/// Whether the receiver has closed the connection. What it has sent is dropped.
+fn is_closed(mut stream: &TcpStream) -> io::Result<bool> {
+    stream.set_nonblocking(true)?;
+    let mut received = [0; 4096];
+    // Bounded: a receiver may echo every line.
+    let end = (0..256).find_map(|_| match stream.read(&mut received) {
+        Ok(0) => Some(true),
+        Ok(_) => None,
+        Err(error) => Some(error.kind() != io::ErrorKind::WouldBlock),
+    });
+    stream.set_nonblocking(false)?;
+    Ok(end.unwrap_or(false))
+}
+
 fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<Open> {
     Ok(match kind {
         SocketKind::Tcp => {
@@ -268,7 +289,7 @@ fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<Ope
                 match TcpStream::connect_timeout(&address, timeout) {
                     Ok(stream) => {
                         stream.set_write_timeout(Some(timeout))?;
-                        return Ok(Open::Stream(Box::new(stream)));
+                        return Ok(Open::Tcp(stream));
                     }
                     Err(new) => error = new,
                 }
@@ -307,12 +328,43 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
         .create(true)
         .mode(mode.unwrap_or(0o600));
     let file = options.open(path)?;
-    if let Some(mode) = mode
-        && file.metadata()?.is_file()
-    {
+    let opened = file.metadata()?;
+    if !opened.is_file() {
+        return Ok(file);
+    }
+    // Checked on every node, at every opening: neither an operator nor whoever can place a link in the log directory may damage
+    // another file that the server can write.
+    let reader = File::open(path)?;
+    if !is_same(&opened, &reader.metadata()?) {
+        return Err(io::Error::other(
+            "the file was replaced while it was opened",
+        ));
+    }
+    if !is_log(&reader)? && !is_output(&opened) {
+        return Err(io::Error::other(
+            "the file holds something else than audit records",
+        ));
+    }
+    if let Some(mode) = mode {
         file.set_permissions(fs::Permissions::from_mode(mode))?;
     }
     Ok(file)
+}
+
+fn is_same(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// Whether two paths lead to one regular file.
+pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
+    let both = fs::metadata(one).ok().zip(fs::metadata(other).ok());
+    both.is_some_and(|(one, other)| one.is_file() && is_same(&one, &other))
+}
+
+/// Whether the server's own output goes to this file, which then holds log lines too.
+fn is_output(file: &Metadata) -> bool {
+    let outputs = ["/dev/stdout", "/dev/stderr"].map(fs::metadata);
+    outputs.iter().flatten().any(|output| is_same(output, file))
 }
 
 /// Waits a moment until whoever had the file before (this server before it was sealed, or the process before it) has finished its last lines, so
@@ -330,17 +382,23 @@ fn take(file: &File) {
 }
 
 /// The end of a file, as much as holds a line; nothing if it is no regular one.
-fn end_of(path: &Path, most: usize) -> io::Result<Vec<u8>> {
+fn end_of(path: &Path, most: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let metadata = match fs::metadata(path) {
         Ok(metadata) if metadata.is_file() => metadata,
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(_) | Err(_) => return Ok(Vec::new()),
+        Ok(_) | Err(_) => return Ok(Zeroizing::default()),
     };
-    let most = u64::try_from(most).unwrap_or(u64::MAX);
-    let mut file = File::open(path)?;
-    file.seek(SeekFrom::Start(metadata.len().saturating_sub(most)))?;
-    let mut text = Vec::new();
-    file.take(most).read_to_end(&mut text)?;
+    let start = metadata.len().saturating_sub(most as u64);
+    read_range(&File::open(path)?, start..metadata.len())
+}
+
+/// Fewer bytes if the file ends before. They are plaintext if the device has `log_raw`.
+fn read_range(mut file: &File, range: Range<u64>) -> io::Result<Zeroizing<Vec<u8>>> {
+    let length = range.end.saturating_sub(range.start);
+    let capacity = usize::try_from(length).unwrap_or_default();
+    let mut text = Zeroizing::new(Vec::with_capacity(capacity));
+    file.seek(SeekFrom::Start(range.start))?;
+    file.take(length).read_to_end(&mut text)?;
     Ok(text)
 }
 
@@ -351,10 +409,22 @@ fn ends_torn(target: &Target) -> io::Result<bool> {
     Ok(!matches!(end_of(path, 1)?.last(), None | Some(b'\n')))
 }
 
-/// Whether it is new, empty, no regular file, or holds records: ours or Vault's.
-fn is_log(path: &Path) -> io::Result<bool> {
-    let end = end_of(path, MAX_LINE)?;
-    Ok(end.is_empty() || memchr::memmem::find(&end, br#""type":"re"#).is_some())
+/// Whether a regular file is empty or holds records, ours or Vault's; or what a crash has left of the first ones.
+fn is_log(file: &File) -> io::Result<bool> {
+    let has = |text: &[u8], part: &str| memmem::find(text, part.as_bytes()).is_some();
+    let has_record =
+        |text: &[u8]| has(text, r#""type":"request""#) || has(text, r#""type":"response""#);
+    let length = file.metadata()?.len();
+    let head = read_range(file, 0..length.min(HEAD))?;
+    let start = head.get(..MAX_PREFIX + START.len()).unwrap_or(&head);
+    let is_torn = has(start, START) && !head.trim_ascii_end().contains(&b'\n');
+    if has_record(&head) || is_torn {
+        return Ok(true);
+    }
+    let end = read_range(file, length.saturating_sub(MAX_LINE as u64)..length)?;
+    // After a power loss, a file system may have kept a file's length and not its data.
+    let is_blank = head.iter().chain(end.iter()).all(|byte| *byte == 0);
+    Ok(is_blank || has_record(&end))
 }
 
 /// What the next line follows.

@@ -1,3 +1,6 @@
+mod secrets;
+mod targets;
+
 use std::{
     fs::{self, File},
     io::{BufReader, Read as _},
@@ -260,15 +263,22 @@ async fn what_is_stored_is_followed() {
 async fn only_logs_are_written_to() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("authorized_keys");
-    assert_eq!(file(&path).try_out().await, Ok(()));
-    assert_eq!(file(&path).try_out().await, Ok(()), "it is empty");
+    assert_eq!(file(&path).try_out(&Table::default()).await, Ok(()));
+    assert_eq!(
+        file(&path).try_out(&Table::default()).await,
+        Ok(()),
+        "it is empty"
+    );
     fs::write(&path, "ssh-ed25519 AAAA\n").unwrap();
-    let refused = file(&path).try_out().await.unwrap_err();
+    let refused = file(&path).try_out(&Table::default()).await.unwrap_err();
     assert!(
         refused.ends_with("for writing: the file holds something else than audit records"),
         "{refused}"
     );
-    let refused = file(folder.path()).try_out().await.unwrap_err();
+    let refused = file(folder.path())
+        .try_out(&Table::default())
+        .await
+        .unwrap_err();
     assert!(
         refused.starts_with("sanity check failed; unable to open"),
         "{refused}"

@@ -21,7 +21,7 @@ use tokio::{
     time::{timeout, timeout_at},
 };
 
-use super::{settings::Target, sink::Sink};
+use super::{buffer::Buffer, settings::Target, sink::Sink};
 
 /// Bytes that may wait: a hundred times what a full batch has, and a few records of the largest size.
 const ROOM: usize = 32 << 20;
@@ -53,7 +53,7 @@ struct Queue {
     /// Bytes of the batches that wait or are being written.
     held: usize,
     /// An empty buffer for the next batch.
-    spare: Vec<u8>,
+    spare: Buffer,
     /// Somebody has waited for room in vain, and nothing was written since.
     is_stuck: bool,
     is_closed: bool,
@@ -62,7 +62,7 @@ struct Queue {
 struct Batch {
     began: Instant,
     /// Its records, one behind the other.
-    text: Vec<u8>,
+    text: Buffer,
     lengths: Vec<usize>,
     /// It has none, and the file or connection is opened anew: that may block, and records that are written must not wait for it.
     reopens: bool,
@@ -132,7 +132,7 @@ impl Writer {
             if let Some(last) = queue.waiting.back().filter(|last| last.reopens) {
                 Arc::clone(&last.written)
             } else {
-                let mut batch = self.batch(Vec::new());
+                let mut batch = self.batch(Buffer::default());
                 batch.reopens = true;
                 let done = Arc::clone(&batch.written);
                 queue.waiting.push_back(batch);
@@ -186,7 +186,7 @@ impl Writer {
     }
 
     /// An empty batch, with its task. To be queued under the lock that is held now: the thread is woken once.
-    fn batch(&self, text: Vec<u8>) -> Batch {
+    fn batch(&self, text: Buffer) -> Batch {
         let (done, outcome) = oneshot::channel();
         let batch = Batch {
             began: Instant::now(),
@@ -264,7 +264,7 @@ impl Work {
 
     /// Gives how many of its records are written.
     fn write(&mut self, batch: &Batch) -> usize {
-        let mut text = batch.text.as_slice();
+        let mut text = &*batch.text;
         let lengths = batch.lengths.iter();
         let records = lengths.filter_map(|length| text.split_off(..*length));
         let records: Vec<_> = records.collect();
@@ -274,10 +274,9 @@ impl Work {
         written
     }
 
-    fn release(&self, mut text: Vec<u8>, records: usize) {
+    fn release(&self, mut text: Buffer, records: usize) {
         let bytes = text.len() + records * OVERHEAD;
-        text.clear();
-        text.shrink_to(2 * BATCH);
+        text.reset(2 * BATCH);
         let mut queue = self.shared.queue();
         queue.held = queue.held.saturating_sub(bytes);
         queue.is_stuck = false;

@@ -1,6 +1,6 @@
 use std::net::IpAddr;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -12,6 +12,7 @@ const PLAIN: Format = Format {
     hash_accessors: true,
     elide_lists: false,
     prefix: String::new(),
+    max_record: usize::MAX,
 };
 
 fn write(format: &Format, record: &Record<'_>, answer: Option<&Answered<'_>>) -> Value {
@@ -38,7 +39,7 @@ fn write(format: &Format, record: &Record<'_>, answer: Option<&Answered<'_>>) ->
         ..*record
     };
     for _ in 0..2 {
-        assert_eq!(writing.record(&keyed, answer, None).bytes, text);
+        assert_eq!(*writing.record(&keyed, answer, None).bytes, *text);
     }
     let is_kept = record.auth.is_some() && !format.raw;
     assert_eq!(writing.callers.0.len(), usize::from(is_kept));
@@ -192,9 +193,9 @@ fn comparable(mut value: Value) -> Value {
     value
 }
 
-/// Go writes a number in hashed data anew, `1.50` as `1.5`; here it stays.
-fn with_gos_numbers(value: &Value) -> Value {
-    serde_json::from_str(&value.to_string().replace("1.50", "1.5")).unwrap()
+/// OpenBao leaves the number of the secret in clear text; Vault hashes it.
+fn with_hashed_number(value: &Value) -> Value {
+    serde_json::from_str(&value.to_string().replace(r#""n":1.5"#, r#""n":"hashed""#)).unwrap()
 }
 
 #[test]
@@ -207,10 +208,7 @@ fn records_are_those_of_openbao() {
     for pair in recorded.chunks(2) {
         let [plain, hashed] = again(&pair[0]);
         assert_eq!(comparable(plain), comparable(pair[0].clone()));
-        assert_eq!(
-            with_gos_numbers(&comparable(hashed)),
-            comparable(pair[1].clone())
-        );
+        assert_eq!(comparable(hashed), comparable(with_hashed_number(&pair[1])));
     }
 }
 
@@ -244,8 +242,8 @@ fn what_is_too_long_is_one_hash() {
 proptest::proptest! {
     #[test]
     fn no_text_breaks_out_of_its_field(text in r#"[a"\\\x00-\x20\x7fé]{1,40}"#) {
-        let mut written = Vec::new();
-        object(&mut written, |out| out.text("path", &text));
-        proptest::prop_assert_eq!(written, serde_json::to_vec(&json!({ "path": text })).unwrap());
+        let mut written = Buffer::default();
+        object(&mut written, None, |out| out.text("path", &text));
+        proptest::prop_assert_eq!(written.to_vec(), serde_json::to_vec(&json!({ "path": text })).unwrap());
     }
 }

@@ -110,18 +110,7 @@ async fn enable(cx: Cx<'_, impl Sync>, new: New) -> Result<(), Failure> {
         options: new.options,
         salt: made::base62(43)?.into(),
     };
-    for (known, other) in &table.devices {
-        // Two writers would spoil each other's hash chain.
-        if let Some(file) = device
-            .file()
-            .filter(|file| other.file().as_ref() == Some(file))
-        {
-            return Err(Failure::BadRequest(format!(
-                "\"file_path\" {file:?} already in use on device: \"{known}/\""
-            )));
-        }
-    }
-    device.try_out().await.map_err(Failure::BadRequest)?;
+    device.try_out(&table).await.map_err(Failure::BadRequest)?;
     table.devices.insert(path.to_owned(), device);
     cx.store.put("", &table)
 }
@@ -190,9 +179,10 @@ async fn header(
     let found = table(cx)
         .await?
         .headers
-        .remove_entry(&header.to_ascii_lowercase());
+        .remove(&header.to_ascii_lowercase());
     let found = found.ok_or_else(|| Failure::bad("Could not find header in config"))?;
-    Ok(AtTop(BTreeMap::from([found])))
+    // Under the name as it was asked for: Terraform looks for that.
+    Ok(AtTop(BTreeMap::from([(header, found)])))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -334,9 +324,9 @@ mod tests {
             ),
             (
                 Read,
-                header("x-foo"),
+                header("X-FOO"),
                 json!({}),
-                Ok(json!({ "x-foo": { "hmac": true } })),
+                Ok(json!({ "X-FOO": { "hmac": true } })),
             ),
             (Delete, header("x-foo"), json!({}), nothing()),
             (Delete, header("x-foo"), json!({}), nothing()),
@@ -369,6 +359,36 @@ mod tests {
                 .to_string()
                 .ends_with("already in use on device: \"b/\""),
             "{again}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_file_in_use_is_refused_under_any_name() {
+        let table = Endpoints::new("system", "The part about auditing", endpoints());
+        let sys = TestMount::new(&table);
+        let folder = tempfile::tempdir().unwrap();
+        let at = |name: &str| folder.path().join(name);
+        let file = |name| json!({ "type": "file", "options": { "file_path": at(name) } });
+        sys.run(Write, "audit/a", &file("logs/log")).await.unwrap();
+        std::os::unix::fs::symlink(at("logs"), at("symbolic")).unwrap();
+        std::fs::hard_link(at("logs/log"), at("hard")).unwrap();
+        for name in ["logs/../logs/log", "symbolic/log", "hard"] {
+            let error = sys.run(Write, "audit/b", &file(name)).await.unwrap_err();
+            assert!(error.to_string().contains("already in use"), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn exclusions_are_refused() {
+        let table = Endpoints::new("system", "The part about auditing", endpoints());
+        let sys = TestMount::new(&table);
+        let exclude = r#"[{"fields":["/request/data"]}]"#;
+        let device =
+            json!({ "type": "file", "options": { "file_path": "discard", "exclude": exclude } });
+        let error = sys.run(Write, "audit/a", &device).await.unwrap_err();
+        assert!(
+            error.to_string().contains("\"exclude\" is not supported"),
+            "{error}"
         );
     }
 }

@@ -40,7 +40,7 @@ async fn a_restore_that_fails_is_audited_with_its_error() {
     let mut device = Device::enable(&lab).await;
     let empty = request("POST", SNAPSHOT, &lab.root, "");
     assert_eq!(lab.nodes[0].send(empty).await.code(), 400);
-    assert_eq!(device.pair(SNAPSHOT)[1]["error"], "it is empty");
+    assert_eq!(device.pair(SNAPSHOT)[1]["error"], "request failed");
 }
 
 #[tokio::test]

@@ -1,0 +1,55 @@
+//! What a record shows of an error message in clear text.
+//!
+//! A message can quote the request, or the response of another system, and with it a secret. So only fixed phrases are shown. As in Vault,
+//! the whole message is in `response.data.error`, hashed.
+
+use std::borrow::Cow;
+
+/// Ends the note `(N …)` that the pipeline appends to a message when it has left requests unrecorded.
+const SUPPRESSED: &str = " earlier requests without a valid token were not recorded)";
+/// Stands for a message that has none of the [`PHRASES`].
+const OTHER: &str = "request failed";
+
+/// In the order in which they are looked for.
+const PHRASES: &[&str] = &[
+    "permission denied",
+    "invalid token",
+    "rate limit quota exceeded",
+    "lease count quota exceeded",
+    "wrapping token is not valid or does not exist",
+    "invalid username or password",
+    "invalid role or secret ID",
+    "no handler for route",
+    "unsupported path",
+    "unsupported operation",
+    "internal error",
+    "the outcome of this request is unknown",
+    "Vault is sealed",
+    "not found",
+];
+
+pub(super) fn without_secrets(message: &str) -> Cow<'_, str> {
+    let noted = message.strip_suffix(SUPPRESSED);
+    match noted.and_then(|noted| noted.rsplit_once(" (")) {
+        Some((message, count)) if count.parse::<u64>().is_ok() => {
+            format!("{} ({count}{SUPPRESSED}", fixed_part(message)).into()
+        }
+        Some(_) | None => fixed_part(message).into(),
+    }
+}
+
+fn fixed_part(message: &str) -> &str {
+    if message.lines().all(is_fixed) {
+        return message;
+    }
+    let mut phrases = PHRASES.iter().copied();
+    phrases
+        .find(|phrase| message.contains(phrase))
+        .unwrap_or(OTHER)
+}
+
+/// Whether a line is a phrase, or part of Vault's list of errors around phrases.
+fn is_fixed(line: &str) -> bool {
+    let line = line.strip_prefix("\t* ").unwrap_or(line);
+    PHRASES.contains(&line) || matches!(line, "" | "1 error occurred:" | "2 errors occurred:")
+}

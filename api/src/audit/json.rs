@@ -1,0 +1,158 @@
+//! Writes the JSON objects of a record. Empty values, 0 and `false` are left out, as in Vault.
+
+use std::{collections::BTreeMap, ops::Range};
+
+use serde::Serialize;
+
+use super::buffer::Buffer;
+
+/// A JSON object that is being written.
+pub(super) struct Object<'o> {
+    out: &'o mut Buffer,
+    /// The most bytes of a value: a longer string is cut, and a list or map keeps the items that fit.
+    limit: Option<usize>,
+}
+
+pub(super) fn object(out: &mut Buffer, limit: Option<usize>, fill: impl FnOnce(&mut Object<'_>)) {
+    fill(&mut Object::open(out, limit));
+    out.push(b'}');
+}
+
+/// The longest start of `text` that has at most `limit` bytes.
+fn cut(text: &str, limit: usize) -> &str {
+    let mut ends = (0..=limit.min(text.len())).rev();
+    ends.find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+/// Those of `items` that together take at most `room` bytes.
+fn fitting<T: Serialize>(
+    items: impl IntoIterator<Item = T>,
+    mut room: usize,
+) -> impl Iterator<Item = T> {
+    let mut text = Buffer::default();
+    items.into_iter().filter(move |item| {
+        text.truncate(0);
+        // Writing to a `Buffer` cannot fail.
+        let _ = serde_json::to_writer(&mut text, item);
+        let left = room.checked_sub(text.len() + 1);
+        room = left.unwrap_or(room);
+        left.is_some()
+    })
+}
+
+impl<'o> Object<'o> {
+    /// Begins an object, which the caller has to close.
+    pub(super) fn open(out: &'o mut Buffer, limit: Option<usize>) -> Self {
+        out.push(b'{');
+        Self { out, limit }
+    }
+
+    /// Adds what is JSON already.
+    pub(super) fn raw(&mut self, json: &[u8]) {
+        self.out.extend_from_slice(json);
+    }
+
+    /// Adds a field whose value `write` adds, in at most `most` bytes: it is given the length that the buffer may reach. If it returns
+    /// `None`, nothing is added.
+    pub(super) fn try_field(
+        &mut self,
+        name: &str,
+        most: usize,
+        write: impl FnOnce(&mut Buffer, usize) -> Option<()>,
+    ) -> bool {
+        let start = self.out.len();
+        self.name(name);
+        let room = self.out.len() + self.limit.map_or(most, |limit| limit.min(most));
+        let is_written = write(self.out, room).is_some();
+        if !is_written {
+            self.out.truncate(start);
+        }
+        is_written
+    }
+
+    /// `name` needs no escapes. Inlined, so that its length is known where it is copied.
+    #[inline(always)]
+    pub(super) fn name(&mut self, name: &str) {
+        if self.out.last() != Some(&b'{') {
+            self.out.push(b',');
+        }
+        self.out.push(b'"');
+        self.out.extend_from_slice(name.as_bytes());
+        self.out.extend_from_slice(b"\":");
+    }
+
+    /// Texts, numbers, and lists and maps of texts: they cannot fail to be JSON.
+    pub(super) fn value(&mut self, name: &str, value: &impl Serialize) {
+        self.name(name);
+        let _ = serde_json::to_writer(&mut *self.out, value);
+    }
+
+    #[inline(always)]
+    pub(super) fn text(&mut self, name: &str, text: &str) {
+        if !text.is_empty() {
+            self.name(name);
+            self.quoted(self.limit.map_or(text, |limit| cut(text, limit)));
+        }
+    }
+
+    /// `word` needs no escapes.
+    #[inline(always)]
+    pub(super) fn word(&mut self, name: &str, word: &'static str) {
+        self.name(name);
+        self.out.push(b'"');
+        self.out.extend_from_slice(word.as_bytes());
+        self.out.push(b'"');
+    }
+
+    pub(super) fn quoted(&mut self, text: &str) {
+        // Without an early end, so that many bytes are looked at at once.
+        let is_plain = |all, byte| all & (byte >= b' ') & (byte != b'"') & (byte != b'\\');
+        if !text.bytes().fold(true, is_plain) {
+            // Writing to a `Buffer` cannot fail.
+            let _ = serde_json::to_writer(&mut *self.out, text);
+            return;
+        }
+        self.out.push(b'"');
+        self.out.extend_from_slice(text.as_bytes());
+        self.out.push(b'"');
+    }
+
+    pub(super) fn list(&mut self, name: &str, items: &[impl Serialize]) {
+        match self.limit {
+            _ if items.is_empty() => {}
+            None => self.value(name, &items),
+            Some(limit) => self.value(name, &Vec::from_iter(fitting(items, limit))),
+        }
+    }
+
+    pub(super) fn map(&mut self, name: &str, map: &BTreeMap<impl Serialize + Ord, impl Serialize>) {
+        match self.limit {
+            None => self.value(name, map),
+            Some(limit) => self.value(name, &BTreeMap::from_iter(fitting(map, limit))),
+        }
+    }
+
+    pub(super) fn number(&mut self, name: &str, number: u64) {
+        if number != 0 {
+            self.value(name, &number);
+        }
+    }
+
+    pub(super) fn flag(&mut self, name: &str, flag: bool) {
+        if flag {
+            self.value(name, &flag);
+        }
+    }
+
+    /// Where that is which `fill` adds.
+    pub(super) fn part(&mut self, fill: impl FnOnce(&mut Self)) -> Range<usize> {
+        let start = self.out.len();
+        fill(self);
+        start..self.out.len()
+    }
+
+    pub(super) fn object(&mut self, name: &str, fill: impl FnOnce(&mut Object<'_>)) {
+        self.name(name);
+        object(self.out, self.limit, fill);
+    }
+}
