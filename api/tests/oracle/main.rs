@@ -22,6 +22,7 @@
     reason = "a test may stop at the first surprise"
 )]
 
+mod endpoints;
 #[allow(dead_code, unused_imports, reason = "no generator uses all of it")]
 mod harness;
 mod policy;

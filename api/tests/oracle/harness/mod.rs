@@ -17,7 +17,7 @@ pub(crate) use self::{
 };
 
 /// If set, [`live`] rewrites the recording.
-const RECORD_VARIABLE: &str = "STRONGROOM_ORACLE_RECORD";
+pub(crate) const RECORD_VARIABLE: &str = "STRONGROOM_ORACLE_RECORD";
 const MAX_FAILURES_SHOWN: usize = 25;
 
 /// Generates cases, runs them on either server, and compares two outcomes.

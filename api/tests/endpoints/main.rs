@@ -1,0 +1,42 @@
+//! What must hold for every endpoint. The requests are generated from the tables, so a new row is covered as soon as it exists.
+//!
+//! | Module | Shows |
+//! |---|---|
+//! | `audited` | a request leaves a request and a response record, unless docs/audit.md exempts its path |
+//! | `sudo` | `sudo` is required wherever Vault's OpenAPI document says so |
+//! | `secrets` | no secret of a request or response reaches an audit record or the log |
+//!
+//! A request has only the fields that `fixture.rs` has values for. Add some there if a new endpoint needs them to succeed.
+//! Nothing leaves this machine: every address is that of a mock on loopback.
+//!
+//! This is a program of its own because it captures the log of the whole process.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "a test may stop at the first surprise"
+)]
+
+mod audited;
+mod call;
+mod fixture;
+mod mocks;
+mod secrets;
+mod server;
+mod sudo;
+#[allow(dead_code, reason = "shared with the `api` tests, which use the rest")]
+#[path = "../api/support/mod.rs"]
+mod support;
+
+/// The rest of each line with this first word in what real Vault said about its endpoints. `deploy/record-oracle endpoints` regenerates it.
+fn vault_says(word: &str) -> impl Iterator<Item = &'static str> {
+    let lines = include_str!("../oracle/recordings/endpoints.txt").lines();
+    lines.filter_map(move |line| line.strip_prefix(word)?.strip_prefix(' '))
+}
+
+#[track_caller]
+fn assert_none(failures: &[String]) {
+    let shown = failures[..failures.len().min(100)].join("\n");
+    assert!(failures.is_empty(), "{} failures:\n{shown}", failures.len());
+}
