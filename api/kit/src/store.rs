@@ -327,6 +327,11 @@ impl<'a> Transaction<'a> {
         found.transpose()
     }
 
+    /// Whether there is a `T` of this name.
+    pub async fn contains<T: Storable>(&self, name: &str) -> Result<bool, Failure> {
+        self.has(&place::<T>(name), T::WRAPPED).await
+    }
+
     /// As [`Transaction::get`]; 404 if there is none.
     pub async fn need<T: Storable>(&self, name: &str) -> Result<T, Failure> {
         self.get(name).await?.ok_or(Failure::NotFound)
@@ -398,7 +403,7 @@ pub async fn names<T: Kept>(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<Keys>,
 
 /// For [`Endpoint::creates_unless`](super::Endpoint::creates_unless).
 pub async fn exists<T: Kept>(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<bool, Failure> {
-    cx.store.has(&place::<T>(&name), T::WRAPPED).await
+    cx.store.contains::<T>(&name).await
 }
 
 /// Shows one.

@@ -10,7 +10,7 @@ use super::{
     login::Entry,
     replay,
     route::Routed,
-    token_use::TokenUse,
+    token_use::{self, TokenUse},
 };
 use crate::{
     message::{
@@ -137,7 +137,12 @@ pub(super) async fn refuse(
     if !(is_decided && token_use.is_pending()) {
         return Err(error);
     }
-    let (storage, mut batch) = (routed.core.storage(), Batch::default());
+    // A snapshot, metrics and the like are never sent on to the leader.
+    let row = routed.target.and_then(|target| target.row);
+    let is_local = row.is_some_and(|row| row.has_effects && row.only_reads);
+    let anywhere = is_local.then(|| token_use::anywhere(routed));
+    let storage = anywhere.as_ref().unwrap_or(routed.core.storage());
+    let mut batch = Batch::default();
     token_use.add_to(storage, None, &mut batch).await?;
     let remembered = replay::to_remember(&mut error.clone().into_answer(false), routed);
     match send(routed, storage, batch, &remembered).await? {
@@ -186,6 +191,14 @@ async fn send(
             Err(ApiError::NotLeader)
         }
         (index, Some(first)) if first.is_empty() => Ok(Sent::Applied(index)),
-        (index, Some(first)) => Ok(Sent::Before(Replay::new(index, first))),
+        (index, Some(first)) => {
+            let replay = Replay::new(index, first);
+            if !api.has_sent(index)
+                && let Some(refusal) = Box::pin(replay.refusal(routed)).await?
+            {
+                return Err(refusal);
+            }
+            Ok(Sent::Before(replay))
+        }
     }
 }

@@ -56,6 +56,11 @@ impl Replay {
             ))));
         }
         let body = parse(&body);
+        let has = |name: &str| body.get(name).is_some_and(|value| !value.is_null());
+        if routed.api.wrap_ttl.is_some() && (has("data") || has("auth")) {
+            let why = "a request with this X-Strongroom-Request-Id was executed without response wrapping";
+            return Ok(Some(ApiError::bad(why)));
+        }
         for (outer, name) in [("auth", "client_token"), ("wrap_info", "token")] {
             let issued = body.get(outer).and_then(|it| it.get(name)?.as_str());
             if let Some(token) = issued.filter(|token| !token.is_empty())

@@ -27,7 +27,7 @@ pub(crate) struct Facts {
     pub(crate) changes_mounts: bool,
     /// It belongs to a secrets engine or an auth method that this node knows.
     pub(crate) is_engine: bool,
-    /// Its handler may look at other credentials than the token: the client's certificate, address or MFA codes.
+    /// It needs no token, so its handler may look at other credentials: the client's certificate, address or MFA codes.
     pub(crate) reads_credentials: bool,
 }
 
@@ -77,17 +77,16 @@ pub(crate) fn facts(core: Option<&Core>, operation: Operation, path: &str) -> Fa
     let known = core.map(|core| core.mounts().known());
     let Some((mount, inside)) = known.as_ref().and_then(|table| table.route(path)) else {
         return Facts {
-            reads_credentials: path.contains(AUTH),
+            // It may be a login to an auth method that this node has not heard of yet.
+            reads_credentials: path.contains(AUTH) && path.contains("/login"),
             ..Facts::of(None, operation)
         };
     };
     let table = Table::of(mount);
     let row = table.and_then(|table| table.row(operation, inside).ok());
-    let facts = Facts::of(row, operation);
     Facts {
         is_engine: matches!(table, Some(Table::Engine(_))),
-        reads_credentials: facts.reads_credentials || mount.is_auth(),
-        ..facts
+        ..Facts::of(row, operation)
     }
 }
 

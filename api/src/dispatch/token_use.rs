@@ -28,6 +28,8 @@ use crate::{
 
 /// IDs under which a use is tried while other requests change the token.
 const ATTEMPTS: usize = 32;
+/// For committing a use: the deadline of a snapshot is a day away.
+const USE_TIMEOUT: Duration = Duration::from_secs(15);
 /// For removing a token that is used up. If that fails, the expiry sweep removes it.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -128,7 +130,7 @@ impl<'a> TokenUse<'a> {
 }
 
 /// Storage that commits from any node: a snapshot or `sys/seal` is executed where it arrives.
-fn anywhere(routed: &Routed<'_>) -> Storage {
+pub(super) fn anywhere(routed: &Routed<'_>) -> Storage {
     routed.core.storage().guarded(Arc::default())
 }
 
@@ -171,7 +173,8 @@ async fn take(routed: &Routed<'_>) -> Result<token::Remembered, ApiError> {
         has_used_token.store(true, Ordering::Relaxed);
         return Ok(current().await?.before_use());
     }
-    let turn = tokio::time::timeout_at(api.deadline.into(), core.use_turn()).await;
+    let deadline = api.deadline.min(Instant::now() + USE_TIMEOUT);
+    let turn = tokio::time::timeout_at(deadline.into(), core.use_turn()).await;
     let _turn = turn.map_err(|_| StoreError::Busy)?;
     for id in ids(routed) {
         if storage.outcome(&id).await?.is_some() {
@@ -183,13 +186,13 @@ async fn take(routed: &Routed<'_>) -> Result<token::Remembered, ApiError> {
         }
         let mut batch = Batch::default();
         token::uses::reserve(storage.barrier(), &known, routed.now_ms, &mut batch)?;
-        match storage.commit_with(batch, &id, &[], api.deadline).await {
+        match storage.commit_with(batch, &id, &[], deadline).await {
             Ok((mod_index, first)) if first.is_none() || api.has_sent(mod_index) => {
                 has_used_token.store(true, Ordering::Relaxed);
                 return Ok(token::Remembered { mod_index, ..known });
             }
             Ok(_) | Err(StorageError::Store(StoreError::CheckFailed)) => {
-                storage.linearize(api.deadline).await?;
+                storage.linearize(deadline).await?;
                 storage.barrier().catch_up().await?;
             }
             Err(error) => return Err(error.into()),

@@ -64,7 +64,6 @@ fn bound(given: Uuid, head: &Head, body: &[u8], facts: Facts) -> Zeroizing<Vec<u
         head.token.as_ref().map_or(&[], |token| token.as_bytes()),
         body,
     ];
-    let mut headers = vec!["x-vault-wrap-ttl"];
     let address;
     if facts.reads_credentials {
         address = head.client.ip().to_string();
@@ -72,11 +71,10 @@ fn bound(given: Uuid, head: &Head, body: &[u8], facts: Facts) -> Zeroizing<Vec<u
         for certificate in head.certificates.iter() {
             parts.extend([b"certificate".as_slice(), certificate]);
         }
-        headers.extend(["authorization", "x-vault-mfa"]);
-    }
-    for name in headers {
-        for value in head.headers.get_all(name) {
-            parts.extend([name.as_bytes(), value.as_bytes()]);
+        for name in ["authorization", "x-vault-mfa"] {
+            for value in head.headers.get_all(name) {
+                parts.extend([name.as_bytes(), value.as_bytes()]);
+            }
         }
     }
     let len = parts.iter().map(|part| part.len() + 8).sum();

@@ -45,7 +45,7 @@ impl Server {
     ) -> Result<Answer, ApiError> {
         let until = hold(api.deadline);
         // What this node knows may be so old that the log has forgotten since when the request is known.
-        let is_first = !perhaps_applied && !api.has_own_id;
+        let mut first = !api.has_own_id;
         if !self.from_follower
             && !api.no_forwarding
             && facts.runs == Where::Anywhere
@@ -59,8 +59,9 @@ impl Server {
                 Here::Unknown => perhaps_applied = true,
             }
         }
-        let mut first = is_first && !perhaps_applied;
         loop {
+            // The next leader must recognize what an attempt here has committed.
+            first &= !perhaps_applied && !api.label.has_used_token.load(Ordering::Relaxed);
             // The first copy is known since it arrives at the leader, however far this node was behind; from then on, since it came here.
             let id = if first {
                 RequestId::passed_on_first

@@ -169,6 +169,12 @@ impl Key {
         Self::of_version_1(cx, path).await
     }
 
+    /// Whether [`Key::find`] would find one.
+    pub(super) async fn exists(cx: Cx<'_>, path: &str) -> Result<bool, Failure> {
+        Ok(is_secret(path)
+            && (cx.store.contains::<Self>(path).await? || cx.store.has(path, WRAPPED).await?))
+    }
+
     /// As [`Key::find`], for readers.
     async fn shared(cx: Cx<'_>, path: &str) -> Result<Option<Arc<Self>>, Failure> {
         if !is_secret(path) {

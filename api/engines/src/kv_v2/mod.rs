@@ -64,7 +64,7 @@ pub fn kv_upgrade(now_ms: u64) -> Write {
 }
 
 async fn exists(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<bool, Failure> {
-    Ok(Key::find(cx, &path.path).await?.is_some())
+    Key::exists(cx, &path.path).await
 }
 
 /// Tells who takes the mount for one of version 1.

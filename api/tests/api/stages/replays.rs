@@ -209,3 +209,19 @@ async fn a_response_expires_and_the_request_is_still_not_executed_again() {
         assert_eq!(lab.cluster.applied(), applied);
     }
 }
+
+#[tokio::test]
+async fn a_wrapped_look_up_is_not_replayed_after_it_was_unwrapped() {
+    for node in [0, 1] {
+        let lab = Lab::new(2).await;
+        let asked = repeated(request("POST", "auth/token/lookup-self", &lab.root, ""), 7);
+        let asked = with_header(asked, "x-vault-wrap-ttl", "60");
+        let first = lab.nodes[node].send(asked.clone()).await.json();
+        lab.set(
+            "sys/wrapping/unwrap",
+            json!({ "token": first["wrap_info"]["token"] }),
+        )
+        .await;
+        assert_eq!(lab.nodes[node].send(asked).await.code(), 403);
+    }
+}

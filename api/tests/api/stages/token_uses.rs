@@ -141,3 +141,49 @@ async fn a_token_whose_last_request_never_finishes_is_invalid_and_is_swept() {
         assert_eq!(lab.stored(folder), [""; 0], "{folder}");
     }
 }
+
+#[tokio::test]
+async fn a_request_survives_the_deposition_of_the_leader_that_received_it() {
+    for (what, faults, code) in [
+        (
+            "POST sys/wrapping/unwrap",
+            &[Fault::AppliedButUnknown][..],
+            200,
+        ),
+        ("POST sys/mounts/m", &[Fault::AppliedButUnknown], 204),
+        ("POST sys/mounts/m", &[Fault::None, Fault::NotLeader], 204),
+    ] {
+        let lab = Lab::new(2).await;
+        let token = match code {
+            200 => lab.wrapped(0, "GET kv/a", &lab.root).await.unwrap(),
+            _ => limited(&lab, 1).await,
+        };
+        lab.cluster.fail_next_commits(faults);
+        let depose = async {
+            while !lab.cluster.commit_faults.lock().unwrap().is_empty() {
+                tokio::task::yield_now().await;
+            }
+            lab.cluster.set_leader(Some(1));
+        };
+        let asked = lab.ask(0, what, &token, json!({ "type": "kv" }));
+        let (answer, ()) = tokio::join!(asked, depose);
+        assert_eq!(answer.code(), code, "{what} {faults:?}: {answer:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_follower_counts_a_refused_snapshot() {
+    let lab = Lab::new(2).await;
+    let token = lab.token(json!({ "policies": "kv", "num_uses": 2 })).await;
+    for what in [
+        "GET sys/storage/raft/snapshot",
+        "GET sys/metrics",
+        "GET kv/a",
+    ] {
+        assert_eq!(
+            lab.ask(1, what, &token, Value::Null).await.code(),
+            403,
+            "{what}"
+        );
+    }
+}
