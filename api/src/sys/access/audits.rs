@@ -20,7 +20,7 @@ const MAX_HEADERS: usize = 64;
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
         read  ("audit",                                      devices,       "Lists audit devices").sudo(),
-        write ("audit/{*path}",                              enable,        "Enables an audit device").sudo(),
+        write ("audit/{*path}",                              enable,        "Enables an audit device").with_effects().sudo(),
         delete("audit/{*path}",                              disable,       "Disables an audit device").sudo(),
         write ("audit-hash/{*path}",                         hash,          "Hashes a text as an audit device does, to look for it in the device's records"),
         read  ("config/auditing/request-headers",            headers,       "Lists request headers that audit devices write").sudo(),
