@@ -34,7 +34,6 @@ pub(super) struct Audited<'a> {
 }
 
 /// What a request has led to, before that is recorded.
-#[expect(clippy::large_enum_variant, reason = "the large one is the usual one")]
 pub(super) enum Outcome {
     /// With the HTTP response, if that is fixed already: it was committed, or is a snapshot.
     Handled(Response, Option<Done>),

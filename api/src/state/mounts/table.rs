@@ -191,6 +191,15 @@ pub enum MountError {
     Storage(#[from] StorageError),
 }
 
+impl From<MountError> for ApiError {
+    fn from(error: MountError) -> Self {
+        match error {
+            MountError::Refused(why) => Self::BadRequest(why),
+            MountError::Storage(error) => error.into(),
+        }
+    }
+}
+
 /// The table in memory, read again when its version has changed.
 #[derive(Default)]
 pub struct Mounts {
@@ -484,15 +493,6 @@ mod tests {
         ] {
             let namespace = namespaces::ROOT.child(path, "id".to_owned());
             assert_eq!(table.check_room(&namespace, more).is_ok(), fits, "{path}");
-        }
-    }
-}
-
-impl From<MountError> for ApiError {
-    fn from(error: MountError) -> Self {
-        match error {
-            MountError::Refused(why) => Self::BadRequest(why),
-            MountError::Storage(error) => error.into(),
         }
     }
 }

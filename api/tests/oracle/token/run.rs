@@ -168,9 +168,10 @@ impl Run<'_> {
             None
         };
         if !case.role_change.is_null() {
-            let (method, body) = match &case.role_change {
-                Value::String(_) => ("DELETE", &Value::Null),
-                body => ("POST", body),
+            let (method, body) = if case.role_change.is_string() {
+                ("DELETE", &Value::Null)
+            } else {
+                ("POST", &case.role_change)
             };
             let response = site.as_admin(method, &role_path, body).await;
             if !response.is_success() {
@@ -202,9 +203,10 @@ impl Run<'_> {
     }
 
     fn endpoint(&self) -> String {
-        match self.case.role {
-            Value::Null => format!("auth/token/{}", self.case.endpoint),
-            _ => format!("auth/token/create/{}", self.role),
+        if self.case.role.is_null() {
+            format!("auth/token/{}", self.case.endpoint)
+        } else {
+            format!("auth/token/create/{}", self.role)
         }
     }
 
