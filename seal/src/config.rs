@@ -13,7 +13,7 @@ use std::{collections::BTreeSet, ops::RangeInclusive};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use serde::{Deserialize, Serialize};
 
-use crate::hsm::{Mechanism, OaepHash};
+use crate::mechanism::{Mechanism, OaepHash};
 
 const FORMAT: u32 = 1;
 /// The format that has a `level`.

@@ -19,20 +19,27 @@
 )]
 
 pub mod barrier;
+mod blob;
 pub mod config;
 mod datakey;
 pub mod entropy;
 mod envelope;
+mod error;
 mod gcm;
 pub mod hsm;
 pub mod inspect;
 pub mod keyring;
+mod mechanism;
 pub mod needs;
 mod nonce;
 pub mod physical;
+mod pkcs11;
+mod seals;
 pub mod secret;
 pub mod shares;
 mod slots;
+mod software;
+mod sync;
 pub mod wrap;
 
 use hmac::{Hmac, KeyInit, Mac};

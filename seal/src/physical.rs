@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     config::{KeptBy, KeptKey, KeyOrigin, KeyState, SealConfig, SealKey, kind_name},
-    wrap::wrapped_by,
+    slots::wrapped_by,
 };
 
 /// The label of unseal keys.

@@ -14,7 +14,7 @@
 
 use crate::{
     config::MAX_SEALS,
-    envelope::{Body, MAGIC},
+    envelope::{self, Body, MAGIC},
 };
 
 const VERSION: u8 = 2;
@@ -75,4 +75,11 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Slots<'_>> {
         seals,
         body,
     })
+}
+
+/// Version of the HSM key that `stored` says it was wrapped by, in either way; `None`: it is not wrapped.
+#[must_use]
+pub fn wrapped_by(stored: &[u8]) -> Option<u32> {
+    let by_one = envelope::parse(stored).map(|blob| blob.head().key);
+    by_one.or_else(|| parse(stored).map(|slots| slots.key))
 }

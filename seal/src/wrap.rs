@@ -24,10 +24,12 @@ use moka::sync::Cache;
 use sha2::{Digest, Sha256};
 use tokio::sync::{Mutex, OnceCell};
 
+pub use crate::slots::wrapped_by;
 use crate::{
     datakey::{DataKey, Purpose},
     envelope::{self, Blob, Body},
-    hsm::{Hsm, HsmError},
+    error::HsmError,
+    seals::Hsm,
     slots,
 };
 
@@ -55,6 +57,7 @@ pub struct SealWrapper {
 
 /// What the HSM has opened, by a digest of all that it was asked.
 type Answers<T> = Arc<AnswerCache<T>>;
+
 type AnswerCache<T> = Cache<[u8; 32], Arc<Slot<T>>>;
 
 #[derive(Default)]
@@ -209,13 +212,6 @@ impl SealWrapper {
         });
         Ok((dek, prefix))
     }
-}
-
-/// Version of the HSM key that `stored` says it was wrapped by, in either way; `None`: it is not wrapped.
-#[must_use]
-pub fn wrapped_by(stored: &[u8]) -> Option<u32> {
-    let by_one = envelope::parse(stored).map(|blob| blob.head().key);
-    by_one.or_else(|| slots::parse(stored).map(|slots| slots.key))
 }
 
 /// Whether `stored` was wrapped while one of its key's seals was away, which therefore cannot open it.

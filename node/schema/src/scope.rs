@@ -57,7 +57,7 @@ const EXCLUDED: &[&str] = &[
     "node/src/format0/",
     "raft/src/disk/format0/",
     // Spoken between a server and its own child process.
-    "seal/src/hsm/helper/",
+    "seal/src/pkcs11/helper/",
 ];
 
 /// Types that derive only one of `Serialize` and `Deserialize`, and are stored or sent between nodes.
@@ -81,13 +81,12 @@ pub(crate) const NOT_STORED: &[&str] = &[
     "engines Header",
     // Messages to the HSM helper process.
     "seal Sealed",
-    "seal/src/hsm/crypto.rs",
-    "seal/src/hsm/error.rs",
-    "seal/src/hsm/make.rs",
-    "seal/src/hsm/managed/",
-    "seal/src/hsm/mechanism.rs",
-    "seal/src/hsm/mod.rs",
-    "seal/src/hsm/token.rs",
+    "seal/src/error.rs",
+    "seal/src/mechanism.rs",
+    "seal/src/pkcs11/config.rs",
+    "seal/src/pkcs11/keys/crypto.rs",
+    "seal/src/pkcs11/keys/make.rs",
+    "seal/src/pkcs11/keys/managed/",
 ];
 
 /// More constants that are part of a format.

@@ -1,0 +1,95 @@
+//! A logged-in PKCS#11 context with the cluster's keys, and its health check.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
+
+use super::crypto::KeyHandles;
+use crate::{
+    blob,
+    config::{KeyState, SealKey},
+    error::{Fault, HsmError},
+};
+
+/// A logged-in context, and the cluster's keys in it once they are known.
+pub(crate) struct Conn {
+    /// Counts connections; a report about an older one is ignored.
+    pub(crate) generation: u64,
+    /// Counts C_Initialize; sessions of an older one are dead.
+    pub(crate) epoch: u64,
+    pub(crate) pkcs11: Pkcs11,
+    pub(crate) slot: Slot,
+    pub(crate) force_rw: bool,
+    /// See [`crate::pkcs11::config::HsmConfig::rsa_encrypt_local`].
+    pub(crate) rsa_encrypt_local: Option<bool>,
+    /// Held during each call if the module cannot lock by itself, or the token has few sessions.
+    pub(crate) serial: Option<Arc<Mutex<()>>>,
+    /// Whether sessions must be given back after each call.
+    pub(crate) few_sessions: bool,
+    pub(crate) keys: Vec<Resolved>,
+    /// Held during a [trial](super::trial), which takes the one session that is to spare.
+    pub(crate) trial: Mutex<()>,
+}
+
+impl Conn {
+    /// A session that closes itself when dropped; only while inside the gate.
+    pub(crate) fn open_session(&self, writes: bool) -> Result<Session, Pkcs11Error> {
+        if writes || self.force_rw {
+            self.pkcs11.open_rw_session(self.slot)
+        } else {
+            self.pkcs11.open_ro_session(self.slot)
+        }
+    }
+
+    /// The same, but it must be closed by hand, so that it can be forgotten when its context is gone.
+    pub(crate) fn open_worker_session(&self) -> Result<Session, Pkcs11Error> {
+        if self.force_rw {
+            self.pkcs11.open_rw_session_no_drop(self.slot)
+        } else {
+            self.pkcs11.open_ro_session_no_drop(self.slot)
+        }
+    }
+
+    pub(crate) fn lock(&self) -> Option<MutexGuard<'_, ()>> {
+        let lock = self.serial.as_ref()?;
+        Some(lock.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn key(&self, version: u32) -> Option<&Resolved> {
+        self.keys.iter().find(|key| key.key.version == version)
+    }
+}
+
+impl Resolved {
+    pub(crate) fn is_active(&self) -> bool {
+        self.key.state == KeyState::Active
+    }
+}
+
+/// A key of the cluster that was found and proven.
+#[derive(Clone, Debug)]
+pub(crate) struct Resolved {
+    pub(crate) handles: KeyHandles,
+    pub(crate) key: SealKey,
+}
+
+/// Whether the HSM is well: the canary opens, or, before any key is known, a session can be had.
+pub(crate) fn check(conn: &Conn) -> Result<(), Fault> {
+    let session = conn.open_session(false)?;
+    match conn.keys.iter().find(|key| key.is_active()) {
+        Some(key) if !blob::opens_canary(&key.handles.in_session(&session), &key.key)? => {
+            Err(Fault::Final(HsmError::KeyForeign {
+                label: key.key.label.clone(),
+            }))
+        }
+        Some(_) => Ok(()),
+        None => {
+            session.get_session_info()?;
+            match conn.pkcs11.get_token_info(conn.slot) {
+                Err(error @ Pkcs11Error::Pkcs11(..)) => Err(error.into()),
+                // What does not parse was at least answered.
+                Ok(_) | Err(_) => Ok(()),
+            }
+        }
+    }
+}

@@ -1,0 +1,322 @@
+//! Encryption inside the HSM: one function each way for every mechanism.
+//!
+//! In: a session, a key's handles, bytes. Out: [`Sealed`] parts or plaintext.
+//!
+//! Invariants
+//! - AES-GCM has a 16-byte tag and an IV of 12 bytes (or 16, if the HSM makes it so) that is not zero: SoftHSM would accept IVs and
+//!   tags of any length, also none.
+//! - CBC is verified (C_Verify) before it is decrypted: opencryptoki answers damaged padding with garbage and `CKR_OK`.
+//! - OAEP alone authenticates nothing: anybody who has the public key can encrypt. With an HMAC key beside it, the HSM itself
+//!   must have made what it opens, and for this header.
+
+use std::sync::OnceLock;
+
+use aws_lc_rs::rsa::{self, OaepPublicEncryptingKey, PublicEncryptingKey, PublicKeyComponents};
+use cryptoki::{
+    mechanism::{
+        Mechanism as Pkcs11Mechanism, MessageParam,
+        aead::{GcmMessageParams, GcmParams, GeneratorFunction},
+        rsa::{PkcsOaepParams, PkcsOaepSource},
+    },
+    object::ObjectHandle,
+    session::Session,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    blob::{Cipher, strange},
+    envelope::{
+        CBC_IV_LEN, GCM_IV_LEN, LONG_GCM_IV_LEN, MAC_LEN, Sealed, SealedRef, Suite, TAG_LEN,
+    },
+    error::{Fault, HsmError, misconfigured_fault},
+    mechanism::{Mechanism, OaepHash},
+    nonce::Nonces,
+    secret::SecretBytes,
+};
+
+const TAG_BITS: u64 = 128;
+/// In place of the key, which does not leave the HSM: the random number in an IV is secret enough.
+const IV_LABEL: &[u8] = b"strongroom-hsm-iv/1";
+
+/// Handles of one seal key in the current context, and how it is used.
+#[derive(Clone, Debug)]
+pub(crate) struct KeyHandles {
+    pub(crate) version: u32,
+    pub(crate) mechanism: Mechanism,
+    pub(crate) oaep_hash: OaepHash,
+    /// The secret key, or the public half.
+    pub(crate) encrypt: ObjectHandle,
+    /// The secret key, or the private half.
+    pub(crate) decrypt: ObjectHandle,
+    /// Always with CBC, sometimes with OAEP.
+    pub(crate) hmac: Option<ObjectHandle>,
+    /// Found out before the first encryption ([`trial`](super::trial)).
+    pub(crate) method: OnceLock<Method>,
+}
+
+/// How a module wants to be asked to encrypt. Decryption is the same after each, so nothing of it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Method {
+    /// C_Encrypt, with our IV if one is needed; the module may replace it.
+    Plain,
+    /// AES-GCM by C_EncryptMessage of PKCS#11 3.0: the HSM makes the IV.
+    Message,
+    /// AES-GCM with an IV of zeros, over which the HSM writes its own.
+    ZeroedIv,
+    /// AES-GCM without an IV: the HSM appends its own.
+    NoIv,
+    /// RSA-OAEP in this process; big-endian numbers.
+    PublicKey { modulus: Vec<u8>, exponent: Vec<u8> },
+}
+
+/// What it takes to make the blobs of a key that is used elsewhere.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct KeyShape {
+    pub(crate) version: u32,
+    pub(crate) mechanism: Mechanism,
+    pub(crate) has_hmac: bool,
+}
+
+impl KeyHandles {
+    pub(crate) fn shape(&self) -> KeyShape {
+        KeyShape {
+            version: self.version,
+            mechanism: self.mechanism,
+            has_hmac: self.hmac.is_some(),
+        }
+    }
+
+    /// The key as it is used in `session`.
+    pub(crate) fn in_session<'a>(&'a self, session: &'a Session) -> InHsm<'a> {
+        InHsm { session, key: self }
+    }
+
+    fn hmac(&self) -> Result<ObjectHandle, Fault> {
+        self.hmac.ok_or_else(|| {
+            Fault::Final(HsmError::Misconfigured {
+                why: "the CBC key has no HMAC key beside it".to_owned(),
+            })
+        })
+    }
+}
+
+/// A key in the HSM, and the session to use it in.
+pub(crate) struct InHsm<'a> {
+    session: &'a Session,
+    key: &'a KeyHandles,
+}
+
+impl Cipher for InHsm<'_> {
+    fn version(&self) -> u32 {
+        self.key.version
+    }
+
+    fn dek_suite(&self) -> Suite {
+        dek_suite(self.key.mechanism, self.key.hmac.is_some())
+    }
+
+    fn whole_suite(&self) -> Option<Suite> {
+        whole_suite(self.key.mechanism)
+    }
+
+    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
+        encrypt(self.session, self.key, aad, plaintext)
+    }
+
+    fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
+        decrypt(self.session, self.key, aad, sealed)
+    }
+}
+
+pub(crate) fn dek_suite(mechanism: Mechanism, has_hmac: bool) -> Suite {
+    match mechanism {
+        Mechanism::AesGcm => Suite::DekGcm,
+        Mechanism::AesCbcPadHmac => Suite::DekCbcHmac,
+        Mechanism::RsaOaep if has_hmac => Suite::DekOaepHmac,
+        Mechanism::RsaOaep => Suite::DekOaep,
+    }
+}
+
+pub(crate) fn whole_suite(mechanism: Mechanism) -> Option<Suite> {
+    match mechanism {
+        Mechanism::AesGcm => Some(Suite::WholeGcm),
+        Mechanism::AesCbcPadHmac => Some(Suite::WholeCbcHmac),
+        Mechanism::RsaOaep => None,
+    }
+}
+
+fn encrypt(
+    session: &Session,
+    key: &KeyHandles,
+    aad: &[u8],
+    plaintext: &[u8],
+) -> Result<Sealed, Fault> {
+    match key.mechanism {
+        Mechanism::AesGcm => encrypt_gcm(session, key, aad, plaintext),
+        Mechanism::AesCbcPadHmac => {
+            let iv: [u8; CBC_IV_LEN] = Nonces::of(IV_LABEL).next(&[aad, plaintext]);
+            let ciphertext =
+                session.encrypt(&Pkcs11Mechanism::AesCbcPad(iv), key.encrypt, plaintext)?;
+            let mac = make_mac(session, key.hmac()?, &mac_input(aad, &iv, &ciphertext))?;
+            Ok(Sealed {
+                iv: iv.to_vec(),
+                ciphertext,
+                mac: Some(mac),
+            })
+        }
+        Mechanism::RsaOaep => {
+            let ciphertext = if let Some(Method::PublicKey { modulus, exponent }) = key.method.get()
+            {
+                encrypt_locally(modulus, exponent, key.oaep_hash, plaintext)?
+            } else {
+                session.encrypt(&oaep(key.oaep_hash), key.encrypt, plaintext)?
+            };
+            let message = mac_input(aad, &[], &ciphertext);
+            let mac = key.hmac.map(|hmac| make_mac(session, hmac, &message));
+            Ok(Sealed {
+                iv: Vec::new(),
+                ciphertext,
+                mac: mac.transpose()?,
+            })
+        }
+    }
+}
+
+fn make_mac(session: &Session, hmac: ObjectHandle, message: &[u8]) -> Result<[u8; MAC_LEN], Fault> {
+    let mac = session.sign(&Pkcs11Mechanism::Sha256Hmac, hmac, message)?;
+    mac.try_into().map_err(|_| strange("MAC"))
+}
+
+fn decrypt(
+    session: &Session,
+    key: &KeyHandles,
+    aad: &[u8],
+    sealed: SealedRef<'_>,
+) -> Result<SecretBytes, Fault> {
+    let plaintext = match key.mechanism {
+        Mechanism::AesGcm => {
+            if !matches!(sealed.iv.len(), GCM_IV_LEN | LONG_GCM_IV_LEN) {
+                return Err(HsmError::Rejected.into());
+            }
+            let mut iv = sealed.iv.to_vec();
+            let params = GcmParams::new(&mut iv, aad, TAG_BITS.into())?;
+            let mechanism = Pkcs11Mechanism::AesGcm(params);
+            session.decrypt(&mechanism, key.decrypt, sealed.ciphertext)?
+        }
+        Mechanism::AesCbcPadHmac => {
+            let iv: [u8; CBC_IV_LEN] = sealed.iv.try_into().map_err(|_| HsmError::Rejected)?;
+            let mac = sealed.mac.ok_or(HsmError::Rejected)?;
+            let message = mac_input(aad, &iv, sealed.ciphertext);
+            session.verify(&Pkcs11Mechanism::Sha256Hmac, key.hmac()?, &message, mac)?;
+            session.decrypt(
+                &Pkcs11Mechanism::AesCbcPad(iv),
+                key.decrypt,
+                sealed.ciphertext,
+            )?
+        }
+        Mechanism::RsaOaep => {
+            if let Some(hmac) = key.hmac {
+                let mac = sealed.mac.ok_or(HsmError::Rejected)?;
+                let message = mac_input(aad, &[], sealed.ciphertext);
+                session.verify(&Pkcs11Mechanism::Sha256Hmac, hmac, &message, mac)?;
+            }
+            session.decrypt(&oaep(key.oaep_hash), key.decrypt, sealed.ciphertext)?
+        }
+    };
+    Ok(plaintext.into())
+}
+
+/// The IV is ours, unless the module wrote its own back into the buffer or appended it to the ciphertext.
+fn encrypt_gcm(
+    session: &Session,
+    key: &KeyHandles,
+    aad: &[u8],
+    plaintext: &[u8],
+) -> Result<Sealed, Fault> {
+    let method = key.method.get().unwrap_or(&Method::Plain);
+    let mut room = [0; LONG_GCM_IV_LEN];
+    if *method == Method::Plain {
+        room = Nonces::of(IV_LABEL).next(&[aad, plaintext]);
+    }
+    // Even "no IV" points at room for one, in case the module writes there.
+    let (iv, _) = room.split_at_mut(if *method == Method::NoIv {
+        0
+    } else {
+        GCM_IV_LEN
+    });
+    let mut ciphertext = if *method == Method::Message {
+        encrypt_message(session, key.encrypt, iv, aad, plaintext)?
+    } else {
+        let params = GcmParams::new(iv, aad, TAG_BITS.into())?;
+        session.encrypt(&Pkcs11Mechanism::AesGcm(params), key.encrypt, plaintext)?
+    };
+    let expected = plaintext.len() + TAG_LEN;
+    let iv = match ciphertext.len().checked_sub(expected) {
+        Some(0) => iv.to_vec(),
+        Some(GCM_IV_LEN | LONG_GCM_IV_LEN) => ciphertext.split_off(expected),
+        _ => return Err(strange("AES-GCM ciphertext")),
+    };
+    if iv.iter().all(|byte| *byte == 0) {
+        return Err(misconfigured_fault(
+            "the HSM makes no IV of its own for AES-GCM".to_owned(),
+        ));
+    }
+    Ok(Sealed {
+        iv,
+        ciphertext,
+        mac: None,
+    })
+}
+
+/// Ciphertext and tag, as C_Encrypt gives them; the HSM fills `iv`.
+fn encrypt_message(
+    session: &Session,
+    key: ObjectHandle,
+    iv: &mut [u8],
+    aad: &[u8],
+    plaintext: &[u8],
+) -> Result<Vec<u8>, Fault> {
+    let mut tag = [0; TAG_LEN];
+    let params = GcmMessageParams::new(iv, 0.into(), GeneratorFunction::GenerateRandom, &mut tag)?;
+    session.message_encrypt_init(&Pkcs11Mechanism::AesGcmMessage(params), key)?;
+    let mut ciphertext =
+        session.encrypt_message(&MessageParam::AesGcmMessage(params), aad, plaintext)?;
+    session.message_encrypt_final()?;
+    ciphertext.extend_from_slice(&tag);
+    Ok(ciphertext)
+}
+
+fn encrypt_locally(n: &[u8], e: &[u8], hash: OaepHash, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
+    let unfit = || {
+        misconfigured_fault("rsa_encrypt_local takes a key of 2048 to 8192 bits, and an rsa_oaep_hash other than sha224".to_owned())
+    };
+    let algorithm = match hash {
+        OaepHash::Sha1 => &rsa::OAEP_SHA1_MGF1SHA1,
+        OaepHash::Sha224 => return Err(unfit()),
+        OaepHash::Sha256 => &rsa::OAEP_SHA256_MGF1SHA256,
+        OaepHash::Sha384 => &rsa::OAEP_SHA384_MGF1SHA384,
+        OaepHash::Sha512 => &rsa::OAEP_SHA512_MGF1SHA512,
+    };
+    let key: Result<PublicEncryptingKey, _> = PublicKeyComponents { n, e }.try_into();
+    let key = key
+        .and_then(OaepPublicEncryptingKey::new)
+        .map_err(|_| unfit())?;
+    let mut room = vec![0; key.ciphertext_size()];
+    let ciphertext = key.encrypt(algorithm, plaintext, &mut room, None);
+    Ok(ciphertext.map_err(|_| unfit())?.to_vec())
+}
+
+fn oaep(hash: OaepHash) -> Pkcs11Mechanism<'static> {
+    let (hash, mgf) = hash.types();
+    Pkcs11Mechanism::RsaPkcsOaep(PkcsOaepParams::new(hash, mgf, PkcsOaepSource::empty()))
+}
+
+fn mac_input(aad: &[u8], iv: &[u8], ciphertext: &[u8]) -> Vec<u8> {
+    let mut message = Vec::with_capacity(8 + aad.len() + iv.len() + ciphertext.len());
+    let len = u64::try_from(aad.len()).unwrap_or(u64::MAX);
+    message.extend_from_slice(&len.to_be_bytes());
+    message.extend_from_slice(aad);
+    message.extend_from_slice(iv);
+    message.extend_from_slice(ciphertext);
+    message
+}

@@ -1,0 +1,154 @@
+//! What is done with a managed AES-256 key inside the module: finding it, making it, AES-GCM.
+//!
+//! Bytes of a ciphertext: `length of the IV u8 | IV | ciphertext of (0 | plaintext) | tag 16`; the zero is for modules that refuse
+//! empty input.
+//!
+//! Invariants
+//! - A key is used only if it has the registered fingerprint: what another key under the label encrypts, no other node could decrypt.
+//! - The HSM's associated data begin with [`DOMAIN`], and no client chooses an IV. So even a seal's key, under whatever label, would
+//!   neither open nor make a seal's values here.
+
+use std::sync::OnceLock;
+
+use cryptoki::{
+    mechanism::Mechanism,
+    object::{self, Attribute, AttributeType, ObjectClass, ObjectHandle},
+    session::Session,
+};
+use sha2::{Digest as _, Sha256};
+
+use super::key::{KeyName, KeyType, PublicKey, unfit};
+use crate::{
+    blob::Cipher as _,
+    envelope::{SealedRef, TAG_LEN},
+    error::{Class, Fault, HsmError, class},
+    mechanism::{self, OaepHash},
+    pkcs11::keys::{conn::Conn, crypto::KeyHandles},
+    secret::SecretBytes,
+};
+
+/// If it changes, nothing decrypts any more.
+const DOMAIN: &[u8] = b"strongroom-managed-key/1";
+/// If it changes, no registered key is recognised. Not zeros: their encryption is GCM's authentication key.
+const CHECK_BLOCK: &[u8; 16] = b"strongroom check";
+
+/// What the HSM authenticates for a client's associated data, however long they are.
+pub(crate) fn associated(data: &[u8]) -> Vec<u8> {
+    [DOMAIN, Sha256::digest(data).as_slice()].concat()
+}
+
+/// Finds or makes the key, and tries it.
+pub(super) fn find(
+    conn: &Conn,
+    session: &Session,
+    name: &KeyName,
+    generate: bool,
+) -> Result<PublicKey, Fault> {
+    let shape = [
+        Attribute::KeyType(object::KeyType::AES),
+        Attribute::ValueLen(32.into()),
+    ];
+    if generate && name.all(session, ObjectClass::SECRET_KEY)?.is_empty() {
+        let mut template = vec![
+            Attribute::Token(true),
+            Attribute::Private(true),
+            Attribute::Sensitive(true),
+            Attribute::Extractable(false),
+            Attribute::Encrypt(true),
+            Attribute::Decrypt(true),
+            Attribute::Wrap(false),
+            Attribute::Unwrap(false),
+        ];
+        template.extend_from_slice(&shape);
+        template.extend(name.unused(session)?);
+        conn.open_session(true)?
+            .generate_key(&Mechanism::AesKeyGen, &template)?;
+    }
+    let key = name.one(session, ObjectClass::SECRET_KEY)?;
+    if session.get_attributes(key, &[AttributeType::KeyType, AttributeType::ValueLen])? != shape {
+        return Err(unfit("the key in the HSM is no AES key of 256 bits"));
+    }
+    let sealed = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
+    if *decrypt(session, key, DOMAIN, &sealed)? != *CHECK_BLOCK
+        || decrypt(session, key, &associated(&[]), &sealed).is_ok()
+    {
+        return Err(unfit("AES-GCM of this HSM does not work as it must"));
+    }
+    Ok(PublicKey {
+        key_type: KeyType::Aes,
+        der: fingerprint(session, key)?,
+    })
+}
+
+/// The key that was registered.
+pub(super) fn registered(
+    session: &Session,
+    name: &KeyName,
+    public: &PublicKey,
+) -> Result<ObjectHandle, Fault> {
+    let key = name.one(session, ObjectClass::SECRET_KEY)?;
+    if fingerprint(session, key)? != public.der {
+        return Err(unfit(
+            "this node's HSM has another key under the label than the one that was registered",
+        ));
+    }
+    Ok(key)
+}
+
+pub(super) fn encrypt(
+    session: &Session,
+    key: ObjectHandle,
+    aad: &[u8],
+    plaintext: &[u8],
+) -> Result<Vec<u8>, Fault> {
+    let padded = SecretBytes::from([&[0], plaintext].concat());
+    let sealed = gcm(key).in_session(session).encrypt(aad, &padded)?;
+    let len = u8::try_from(sealed.iv.len()).map_err(|_| unfit("the HSM's IV is too long"))?;
+    Ok([vec![len], sealed.iv, sealed.ciphertext].concat())
+}
+
+pub(super) fn decrypt(
+    session: &Session,
+    key: ObjectHandle,
+    aad: &[u8],
+    sealed: &[u8],
+) -> Result<SecretBytes, Fault> {
+    let (iv, ciphertext) = sealed
+        .split_first()
+        .and_then(|(len, rest)| rest.split_at_checked(usize::from(*len)))
+        .filter(|(_, ciphertext)| ciphertext.len() > TAG_LEN)
+        .ok_or(HsmError::Rejected)?;
+    match gcm(key).in_session(session).decrypt(
+        aad,
+        SealedRef {
+            iv,
+            ciphertext,
+            mac: None,
+        },
+    ) {
+        Ok(padded) => Ok(padded.get(1..).ok_or(HsmError::Rejected)?.to_vec().into()),
+        // Some modules say the same of a wrong tag and of a broken device. A client's garbage must not end everybody's connection.
+        Err(Fault::Module(error)) if matches!(class(&error), Class::Data | Class::Ambiguous) => {
+            fingerprint(session, key)?;
+            Err(HsmError::Rejected.into())
+        }
+        Err(fault) => Err(fault),
+    }
+}
+
+fn fingerprint(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, Fault> {
+    let block = session.encrypt(&Mechanism::AesEcb, key, CHECK_BLOCK)?;
+    Ok(Sha256::digest(block).to_vec())
+}
+
+fn gcm(key: ObjectHandle) -> KeyHandles {
+    KeyHandles {
+        version: 0,
+        mechanism: mechanism::Mechanism::AesGcm,
+        oaep_hash: OaepHash::Sha256,
+        encrypt: key,
+        decrypt: key,
+        hmac: None,
+        method: OnceLock::new(),
+    }
+}

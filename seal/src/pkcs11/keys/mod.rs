@@ -1,0 +1,8 @@
+//! What is done with keys inside a logged-in context: finding, generating, testing and using them. Every call here may block.
+
+pub(crate) mod conn;
+pub(crate) mod crypto;
+pub(crate) mod find;
+pub(crate) mod make;
+pub(crate) mod managed;
+pub(crate) mod trial;

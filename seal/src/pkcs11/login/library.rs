@@ -1,0 +1,105 @@
+//! Loads and initializes the PKCS#11 library.
+//!
+//! Invariant: the library is loaded once and stays: its last drop would unload code that may still run.
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use cryptoki::{
+    context::{CInitializeArgs, CInitializeFlags, Pkcs11},
+    error::{Error as Pkcs11Error, RvError},
+};
+
+use crate::error::{HsmError, brief, misconfigured, unavailable};
+
+/// Whether the module can be called from several threads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Locking {
+    Module,
+    Ours,
+}
+
+/// Loads the PKCS#11 library at a [`checked_path`].
+pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
+    let shown = path.display();
+    Pkcs11::new(path).map_err(|error| {
+        misconfigured(match &error {
+            Pkcs11Error::MissingSymbol(_) => {
+                format!("{shown} is a library, but no PKCS#11 module (it has no C_GetFunctionList)")
+            }
+            Pkcs11Error::LibraryLoading(why) => {
+                format!("{shown} cannot be loaded as a PKCS#11 module: {why}")
+            }
+            Pkcs11Error::Pkcs11(..)
+            | Pkcs11Error::NotSupported
+            | Pkcs11Error::TryFromInt(_)
+            | Pkcs11Error::TryFromSlice(_)
+            | Pkcs11Error::ParseInt(_)
+            | Pkcs11Error::Utf8(_)
+            | Pkcs11Error::NulError(_)
+            | Pkcs11Error::NullFunctionPointer
+            | Pkcs11Error::InvalidValue
+            | Pkcs11Error::PinNotSet => format!(
+                "{shown} does not start as a PKCS#11 module: {}",
+                brief(&error)
+            ),
+        })
+    })
+}
+
+/// A library runs with our rights, so its path must be a real one that not everybody may write to.
+pub(crate) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
+    if !lib.as_os_str().as_encoded_bytes().contains(&b'/') {
+        return Err(misconfigured(format!(
+            "the module path `{}` has no `/`; give the whole path",
+            lib.display()
+        )));
+    }
+    let path = fs::canonicalize(lib)
+        .map_err(|error| misconfigured(format!("the PKCS#11 module {}: {error}", lib.display())))?;
+    let metadata = fs::metadata(&path).map_err(|error| {
+        misconfigured(format!("the PKCS#11 module {}: {error}", path.display()))
+    })?;
+    if !metadata.is_file() {
+        return Err(misconfigured(format!("{} is not a file", path.display())));
+    }
+    if metadata.permissions().mode() & 0o002 != 0 {
+        return Err(misconfigured(format!(
+            "anybody may write to the PKCS#11 module {}; take that right away",
+            path.display()
+        )));
+    }
+    Ok(path)
+}
+
+/// C_Initialize.
+pub(crate) fn initialize(pkcs11: &Pkcs11, parameters: Option<&str>) -> Result<Locking, HsmError> {
+    let init = |flags| match parameters {
+        Some(parameters) => strongroom_seal_ffi::initialize_with(pkcs11, flags, parameters),
+        None => pkcs11.initialize(CInitializeArgs::new(flags)),
+    };
+    match init(CInitializeFlags::OS_LOCKING_OK) {
+        Ok(()) => Ok(Locking::Module),
+        Err(Pkcs11Error::Pkcs11(RvError::CantLock, _)) => init(CInitializeFlags::empty())
+            .map(|()| Locking::Ours)
+            .map_err(|error| not_initialized(&error)),
+        Err(error) => Err(not_initialized(&error)),
+    }
+}
+
+/// The codes of C_Initialize say little by themselves; these were seen on NSS and opencryptoki.
+fn not_initialized(error: &Pkcs11Error) -> HsmError {
+    let code = brief(error);
+    if matches!(error, Pkcs11Error::Pkcs11(RvError::ArgumentsBad, _)) {
+        return misconfigured(format!(
+            "the module wants other parameters to start ({code}); NSS needs module_parameters, most others refuse them"
+        ));
+    }
+    unavailable(format!(
+        "the module does not start ({code}); check that it finds its configuration, that its daemon or device is up, and that this \
+         user may reach it (membership in its group; PrivateIPC and PrivateDevices of the systemd unit)"
+    ))
+}

@@ -1,0 +1,6 @@
+//! From a configuration to a logged-in token.
+
+pub mod guard;
+pub(crate) mod library;
+pub(crate) mod session;
+pub(crate) mod token;

@@ -1,0 +1,375 @@
+//! Managed keys: keys in an HSM that sign or encrypt for others, on tokens and with PINs that clients of the API name.
+//!
+//! In: a login, a key's label, a digest or a message. Out: public keys, signatures, ciphertexts and plaintexts.
+//!
+//! Invariants
+//! - Every login has a [helper process](super::helper) of its own. PKCS#11 state is a process's, so the seal's context, login and queue
+//!   are never shared, even if module and token are.
+//! - A new PIN is tried in [`ManagedKeys::register`] only. After one wrong PIN no new one is tried at that library until an operator
+//!   says so ([`reset_guards`]); PINs that were accepted have guards of their own and go on working.
+//! - A seal's token never gets another PIN than the seal's: a wrong one on its count would keep nodes from unsealing. If the token's PIN was
+//!   changed, the seal's guard counts the one try with the old PIN as its own.
+//! - No label that a seal uses, or will use after a rotation, is looked up or given to a key.
+//! - A signature is given out only if the registered public key verifies it.
+
+use std::{
+    fs, io,
+    os::unix::fs::DirBuilderExt as _,
+    path::PathBuf,
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use sha2::{Digest as _, Sha256};
+
+pub use super::{
+    config::ClientPin,
+    keys::managed::key::{KeyName, KeyType, PublicKey},
+};
+use super::{
+    config::{Helper, HsmConfig, SealToken, TokenFilter},
+    helper::client::Isolated,
+    keys::managed::{aes, operation::Operation},
+    login::guard,
+};
+use crate::{
+    config::SealConfig,
+    constant_time_eq,
+    error::{HsmError, misconfigured, unavailable},
+    mechanism::OaepHash,
+    secret::{SecretBytes, SecretString},
+    sync::lock,
+};
+
+/// Helper processes at a time; the one that was used longest ago gives way.
+const MAX_CONNECTIONS: usize = 16;
+/// A context may never show a key that was made after it began. One of this age is replaced when a key is missing.
+const STALE_AFTER: Duration = Duration::from_secs(10);
+const CALL_DEADLINE: Duration = Duration::from_secs(10);
+/// Each guard has a folder, because a login locks it.
+const GUARD_FILE: &str = "guard";
+const NEW_PINS: &str = "new";
+
+/// A PKCS#11 module that the operator offers for managed keys.
+#[derive(Clone, Debug)]
+pub struct Library {
+    /// What clients call it.
+    pub name: String,
+    /// Path of the module.
+    pub path: PathBuf,
+    /// See [`HsmConfig::module_parameters`].
+    pub module_parameters: Option<String>,
+    /// Calls at a time for each login.
+    pub max_parallel: usize,
+    /// The folder of its PIN guards; made when needed.
+    pub guards: PathBuf,
+}
+
+/// Which token is meant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token {
+    /// [`Library::name`].
+    pub library: String,
+    /// Slot number.
+    pub slot: Option<u64>,
+    /// Label of the token.
+    pub label: Option<String>,
+    /// See [`HsmConfig::force_rw_session`].
+    pub force_rw_session: bool,
+}
+
+/// A node's connections for managed keys; their helper processes end when this is dropped.
+pub struct ManagedKeys {
+    libraries: Vec<Library>,
+    seals: Mutex<Vec<HsmConfig>>,
+    helper: Helper,
+    /// The one that was used last is last.
+    connections: Mutex<Vec<Arc<Connection>>>,
+    /// One registration at a time, so that two do not both make the key.
+    registering: tokio::sync::Mutex<()>,
+}
+
+struct Connection {
+    token: Token,
+    pin: SecretString,
+    since: Instant,
+    module: Isolated,
+}
+
+impl ManagedKeys {
+    /// Connects to nothing yet. `seals`: all HSM seals of the configuration, which are to be protected.
+    #[must_use]
+    pub fn new(libraries: Vec<Library>, seals: Vec<HsmConfig>, helper: Helper) -> Self {
+        Self {
+            libraries,
+            seals: Mutex::new(seals),
+            helper,
+            connections: Mutex::default(),
+            registering: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Protects `seals` from now on. Ends all logins: their PIN may be a former one of a seal.
+    pub fn reload(&self, seals: Vec<HsmConfig>) {
+        *lock(&self.seals) = seals;
+        lock(&self.connections).clear();
+    }
+
+    /// Tries `pin`, and gives what the key `name` is recognised by; with `generate`, makes one as `wanted` if there is none.
+    /// `cluster`: the seal keys on record.
+    ///
+    /// # Errors
+    /// `PinRefused`; `KeyMissing` or `KeyDuplicate`; `Misconfigured` for an unknown library, a label of the seal or a key of a type that
+    /// is not supported; `Unavailable` or `Timeout` when the HSM is away.
+    pub async fn register(
+        &self,
+        token: &Token,
+        pin: &str,
+        name: KeyName,
+        wanted: KeyType,
+        generate: bool,
+        cluster: &SealConfig,
+    ) -> Result<PublicKey, HsmError> {
+        self.check_label(&name.label, cluster)?;
+        let _alone = self.registering.lock().await;
+        // Also when a connection has this PIN: else it could be guessed without limit.
+        let module = self.start(token, pin, true)?;
+        let found = module
+            .managed(
+                Operation::Find {
+                    name,
+                    wanted,
+                    generate,
+                },
+                &[],
+            )
+            .await;
+        module.shutdown().await;
+        let found = found?;
+        // They may have a former PIN, or not see the key.
+        lock(&self.connections).retain(|open| open.token != *token);
+        serde_json::from_slice(&found)
+            .map_err(|_| unavailable("its helper process has sent no public key"))
+    }
+
+    /// Signs a SHA-256, -384 or -512 `digest` with a registered key. RSA: PKCS#1 v1.5, or PSS with a salt as long as the digest.
+    /// ECDSA: `r | s`, both of the curve's length.
+    ///
+    /// # Errors
+    /// As [`ManagedKeys::register`]; `Misconfigured` also when the key under that name is not `public`'s.
+    pub async fn sign(
+        &self,
+        token: &Token,
+        pin: &str,
+        (name, public): (KeyName, PublicKey),
+        digest: &[u8],
+        pss: bool,
+    ) -> Result<Vec<u8>, HsmError> {
+        let operation = Operation::Sign {
+            name,
+            public,
+            digest: digest.to_vec(),
+            pss,
+        };
+        Ok(self.run(token, pin, operation, &[]).await?.to_vec())
+    }
+
+    /// Encrypts with a registered AES key; `data` is authenticated.
+    ///
+    /// # Errors
+    /// As [`ManagedKeys::sign`].
+    pub async fn encrypt(
+        &self,
+        token: &Token,
+        pin: &str,
+        (name, public): (KeyName, PublicKey),
+        plaintext: &[u8],
+        data: &[u8],
+    ) -> Result<Vec<u8>, HsmError> {
+        let aad = aes::associated(data);
+        let operation = Operation::Encrypt { name, public, aad };
+        Ok(self.run(token, pin, operation, plaintext).await?.to_vec())
+    }
+
+    /// What [`ManagedKeys::encrypt`] was given.
+    ///
+    /// # Errors
+    /// As there; `Rejected` if `sealed` or `data` is not authentic.
+    pub async fn decrypt(
+        &self,
+        token: &Token,
+        pin: &str,
+        (name, public): (KeyName, PublicKey),
+        sealed: &[u8],
+        data: &[u8],
+    ) -> Result<SecretBytes, HsmError> {
+        let aad = aes::associated(data);
+        let operation = Operation::Decrypt { name, public, aad };
+        self.run(token, pin, operation, sealed).await
+    }
+
+    async fn run(
+        &self,
+        token: &Token,
+        pin: &str,
+        operation: Operation,
+        input: &[u8],
+    ) -> Result<SecretBytes, HsmError> {
+        let connection = self.connection(token, pin)?;
+        match connection.module.managed(operation.clone(), input).await {
+            Err(HsmError::KeyMissing { .. }) if connection.since.elapsed() > STALE_AFTER => {
+                lock(&self.connections).retain(|open| !Arc::ptr_eq(open, &connection));
+                self.connection(token, pin)?
+                    .module
+                    .managed(operation, input)
+                    .await
+            }
+            done => done,
+        }
+    }
+
+    fn check_label(&self, label: &str, cluster: &SealConfig) -> Result<(), HsmError> {
+        // Some modules cut labels at a NUL, or pad them with spaces.
+        if label.is_empty() || label.trim() != label || label.contains(char::is_control) {
+            return Err(misconfigured(
+                "key_label must be set, without control characters or spaces at its ends",
+            ));
+        }
+        let seals = lock(&self.seals);
+        let configured = seals
+            .iter()
+            .map(|seal| (&seal.key_label, &seal.hmac_key_label));
+        let recorded = cluster.keys().iter().flat_map(|key| key.parts());
+        let all = configured.chain(recorded.map(|key| (&key.label, &key.hmac_label)));
+        let mut all = all.flat_map(|(key, hmac)| std::iter::once(key).chain(hmac));
+        if all.any(|seals| is_derived(label, seals)) {
+            return Err(misconfigured(
+                "this key_label is reserved for the seal; choose another",
+            ));
+        }
+        Ok(())
+    }
+
+    fn connection(&self, token: &Token, pin: &str) -> Result<Arc<Connection>, HsmError> {
+        let mut all = lock(&self.connections);
+        let known = all
+            .iter()
+            .position(|open| open.token == *token && is_same(&open.pin, pin));
+        let connection = match known {
+            Some(at) => all.remove(at),
+            None => Arc::new(Connection {
+                token: token.clone(),
+                pin: pin.into(),
+                since: Instant::now(),
+                module: self.start(token, pin, false)?,
+            }),
+        };
+        if all.len() >= MAX_CONNECTIONS {
+            all.remove(0);
+        }
+        all.push(Arc::clone(&connection));
+        Ok(connection)
+    }
+
+    fn start(&self, token: &Token, pin: &str, is_new: bool) -> Result<Isolated, HsmError> {
+        let library = self
+            .libraries
+            .iter()
+            .find(|library| library.name.eq_ignore_ascii_case(&token.library));
+        let library = library.ok_or_else(|| {
+            misconfigured("this node's configuration has no kms_library of that name")
+        })?;
+        if pin.is_empty() || (token.slot.is_none() && token.label.is_none()) {
+            return Err(misconfigured("pin, and slot or token_label, must be set"));
+        }
+        let folder = library.guards.join(if is_new {
+            NEW_PINS.to_owned()
+        } else {
+            guard_name(token)
+        });
+        let made = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&folder);
+        made.map_err(|error| {
+            unavailable(format!(
+                "no PIN is tried, because {} cannot be made: {error}",
+                folder.display()
+            ))
+        })?;
+        let seals = lock(&self.seals);
+        let seals = seals
+            .iter()
+            .map(|seal| SealToken {
+                slot: seal.slot,
+                label: seal.token_label.clone(),
+                serial: seal.token_filter.serial.clone(),
+                has_pin: is_same(&seal.pin, pin),
+                guard: seal.pin_guard.clone(),
+                ignores_flags: seal.ignore_pin_flags,
+            })
+            .collect();
+        let config = HsmConfig {
+            lib: library.path.clone(),
+            module_parameters: library.module_parameters.clone(),
+            slot: token.slot,
+            token_label: token.label.clone(),
+            token_filter: TokenFilter::default(),
+            force_rw_session: token.force_rw_session,
+            max_parallel: library.max_parallel,
+            call_deadline: CALL_DEADLINE,
+            pin_guard: folder.join(GUARD_FILE),
+            ignore_pin_flags: false,
+            client_pin: Some(ClientPin { is_new, seals }),
+            // These two are handed over by themselves.
+            pin: SecretString::default(),
+            helper: None,
+            // The rest is about seal keys, of which it has none.
+            key_label: String::new(),
+            key_id: None,
+            hmac_key_label: None,
+            hmac_key_id: None,
+            mechanism: None,
+            rsa_oaep_hash: OaepHash::Sha256,
+            rsa_encrypt_local: None,
+            generate_key: false,
+            gives_entropy: false,
+        };
+        Isolated::start(Arc::new(config), pin.into(), self.helper.clone())
+    }
+}
+
+/// [`guard::reset`] for all guards of a library; `false`: it has none.
+///
+/// # Errors
+/// When one cannot be replaced, or a login is in progress.
+pub fn reset_guards(library: &Library) -> io::Result<bool> {
+    if !library.guards.try_exists()? {
+        return Ok(false);
+    }
+    for folder in fs::read_dir(&library.guards)? {
+        guard::reset(&folder?.path().join(GUARD_FILE))?;
+    }
+    Ok(true)
+}
+
+/// A folder's name, whatever characters the label has. If it changes, refused PINs are forgotten.
+fn guard_name(token: &Token) -> String {
+    match (&token.label, token.slot) {
+        (Some(label), _) => hex::encode(Sha256::digest(label)),
+        (None, slot) => format!("slot-{}", slot.unwrap_or_default()),
+    }
+}
+
+fn is_same(known: &SecretString, pin: &str) -> bool {
+    constant_time_eq(known.expose().as_bytes(), pin.as_bytes())
+}
+
+/// Whether `label` is `seals`, or one that the seal makes of it: `-2`, `-hmac`, `-2-hmac`.
+fn is_derived(label: &str, seals: &str) -> bool {
+    let label = label.to_lowercase();
+    let is_suffix = |part: &str| part == "hmac" || part.bytes().all(|byte| byte.is_ascii_digit());
+    label
+        .strip_prefix(&seals.to_lowercase())
+        .is_some_and(|rest| rest.split('-').all(is_suffix))
+}

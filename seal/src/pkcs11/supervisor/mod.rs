@@ -1,0 +1,9 @@
+//! The threads that call a module which this process has loaded: workers, connector and watcher.
+
+mod connector;
+mod gate;
+mod job;
+pub(crate) mod local;
+pub(crate) mod metrics;
+pub(crate) mod shared;
+mod worker;

@@ -1,0 +1,73 @@
+//! Recording a cluster's break-glass key, and unsealing with it.
+//!
+//! Invariant: the key is taken only by a node whose configuration asks for it.
+
+use std::sync::{Arc, PoisonError};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+
+use super::handle::Hsm;
+use crate::{
+    config::{BreakGlass, Recovery, SealConfig},
+    error::HsmError,
+    software::break_glass::BreakGlassKey,
+};
+
+/// What the wrapped recipient is bound to.
+pub(super) const PATH: &str = "core/break-glass";
+
+impl Hsm {
+    /// `config`, which is open, with `key` as its break-glass key. To be opened before anything is wrapped.
+    ///
+    /// # Errors
+    /// As [`Hsm::wrap_core`].
+    pub async fn with_break_glass(
+        &self,
+        config: &SealConfig,
+        key: &[u8],
+        sharing: Recovery,
+    ) -> Result<SealConfig, HsmError> {
+        let key = BreakGlassKey::derive(key)?;
+        let wrapped = self.wrap_core(PATH, &key.recipient.to_bytes()).await?;
+        Ok(config.with_break_glass(BreakGlass {
+            sharing,
+            fingerprint: key.fingerprint,
+            recipient: BASE64.encode(wrapped),
+            used_ms: None,
+        }))
+    }
+
+    /// How the break-glass key of `config` is shared, if this node is to be unsealed by it and has not been given it yet.
+    #[must_use]
+    pub fn awaits_break_glass(&self, config: &SealConfig) -> Option<Recovery> {
+        let awaits = self.0.breaks_glass && !self.has_break_glass_key(config);
+        config
+            .break_glass()
+            .filter(|_| awaits)
+            .map(|on_record| on_record.sharing)
+    }
+
+    /// Whether operators have given this node the break-glass key of `config`.
+    #[must_use]
+    pub fn has_break_glass_key(&self, config: &SealConfig) -> bool {
+        self.break_glass_key(config).is_some()
+    }
+
+    pub(super) fn break_glass_key(&self, config: &SealConfig) -> Option<Arc<BreakGlassKey>> {
+        let given = self
+            .0
+            .break_glass
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        given.clone().filter(|key| key.is_of(config))
+    }
+
+    pub(super) fn set_break_glass_key(&self, key: Option<BreakGlassKey>) {
+        *self
+            .0
+            .break_glass
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = key.map(Arc::new);
+        self.0.given.send_replace(());
+    }
+}

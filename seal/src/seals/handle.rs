@@ -1,0 +1,175 @@
+//! The handle to a node's seals, and the state that its methods share.
+
+use std::{
+    fmt,
+    sync::{Arc, PoisonError, RwLock, atomic::AtomicBool},
+};
+
+use tokio::sync::{Mutex, watch};
+
+use super::backend::{Backend, NamedSeal, Place, Seal};
+use crate::{
+    config::{KeptBy, SealConfig},
+    error::{Health, HsmError},
+    pkcs11::{config::HsmConfig, module::Module},
+    secret::SecretBytes,
+    software::{
+        break_glass::{BreakGlassKey, Recipient},
+        keeper::{Keeper, StaticKey},
+        soft::SoftKeys,
+    },
+};
+
+/// A handle to the seal keys; all clones share them. An HSM's supervisor ends when the last one is dropped.
+#[derive(Clone)]
+pub struct Hsm(pub(super) Arc<Keys>);
+
+/// Where seal keys are.
+pub(super) struct Keys {
+    /// By priority. Replaced only during a `turn`.
+    pub(super) backends: RwLock<Arc<[Backend]>>,
+    pub(super) soft: SoftKeys,
+    pub(super) opened: RwLock<Option<Arc<Opened>>>,
+    /// Held by who has an HSM pin keys.
+    pub(super) turn: Mutex<()>,
+    /// Whether the node is to be unsealed by the break-glass key, and that key once it was given.
+    pub(super) breaks_glass: bool,
+    pub(super) break_glass: RwLock<Option<Arc<BreakGlassKey>>>,
+    /// Tells when operators have given a key, it was forgotten, or the seals were replaced.
+    pub(super) given: watch::Sender<()>,
+    /// See [`Hsm::allow_move`].
+    pub(super) may_move: AtomicBool,
+    /// Seals whose HSM has shown a snapshot's key only in a new context.
+    pub(super) stale: std::sync::Mutex<Vec<String>>,
+    /// See [`Hsm::take_snapshot_key`].
+    pub(super) snapshot_key: std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
+}
+
+impl fmt::Debug for Hsm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Hsm")
+            .field("health", &self.health())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Hsm {
+    /// Starts the supervisor's threads; does not wait for the HSM. One per process: PKCS#11 state is the process's.
+    ///
+    /// # Errors
+    /// `Misconfigured` for a configuration that cannot work (empty PIN, no token selector); `Unavailable` when the
+    /// system gives no threads. A module or token that is wrong or away is no error here but [`Hsm::health`].
+    pub fn start(config: HsmConfig) -> Result<Self, HsmError> {
+        Self::with_seals(vec![Seal::Hsm(Box::new(config)).into()], false)
+    }
+
+    /// Keys of the configuration in an HSM's place; a new cluster takes the first.
+    ///
+    /// # Panics
+    /// Never.
+    #[must_use]
+    pub fn with_static_keys(keys: Vec<Arc<StaticKey>>) -> Self {
+        Self::of(
+            vec![Backend::new(
+                None,
+                false,
+                Place::Kept(Keeper::Static(keys).into()),
+            )],
+            false,
+        )
+    }
+
+    /// All seals of a node, by priority. No two HSMs may share a library in this process: each would end the other's context.
+    /// `breaks_glass`: the node waits for the cluster's break-glass key, if it has one, instead of unsealing itself.
+    ///
+    /// # Errors
+    /// As [`Hsm::start`].
+    pub fn with_seals(seals: Vec<NamedSeal>, breaks_glass: bool) -> Result<Self, HsmError> {
+        let backends: Result<_, _> = seals.into_iter().map(Backend::start).collect();
+        Ok(Self::of(backends?, breaks_glass))
+    }
+
+    pub(super) fn of(mut backends: Vec<Backend>, breaks_glass: bool) -> Self {
+        // A cluster that comes from unseal keys has no stanza to disable.
+        if !backends
+            .iter()
+            .any(|backend| backend.place.kept_by() == Some(KeptBy::Shares))
+        {
+            backends.push(Backend::new(
+                None,
+                true,
+                Place::Kept(Keeper::Shares(RwLock::default()).into()),
+            ));
+        }
+        Self(Arc::new(Keys {
+            backends: RwLock::new(backends.into()),
+            soft: SoftKeys::default(),
+            opened: RwLock::default(),
+            turn: Mutex::default(),
+            breaks_glass,
+            break_glass: RwLock::default(),
+            given: watch::Sender::default(),
+            may_move: AtomicBool::new(false),
+            stale: std::sync::Mutex::default(),
+            snapshot_key: std::sync::Mutex::default(),
+        }))
+    }
+
+    /// Follows the connection to the first HSM, if there is one.
+    #[must_use]
+    pub fn subscribe(&self) -> Option<watch::Receiver<Health>> {
+        self.modules().first().map(Module::subscribe)
+    }
+
+    /// Resolves when every HSM has been connected.
+    pub async fn connected(&self) {
+        for module in self.modules() {
+            // Fails only when the sender is gone, and this handle keeps it.
+            let _ = module
+                .subscribe()
+                .wait_for(|health| *health == Health::Ok)
+                .await;
+        }
+    }
+
+    /// Closes sessions, ends the context and wipes the PIN. A call that hangs is left behind rather than waited for.
+    pub async fn shutdown(&self) {
+        self.forget_shared_key();
+        self.0.soft.close();
+        for module in self.modules() {
+            module.shutdown().await;
+        }
+    }
+
+    pub(super) fn backends(&self) -> Arc<[Backend]> {
+        Arc::clone(
+            &self
+                .0
+                .backends
+                .read()
+                .unwrap_or_else(PoisonError::into_inner),
+        )
+    }
+
+    pub(super) fn enabled(&self) -> Vec<Backend> {
+        self.backends()
+            .iter()
+            .filter(|backend| !backend.disabled)
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn modules(&self) -> Vec<Module> {
+        self.backends()
+            .iter()
+            .filter_map(Backend::module)
+            .cloned()
+            .collect()
+    }
+}
+
+/// What values are wrapped and opened by.
+pub(super) struct Opened {
+    pub(super) config: SealConfig,
+    pub(super) break_glass: Option<Recipient>,
+}

@@ -1,0 +1,26 @@
+//! Several seals as one. A seal key has a part in each, and one handle hides which kinds they are.
+//!
+//! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are in `open` (finding keys, health),
+//! `wrapping` (using them), `change` (new ones), `reload` (other seals), `cold` (a snapshot's keys) and `break_glass`.
+
+mod backend;
+mod break_glass;
+mod change;
+mod cold;
+mod configured;
+mod handle;
+mod open;
+mod race;
+mod reload;
+pub mod shared_key;
+#[cfg(test)]
+mod software_tests;
+#[cfg(test)]
+mod tests;
+mod wrapping;
+
+pub use self::{
+    backend::{NamedSeal, Seal},
+    cold::KeyFailure,
+    handle::Hsm,
+};

@@ -1,0 +1,179 @@
+//! The handle on seals without an HSM.
+
+use std::sync::Arc;
+
+use zeroize::Zeroizing;
+
+use super::{Hsm, Seal, shared_key};
+use crate::{
+    config::{Recovery, SealConfig, SealKey},
+    error::{Health, HsmError},
+    software::keeper::StaticKey,
+    wrap::SealWrapper,
+};
+
+fn key(id: &str, byte: u8) -> Arc<StaticKey> {
+    Arc::new(StaticKey::new(id.to_owned(), Zeroizing::new([byte; 32])))
+}
+
+/// A cluster's seal configuration, made with the first of `keys`.
+async fn founded(keys: Vec<Arc<StaticKey>>) -> (Hsm, SealConfig) {
+    let hsm = Hsm::with_static_keys(keys);
+    let intent = hsm.plan_key().await.unwrap();
+    let config = config(hsm.establish_key(&intent).await.unwrap());
+    hsm.open(&config).await.unwrap();
+    (hsm, config)
+}
+
+/// As a node gets it from its disk or from a peer.
+fn config(active: SealKey) -> SealConfig {
+    let recovery = Recovery {
+        shares: 1,
+        threshold: 1,
+    };
+    let config = SealConfig::new(recovery, vec![active]);
+    SealConfig::from_json(&config.to_json().unwrap()).unwrap()
+}
+
+#[tokio::test]
+async fn opens_what_it_has_sealed_and_nothing_else() {
+    let (hsm, config) = founded(vec![key("a", 1)]).await;
+    hsm.connected().await;
+    let wrapper = SealWrapper::new(hsm.clone());
+    let long = vec![7; 20_000];
+    for value in [&b"value"[..], b"", &long] {
+        let mut blob = hsm.wrap_core("core/x", value).await.unwrap();
+        assert_eq!(&*hsm.unwrap_core("core/x", &blob).await.unwrap(), value);
+        let moved = hsm.unwrap_core("core/y", &blob).await;
+        assert_eq!(moved.unwrap_err(), HsmError::Rejected);
+        *blob.last_mut().unwrap() ^= 1;
+        let damaged = hsm.unwrap_core("core/x", &blob).await;
+        assert_eq!(damaged.unwrap_err(), HsmError::Rejected);
+        let wrapped = wrapper.wrap("p", value).await.unwrap();
+        // Not from the cache.
+        let again = SealWrapper::new(hsm.clone());
+        assert_eq!(again.unwrap("p", &wrapped).await.unwrap(), value);
+    }
+    // Another node, and the same after a restart; the second key is the previous one by then.
+    let blob = hsm.wrap_core("core/x", b"value").await.unwrap();
+    let other = Hsm::with_static_keys(vec![key("b", 2), key("a", 1)]);
+    let early = other.unwrap_core("core/x", &blob).await;
+    assert_eq!(early.unwrap_err(), HsmError::KeyUnknown { version: 1 });
+    other.open(&config).await.unwrap();
+    let opened = other.unwrap_core("core/x", &blob).await.unwrap();
+    assert_eq!(&*opened, b"value");
+    hsm.shutdown().await;
+    assert!(hsm.wrap_core("core/x", b"value").await.is_err());
+}
+
+#[tokio::test]
+async fn a_key_is_known_by_its_canary() {
+    let (_, config) = founded(vec![key("a", 1)]).await;
+    for (keys, why) in [
+        (vec![key("a", 2)], "is not the cluster's of that name"),
+        (vec![key("b", 1)], "holds no key of that name"),
+        (Vec::new(), "holds no key of that name"),
+    ] {
+        let shown = format!("{keys:?}");
+        let hsm = Hsm::with_static_keys(keys);
+        let refused = hsm.open(&config).await.unwrap_err().to_string();
+        assert!(refused.contains(why), "{shown}: {refused}");
+    }
+    let none = Hsm::with_static_keys(Vec::new()).plan_key().await;
+    assert!(none.is_err());
+    assert_eq!(format!("{:?}", key("a", 1)), "StaticKey { id: \"a\", .. }");
+}
+
+fn shamir() -> Hsm {
+    Hsm::with_seals(vec![Seal::Shares.into()], false).unwrap()
+}
+
+#[tokio::test]
+async fn operators_open_and_lock() {
+    let hsm = shamir();
+    assert_eq!(hsm.health(), Health::Locked);
+    let intent = hsm.plan_key().await.unwrap();
+    let early = hsm.establish_key(&intent).await.unwrap_err();
+    assert_eq!(early, HsmError::Locked);
+    hsm.take_shared_key(b"the key");
+    let config = config(hsm.establish_key(&intent).await.unwrap());
+    hsm.open(&config).await.unwrap();
+    let blob = hsm.wrap_core("core/x", b"value").await.unwrap();
+    assert!(hsm.lock(&config));
+    assert!(hsm.unwrap_core("core/x", &blob).await.is_err());
+
+    // Another node, or the same one again.
+    for hsm in [hsm, shamir()] {
+        assert_eq!(hsm.health_for(Some(&config)), Health::Locked);
+        assert_eq!(hsm.open(&config).await, Err(HsmError::Locked));
+        for wrong in [&b"another key"[..], b"", b"the key "] {
+            assert_eq!(hsm.unlock(&config, wrong), Err(HsmError::Rejected));
+        }
+        assert_eq!(hsm.health_for(Some(&config)), Health::Locked);
+        let waits = hsm.clone();
+        let wanted = config.clone();
+        let ready = tokio::spawn(async move { waits.ready_for(&wanted).await });
+        hsm.unlock(&config, b"the key").unwrap();
+        ready.await.unwrap();
+        hsm.open(&config).await.unwrap();
+        let opened = hsm.unwrap_core("core/x", &blob).await.unwrap();
+        assert_eq!(&*opened, b"value");
+    }
+    let other = Hsm::with_static_keys(vec![key("a", 1)]);
+    assert_eq!(other.open(&config).await, Err(HsmError::Locked));
+    assert!(!other.lock(&founded(vec![key("a", 1)]).await.1));
+}
+
+/// A node that was given the old keys in order to join.
+#[tokio::test]
+async fn a_key_that_was_replaced_is_asked_for_again() {
+    let (leader, joiner) = (shamir(), shamir());
+    leader.take_shared_key(b"old");
+    let intent = leader.plan_key().await.unwrap();
+    let before = config(leader.establish_key(&intent).await.unwrap());
+    leader.open(&before).await.unwrap();
+    joiner.unlock(&before, b"old").unwrap();
+    let after = leader.with_shared_key(&before, b"new").unwrap();
+    assert_eq!(joiner.open(&after).await, Err(HsmError::Locked));
+    assert_eq!(joiner.health_for(Some(&after)), Health::Locked);
+    joiner.unlock(&after, b"new").unwrap();
+    joiner.open(&after).await.unwrap();
+}
+
+#[tokio::test]
+async fn old_unseal_keys_do_not_lead_to_new_ones() {
+    let (hsm, new) = (shamir(), [1; 32]);
+    hsm.take_shared_key(b"old");
+    let config = config(
+        hsm.establish_key(&hsm.plan_key().await.unwrap())
+            .await
+            .unwrap(),
+    );
+    let record = shared_key::record(&config, &new);
+    assert!(shared_key::matches(&record, &new) && shared_key::matches(&new, &new));
+    for stolen in [&record[..], &record[1..], b"old"] {
+        hsm.take_shared_key(stolen);
+        assert!(!shared_key::matches(&record, stolen) && !hsm.recall_shared_key(&record));
+    }
+    hsm.take_shared_key(&new);
+    assert!(hsm.recall_shared_key(&record));
+}
+
+/// Whoever has the key already needs nothing of what keeps it now, and who has not gets it from there.
+#[tokio::test]
+async fn a_key_that_is_kept_in_another_way_is_the_same_key() {
+    let (old, config_before) = founded(vec![key("a", 1)]).await;
+    let blob = old.wrap_core("core/x", b"value").await.unwrap();
+    let changing = Hsm::with_static_keys(vec![key("b", 2), key("a", 1)]);
+    changing.open(&config_before).await.unwrap();
+    let after = changing.kept_anew(&config_before).await.unwrap().unwrap();
+    assert!(changing.kept_anew(&after).await.unwrap().is_none());
+    for (hsm, could_restart) in [
+        (old, false),
+        (Hsm::with_static_keys(vec![key("b", 2)]), true),
+    ] {
+        hsm.open(&after).await.unwrap();
+        assert_eq!(&*hsm.unwrap_core("core/x", &blob).await.unwrap(), b"value");
+        assert_eq!(hsm.try_any_seal(&after).await.is_ok(), could_restart);
+    }
+}

@@ -1,0 +1,180 @@
+//! Several seals and the break-glass key, on seals without an HSM; `node/tests/blackbox/multiseal.rs` has real ones.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use futures_util::FutureExt as _;
+use zeroize::Zeroizing;
+
+use super::{Hsm, NamedSeal, Seal};
+use crate::{
+    config::{BreakGlass, Recovery, SealConfig},
+    error::{Health, HsmError},
+    secret::SecretBytes,
+    software::keeper::{RemoteKey, StaticKey},
+    wrap::{SealWrapper, is_partial},
+};
+
+const SHARING: Recovery = Recovery {
+    shares: 3,
+    threshold: 2,
+};
+
+/// A key server that can be away.
+#[derive(Default)]
+struct Server(AtomicBool);
+
+#[async_trait::async_trait]
+impl RemoteKey for Server {
+    fn name(&self) -> String {
+        "key".to_owned()
+    }
+
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
+        Ok(hex::encode(plaintext))
+    }
+
+    async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
+        if self.0.load(Ordering::SeqCst) {
+            return Err(HsmError::Timeout);
+        }
+        Ok(hex::decode(ciphertext).unwrap().into())
+    }
+}
+
+fn in_file(byte: u8) -> NamedSeal {
+    let key = StaticKey::new("a".to_owned(), Zeroizing::new([byte; 32]));
+    Seal::Static(vec![Arc::new(key)]).into()
+}
+
+fn remote(server: &Arc<Server>) -> NamedSeal {
+    Seal::Remote(Arc::<Server>::clone(server)).into()
+}
+
+async fn founded(seals: Vec<NamedSeal>, break_glass: &[u8]) -> (Hsm, SealConfig) {
+    let hsm = Hsm::with_seals(seals, false).unwrap();
+    let intent = hsm.plan_key().await.unwrap();
+    let config = SealConfig::new(SHARING, vec![hsm.establish_key(&intent).await.unwrap()]);
+    hsm.open(&config).await.unwrap();
+    let config = hsm
+        .with_break_glass(&config, break_glass, SHARING)
+        .await
+        .unwrap();
+    hsm.open(&config).await.unwrap();
+    (
+        hsm,
+        SealConfig::from_json(&config.to_json().unwrap()).unwrap(),
+    )
+}
+
+async fn opened(seals: Vec<NamedSeal>, config: &SealConfig) -> Hsm {
+    let hsm = Hsm::with_seals(seals, false).unwrap();
+    hsm.open(config).await.unwrap();
+    hsm
+}
+
+#[tokio::test]
+async fn a_seal_that_is_away_is_left_out_and_fetched_later() {
+    let server = Arc::<Server>::default();
+    let (_, config) = founded(vec![remote(&server), in_file(1)], b"glass").await;
+    let only_remote = opened(vec![remote(&server)], &config).await;
+    server.0.store(true, Ordering::SeqCst);
+    // Its key is in memory, and would not be after a restart.
+    assert!(only_remote.try_any_seal(&config).await.is_err());
+
+    let hsm = opened(vec![remote(&server), in_file(1)], &config).await;
+    assert_eq!(hsm.seals_away(&config), ["transit"]);
+    hsm.try_any_seal(&config).await.unwrap();
+    assert!(hsm.wrap_core("p", b"value").await.is_err());
+    let partial = hsm.wrap_core_by_any("p", b"value").await.unwrap();
+    assert!(is_partial(&partial));
+    // Not "damaged": nobody may give it up.
+    assert_ne!(
+        only_remote.unwrap_core("p", &partial).await.unwrap_err(),
+        HsmError::Rejected
+    );
+
+    server.0.store(false, Ordering::SeqCst);
+    hsm.mend().await;
+    let whole = hsm.wrap_core("p", b"value").await.unwrap();
+    assert!(!is_partial(&whole));
+    assert_eq!(
+        &*only_remote.unwrap_core("p", &whole).await.unwrap(),
+        b"value"
+    );
+}
+
+#[tokio::test]
+async fn a_seal_that_hangs_holds_nobody_up() {
+    let hangs = || std::future::pending().boxed();
+    let answers = || std::future::ready(Ok(1)).boxed();
+    assert_eq!(
+        race::first(vec![("a", hangs()), ("b", answers())]).await,
+        Ok(1)
+    );
+    let all = race::all(vec![hangs(), answers()], true, |_| true).await;
+    assert_eq!(all, [Err(HsmError::Timeout), Ok(1)]);
+}
+
+#[tokio::test]
+async fn no_damage_makes_another_value() {
+    let (hsm, config) = founded(vec![in_file(1), remote(&Arc::default())], b"glass").await;
+    let broken = Hsm::with_seals(vec![in_file(2)], true).unwrap();
+    broken.unlock(&config, b"glass").unwrap();
+    broken.open(&config).await.unwrap();
+    let whole = hsm.wrap_core("p", b"value").await.unwrap();
+    let envelope = SealWrapper::new(hsm.clone())
+        .wrap("p", b"value")
+        .await
+        .unwrap();
+    for hsm in [hsm, broken] {
+        let reader = SealWrapper::new(hsm);
+        assert_eq!(reader.unwrap("p", &envelope).await.unwrap(), "value");
+        assert_eq!(reader.hsm_open("p", &whole).await.unwrap(), "value");
+        for (path, one, other) in [("q", &envelope, &whole), ("p", &whole, &envelope)] {
+            assert_eq!(reader.unwrap(path, one).await, Err(HsmError::Rejected));
+            assert_eq!(reader.hsm_open(path, other).await, Err(HsmError::Rejected));
+        }
+        let flipped = |blob: &[u8], at: usize| {
+            let mut blob = blob.to_vec();
+            blob[at] ^= 1 << (at % 8);
+            blob
+        };
+        for at in 0..envelope.len() {
+            assert!(reader.unwrap("p", &envelope[..at]).await.is_err(), "{at}");
+            assert!(
+                reader.unwrap("p", &flipped(&envelope, at)).await.is_err(),
+                "{at}"
+            );
+        }
+        for at in 0..whole.len() {
+            assert!(reader.hsm_open("p", &whole[..at]).await.is_err(), "{at}");
+            // Another slot may be whole.
+            let read = reader.hsm_open("p", &flipped(&whole, at)).await;
+            assert!(read.ok().is_none_or(|read| read == "value"), "{at}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_break_glass_key_is_neither_replaced_on_disk_nor_taken_unasked() {
+    let (hsm, config) = founded(vec![in_file(1)], b"glass").await;
+    assert_eq!(hsm.unlock(&config, b"glass"), Err(HsmError::Rejected));
+    let (_, thiefs) = founded(vec![in_file(2)], b"his own").await;
+    let forged = config.with_break_glass(BreakGlass::clone(thiefs.break_glass().unwrap()));
+    assert_eq!(hsm.open(&forged).await, Err(HsmError::Rejected));
+
+    let asks = Hsm::with_seals(vec![in_file(1)], true).unwrap();
+    assert_eq!(asks.unlock(&config, b"his own"), Err(HsmError::Rejected));
+    asks.unlock(&forged, b"his own").unwrap();
+    asks.open(&forged).await.unwrap();
+    // The real seal is there, and opens nothing for him.
+    let blob = hsm.wrap_core("p", b"value").await.unwrap();
+    assert!(asks.unwrap_core("p", &blob).await.is_err());
+    assert_eq!(asks.open(&config).await, Err(HsmError::Locked));
+}

@@ -1,0 +1,135 @@
+//! The break-glass key: it opens everything that the seal keys do, and exists only in operators' shares.
+//!
+//! Nodes encrypt for it without being able to decrypt. They have its [`Recipient`]: an X25519 public key and a pre-shared key, both
+//! derived from it. A slot is `ephemeral public key 32 | core blob`, under HMAC-SHA256(pre-shared key; shared secret, both public keys).
+//!
+//! Invariants
+//! - The recipient is stored wrapped by the seal key. Who has only a disk can neither put his own in its place, nor forge a slot, nor
+//!   open one by breaking X25519.
+
+use std::sync::Arc;
+
+use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
+use zeroize::Zeroizing;
+
+use super::key::SoftKey;
+use crate::{
+    blob,
+    config::SealConfig,
+    envelope,
+    error::{HsmError, to_error},
+    hmac_sha256,
+    secret::{SecretBytes, random_array},
+};
+
+/// What it takes to encrypt for the break-glass key.
+#[derive(Clone)]
+pub(crate) struct Recipient {
+    public: [u8; 32],
+    pre_shared: Zeroizing<[u8; 32]>,
+}
+
+/// What the shares add up to, ready for use. Wiped on drop.
+pub(crate) struct BreakGlassKey {
+    private: Zeroizing<[u8; 32]>,
+    pub(crate) recipient: Recipient,
+    /// See [`BreakGlass::fingerprint`].
+    pub(crate) fingerprint: String,
+}
+
+impl BreakGlassKey {
+    pub(crate) fn derive(key: &[u8]) -> Result<Self, HsmError> {
+        let derive =
+            |what: &[u8]| Zeroizing::new(hmac_sha256(key, &[b"strongroom-break-glass/1", what]));
+        let private = derive(b"private");
+        Ok(Self {
+            recipient: Recipient {
+                public: public_key(&private)?,
+                pre_shared: derive(b"pre-shared"),
+            },
+            fingerprint: hex::encode(derive(b"fingerprint")),
+            private,
+        })
+    }
+
+    pub(crate) fn is_of(&self, config: &SealConfig) -> bool {
+        config
+            .break_glass()
+            .is_some_and(|on_record| on_record.fingerprint == self.fingerprint)
+    }
+
+    /// Opens what [`Recipient::seal`] gave for the same `version` and `path`.
+    pub(crate) fn open(
+        &self,
+        version: u32,
+        path: &str,
+        slot: &[u8],
+    ) -> Result<SecretBytes, HsmError> {
+        let (ephemeral, blob) = slot.split_first_chunk().ok_or(HsmError::Rejected)?;
+        let parsed = envelope::parse(blob).ok_or(HsmError::Rejected)?;
+        let shared = shared_secret(&self.private, ephemeral)?;
+        let key = self.recipient.slot_key(version, &shared, ephemeral);
+        blob::open_core(&key, path, &parsed).map_err(to_error)
+    }
+}
+
+impl Recipient {
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, HsmError> {
+        match bytes.as_chunks() {
+            ([public, pre_shared], []) => Ok(Self {
+                public: *public,
+                pre_shared: Zeroizing::new(*pre_shared),
+            }),
+            _ => Err(HsmError::Rejected),
+        }
+    }
+
+    pub(crate) fn to_bytes(&self) -> SecretBytes {
+        [self.public.as_slice(), self.pre_shared.as_slice()]
+            .concat()
+            .into()
+    }
+
+    /// The break-glass slot of a value that the seal key of `version` wraps.
+    pub(crate) fn seal(
+        &self,
+        version: u32,
+        path: &str,
+        plaintext: &[u8],
+    ) -> Result<Vec<u8>, HsmError> {
+        let private = random_array()?;
+        let ephemeral = public_key(&private)?;
+        let key = self.slot_key(version, &shared_secret(&private, &self.public)?, &ephemeral);
+        let blob = blob::seal_core(&key, path, plaintext).map_err(to_error)?;
+        Ok([ephemeral.as_slice(), &blob].concat())
+    }
+
+    fn slot_key(&self, version: u32, shared: &[u8], ephemeral: &[u8; 32]) -> SoftKey {
+        let key = hmac_sha256(
+            self.pre_shared.as_slice(),
+            &[shared, ephemeral, &self.public],
+        );
+        SoftKey::new(version, Arc::new(Zeroizing::new(key)))
+    }
+}
+
+fn private_key(bytes: &[u8; 32]) -> Result<PrivateKey, HsmError> {
+    PrivateKey::from_private_key(&X25519, bytes).or(Err(HsmError::Rejected))
+}
+
+fn public_key(private: &[u8; 32]) -> Result<[u8; 32], HsmError> {
+    let public = private_key(private)?
+        .compute_public_key()
+        .or(Err(HsmError::Rejected))?;
+    public.as_ref().try_into().or(Err(HsmError::Rejected))
+}
+
+fn shared_secret(private: &[u8; 32], public: &[u8; 32]) -> Result<SecretBytes, HsmError> {
+    let public = UnparsedPublicKey::new(&X25519, public);
+    agree(
+        &private_key(private)?,
+        public,
+        HsmError::Rejected,
+        |secret| Ok(secret.to_vec().into()),
+    )
+}

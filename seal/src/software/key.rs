@@ -1,0 +1,83 @@
+//! An AES-256-GCM key in memory, which makes the same blobs as one in an HSM.
+
+use std::sync::Arc;
+
+use aes_gcm::{
+    Aes256Gcm, KeyInit,
+    aead::{Aead, Payload},
+};
+use zeroize::Zeroizing;
+
+use crate::{
+    blob::{self, Cipher},
+    envelope::{GCM_IV_LEN, Sealed, SealedRef, Suite},
+    error::{Fault, HsmError},
+    nonce::Nonces,
+    secret::SecretBytes,
+};
+
+/// A key by its version in the seal configuration. Wiped when the last copy is dropped.
+#[derive(Clone)]
+pub(crate) struct SoftKey {
+    pub(crate) version: u32,
+    key: Arc<Zeroizing<[u8; 32]>>,
+}
+
+impl SoftKey {
+    pub(crate) fn new(version: u32, key: Arc<Zeroizing<[u8; 32]>>) -> Self {
+        Self { version, key }
+    }
+
+    pub(crate) fn from_bytes(version: u32, bytes: &[u8]) -> Result<Self, HsmError> {
+        let key: [u8; 32] = bytes.try_into().map_err(|_| HsmError::Rejected)?;
+        Ok(Self::new(version, Arc::new(Zeroizing::new(key))))
+    }
+
+    pub(crate) fn bytes(&self) -> &[u8] {
+        self.key.as_slice()
+    }
+
+    fn cipher(&self) -> Aes256Gcm {
+        let key: &[u8; 32] = &self.key;
+        Aes256Gcm::new(key.into())
+    }
+}
+
+impl Cipher for SoftKey {
+    fn version(&self) -> u32 {
+        self.version
+    }
+
+    fn dek_suite(&self) -> Suite {
+        Suite::DekGcm
+    }
+
+    fn whole_suite(&self) -> Option<Suite> {
+        Some(Suite::WholeGcm)
+    }
+
+    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
+        let nonces = Nonces::of(self.key.as_slice());
+        let iv: [u8; GCM_IV_LEN] = nonces.next(&[aad, plaintext]);
+        let payload = Payload {
+            msg: plaintext,
+            aad,
+        };
+        let ciphertext = self.cipher().encrypt(&iv.into(), payload);
+        Ok(Sealed {
+            iv: iv.to_vec(),
+            ciphertext: ciphertext.map_err(|_| blob::strange("core parameter"))?,
+            mac: None,
+        })
+    }
+
+    fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
+        let iv: [u8; GCM_IV_LEN] = sealed.iv.try_into().map_err(|_| HsmError::Rejected)?;
+        let payload = Payload {
+            msg: sealed.ciphertext,
+            aad,
+        };
+        let plaintext = self.cipher().decrypt(&iv.into(), payload);
+        Ok(plaintext.map_err(|_| HsmError::Rejected)?.into())
+    }
+}
