@@ -5,85 +5,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, Secret, fields, made,
-    template::Template,
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Secret, fields};
+
+use crate::{
+    drivers,
+    records::connection::Connection,
+    server::{done, refused},
 };
-
-use crate::server::{self, Kind, done, refused};
-
-/// What user names can be made of.
-pub(crate) const NAME_FIELDS: [&str; 2] = ["DisplayName", "RoleName"];
-
-/// A database, as an operator has configured it. What nobody has said is `None`.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Connection {
-    /// `postgresql-database-plugin`, `mysql-database-plugin` or `redis-database-plugin`.
-    pub(crate) plugin_name: String,
-    /// Means nothing here: there is one version.
-    pub(crate) plugin_version: String,
-    /// Whether to connect before this is stored; true if nothing is said.
-    pub(crate) verify_connection: Option<bool>,
-    /// Roles that may use it; a `*` stands for anything.
-    pub(crate) allowed_roles: Vec<String>,
-    /// Statements that change the password of the server's own user; none: the usual ones.
-    #[serde(deserialize_with = "crate::statements::one_or_many")]
-    pub(crate) root_rotation_statements: Vec<String>,
-    /// Password policy; empty: 20 letters, digits and dashes.
-    pub(crate) password_policy: String,
-    /// Where it is; `{{username}}` and `{{password}}` stand for what the fields of these names say.
-    pub(crate) connection_url: Option<String>,
-    /// The server's own user there.
-    pub(crate) username: Option<String>,
-    /// Its password.
-    pub(crate) password: Option<Secret>,
-    /// Connections at a time; 4 if nothing is said.
-    pub(crate) max_open_connections: Option<i64>,
-    /// Connections that stay open; as many if nothing is said, none if negative.
-    pub(crate) max_idle_connections: Option<i64>,
-    /// For so long a connection is used; 0: for ever.
-    pub(crate) max_connection_lifetime: Option<Seconds>,
-    /// What users are called.
-    pub(crate) username_template: Option<String>,
-    /// Whether user and password are put into the URL as they are.
-    pub(crate) disable_escaping: Option<bool>,
-    /// PostgreSQL: `password`, or `scram-sha-256` if passwords are hashed here.
-    pub(crate) password_authentication: Option<String>,
-    /// PEM of the authorities that the database's certificate may be from.
-    pub(crate) tls_ca: Option<String>,
-    /// PostgreSQL: PEM of a certificate to show there.
-    pub(crate) tls_certificate: Option<String>,
-    /// PostgreSQL: PEM of its key.
-    pub(crate) private_key: Option<Secret>,
-    /// MySQL: PEM of a certificate to show there, and its key.
-    pub(crate) tls_certificate_key: Option<Secret>,
-    /// MySQL: name that the database's certificate is for.
-    pub(crate) tls_server_name: Option<String>,
-    /// MySQL: whether any certificate will do.
-    pub(crate) tls_skip_verify: Option<bool>,
-    /// Redis: where it is.
-    pub(crate) host: Option<String>,
-    /// Redis: its port.
-    pub(crate) port: Option<u16>,
-    /// Redis: whether to speak TLS.
-    pub(crate) tls: Option<bool>,
-    /// Redis: whether any certificate will do.
-    pub(crate) insecure_tls: Option<bool>,
-    /// Redis: PEM of the authorities that its certificate may be from.
-    pub(crate) ca_cert: Option<String>,
-    /// Names what is stored here: another one for each change.
-    #[schemars(skip)]
-    pub(crate) form: String,
-    /// A new password that is on its way there.
-    #[schemars(skip)]
-    pub(crate) next_password: Option<Secret>,
-}
-
-impl Kept for Connection {
-    const FOLDER: &str = "config";
-    const WRAPPED: bool = true;
-}
 
 /// That a new password is on its way to the database of this name.
 #[derive(Serialize, Deserialize)]
@@ -94,57 +22,6 @@ struct Rotation {
 
 impl Kept for Rotation {
     const FOLDER: &str = "rotation";
-}
-
-impl Connection {
-    pub(crate) fn kind(&self) -> Result<Kind, Failure> {
-        Kind::named(&self.plugin_name).ok_or_else(|| {
-            Failure::BadRequest(format!(
-                "error creating database object: plugin not found in the catalog: {}",
-                self.plugin_name
-            ))
-        })
-    }
-
-    /// Whether users of this role may be made.
-    pub(crate) fn allows(&self, role: &str) -> bool {
-        let mut allowed = self.allowed_roles.iter();
-        allowed.any(|pattern| matches(pattern, role))
-    }
-
-    pub(crate) fn template(&self) -> Result<Template, Failure> {
-        let usual = self.kind()?.username_template();
-        let wanted = self.username_template.as_deref();
-        let text = wanted.filter(|text| !text.is_empty()).unwrap_or(usual);
-        Template::parse(text, &NAME_FIELDS)
-    }
-
-    /// Passwords that it may have there: the one that was set last first.
-    pub(crate) fn passwords(&self) -> Vec<Secret> {
-        let both = [&self.next_password, &self.password];
-        let known: Vec<_> = both.into_iter().flatten().cloned().collect();
-        if known.is_empty() {
-            vec![Secret::default()]
-        } else {
-            known
-        }
-    }
-
-    fn renamed(&mut self) -> Result<(), Failure> {
-        self.form = made::uuid()?;
-        Ok(())
-    }
-}
-
-/// Whether `text` is as `pattern` says, in which `*` stands for anything at its begin, its end, or both.
-fn matches(pattern: &str, text: &str) -> bool {
-    match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
-        _ if pattern == "*" => true,
-        (Some(end), Some(_)) => text.contains(end.trim_end_matches('*')),
-        (Some(end), None) => text.ends_with(end),
-        (None, Some(start)) => text.starts_with(start),
-        (None, None) => text == pattern,
-    }
 }
 
 /// The database of this name.
@@ -249,7 +126,7 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Ans
     let template = connection.template().map_err(cannot)?;
     let some = [("DisplayName", "name"), ("RoleName", "role")];
     template.make(&some, cx.request.now_ms).map_err(cannot)?;
-    let server = kind.open(cx, &connection).map_err(cannot)?;
+    let server = drivers::open(cx, kind, &connection).map_err(cannot)?;
     if connection.verify_connection != Some(false) {
         done(server.check()).await.map_err(|error| {
             let why = error.to_string();
@@ -275,14 +152,14 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Ans
 pub(crate) async fn forget(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     cx.store.remove::<Connection>(&name);
     cx.store.remove::<Rotation>(&name);
-    server::close(cx, &name);
+    drivers::close(cx, &name);
     Ok(())
 }
 
 pub(crate) async fn reset(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     let connection = named(cx, &name).await?;
-    server::close(cx, &name);
-    done(server::of(cx, &name, &connection)?.check()).await
+    drivers::close(cx, &name);
+    done(drivers::of(cx, &name, &connection)?.check()).await
 }
 
 /// Changes the password of the server's own user.
@@ -305,7 +182,7 @@ pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
         connection = settle(cx, &name, connection).await?;
     }
     let password = cx.store.new_password(&connection.password_policy).await?;
-    let server = server::of(cx, &name, &connection)?;
+    let server = drivers::of(cx, &name, &connection)?;
     done(server.check()).await?;
     let since_ms = cx.request.now_ms;
     connection.next_password = Some(password.clone());
@@ -335,7 +212,7 @@ async fn put_password(
     connection.renamed()?;
     cx.store.put(name, &connection)?;
     cx.store.remove::<Rotation>(name);
-    server::close(cx, name);
+    drivers::close(cx, name);
     Ok(())
 }
 
@@ -345,7 +222,7 @@ async fn settle(cx: Cx<'_>, name: &str, connection: Connection) -> Result<Connec
     for password in connection.passwords() {
         let mut one = connection.clone();
         (one.password, one.next_password) = (Some(password.clone()), None);
-        let server = one.kind()?.open(cx, &one)?;
+        let server = drivers::open(cx, one.kind()?, &one)?;
         match done(server.check()).await {
             Ok(()) => {
                 put_password(cx, name, connection, password).await?;
@@ -393,22 +270,6 @@ async fn finish_rotation(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn roles_are_allowed_by_name_or_pattern() {
-        for (pattern, role, want) in [
-            ("*", "app", true),
-            ("app", "app", true),
-            ("app", "apple", false),
-            ("app*", "apple", true),
-            ("*le", "apple", true),
-            ("*ppl*", "apple", true),
-            ("*x*", "apple", false),
-            ("", "app", false),
-        ] {
-            assert_eq!(matches(pattern, role), want, "{pattern} {role}");
-        }
-    }
 
     #[test]
     fn passwords_in_urls_are_not_shown() {

@@ -1,13 +1,16 @@
 //! `database`: users of databases that live as long as a lease, and passwords of others that change by themselves.
 //!
+//! Each part uses only those below it.
+//!
 //! | file | |
 //! |---|---|
-//! | `connections.rs` | databases, as operators configure them; their own user's password |
-//! | `roles.rs` | users for a time |
 //! | `static_roles.rs` | passwords of users that are there anyway |
-//! | `server.rs` | what every kind of database can do, and who keeps connections open |
-//! | `postgresql.rs`, `mysql.rs`, `redis.rs` | the kinds |
-//! | `statements.rs`, `tls.rs`, `pool.rs` | what they have in common |
+//! | `roles.rs` | users for a time |
+//! | `connections.rs` | databases, as operators configure them; their own user's password |
+//! | `drivers/` | the list of drivers and their open connections; a file for each driver; `pool.rs` and `tls.rs`, which they share |
+//! | `server.rs` | the trait that a driver implements |
+//! | `records/` | what is stored |
+//! | `statements.rs` | operators' statements |
 //!
 //! Invariants
 //! - Before something is changed in a database, what will be changed is stored. After a crash the leader undoes the change, or finishes it.
@@ -26,10 +29,8 @@
 )]
 
 mod connections;
-mod mysql;
-mod pool;
-mod postgresql;
-mod redis;
+mod drivers;
+mod records;
 mod roles;
 mod server;
 mod statements;
@@ -37,7 +38,6 @@ mod static_roles;
 pub mod testing;
 #[cfg(test)]
 mod tests;
-mod tls;
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -45,9 +45,7 @@ use strongroom_kit::{
     Cx, Endpoints, Failure, Where, delete, exists, list, names, read, remove, write,
 };
 
-use connections::Connection;
-use roles::Role;
-use static_roles::StaticRole;
+use records::{connection::Connection, kind::Kind, role::Role, static_role::StaticRole};
 
 /// How often it is looked whether a password is to be changed.
 const ROUND: Duration = Duration::from_secs(5);
@@ -63,7 +61,7 @@ pub fn table(kind: &str) -> Option<&'static Endpoints> {
 /// Names of the kinds of databases, as operators write them.
 #[must_use]
 pub fn plugins() -> Vec<&'static str> {
-    server::Kind::ALL.iter().map(|(name, _)| *name).collect()
+    Kind::ALL.iter().map(|(name, _)| *name).collect()
 }
 
 #[rustfmt::skip]

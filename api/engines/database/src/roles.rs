@@ -3,52 +3,18 @@
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Kept, Lease, Name, Seconds, Secret, fields::Texts,
-};
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Lease, Name, Secret, fields::Texts};
 
 use crate::{
-    connections::{Connection, named},
-    server::{self, User, done, refused},
+    connections::named,
+    drivers,
+    records::{connection::Connection, role::Role, static_role::StaticRole},
+    server::{User, done, refused},
     statements::plain,
-    static_roles::StaticRole,
 };
 
 /// Seconds that a user outlives its lease in the database: it is the lease that ends it.
 const GRACE: u64 = 5;
-
-/// What users are like.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Role {
-    /// The database.
-    db_name: String,
-    /// Time for which a user is valid unless its lease is renewed; 0: the mount's.
-    default_ttl: Seconds,
-    /// The longest that renewing can make it; 0: the mount's.
-    max_ttl: Seconds,
-    /// Statements that make a user; `{{name}}`, `{{password}}` and `{{expiration}}` stand for what it has.
-    #[serde(deserialize_with = "crate::statements::one_or_many")]
-    creation_statements: Vec<String>,
-    /// Statements that remove one; none: the usual ones.
-    #[serde(deserialize_with = "crate::statements::one_or_many")]
-    revocation_statements: Vec<String>,
-    /// Kept and shown: what a failed creation has left is removed like any user.
-    #[serde(deserialize_with = "crate::statements::one_or_many")]
-    rollback_statements: Vec<String>,
-    /// Statements that have a user end later; none: the usual ones.
-    #[serde(deserialize_with = "crate::statements::one_or_many")]
-    renew_statements: Vec<String>,
-    /// `password`, the only one that there is for these databases.
-    pub(crate) credential_type: String,
-    /// `password_policy`, if it is not the database's.
-    #[serde(skip_serializing_if = "Texts::is_empty")]
-    pub(crate) credential_config: Texts,
-}
-
-impl Kept for Role {
-    const FOLDER: &str = "role";
-}
 
 /// Of the credentials that a role gives.
 pub(crate) fn check_credential(kind: &mut String) -> Result<(), Failure> {
@@ -155,7 +121,7 @@ pub(crate) async fn give_out(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, 
         .each_ref()
         .map(|(name, value)| (*name, value.as_str()));
     let username = connection.template()?.make(&fields, cx.request.now_ms)?;
-    let server = server::of(cx, &role.db_name, &connection)?;
+    let server = drivers::of(cx, &role.db_name, &connection)?;
     let made = Made {
         username,
         role: name,
@@ -207,7 +173,7 @@ pub(crate) async fn renew(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
     let connection = named(cx, &made.db_name).await?;
     let ttl = cx.time_of(role.default_ttl.0, role.max_ttl.0)?;
     let expiration = expiration(cx, ttl)?;
-    let server = server::of(cx, &made.db_name, &connection)?;
+    let server = drivers::of(cx, &made.db_name, &connection)?;
     server
         .set_end(&role.renew_statements, &made.username, &expiration)
         .await?;
@@ -216,7 +182,7 @@ pub(crate) async fn renew(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
 
 pub(crate) async fn revoke(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
     let connection = named(cx, &made.db_name).await?;
-    let server = server::of(cx, &made.db_name, &connection)?;
+    let server = drivers::of(cx, &made.db_name, &connection)?;
     server
         .remove(&made.revocation_statements, &made.username)
         .await

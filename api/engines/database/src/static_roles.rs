@@ -4,15 +4,20 @@
 //! `turn/<moment>/<name>`.
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use strongroom_kit::{
-    Change, Cx, Data, Failure, Kept, Name, Seconds, Secret, fields::Texts, store::nothing,
+    Change, Cx, Data, Failure, Name, Seconds, Secret, fields::Texts, store::nothing,
 };
 
 use crate::{
     connections::named,
-    roles::{Role, check_credential, must_allow, must_be_password, new_password},
-    server::{self, done, explained, refused},
+    drivers,
+    records::{
+        role::Role,
+        static_role::{Account, StaticRole},
+    },
+    roles::{check_credential, must_allow, must_be_password, new_password},
+    server::{done, explained, refused},
 };
 
 /// The shortest time between two passwords, seconds: Vault's.
@@ -20,44 +25,6 @@ const SHORTEST: u64 = 5;
 /// Seconds after which it is tried again.
 const AGAIN: u64 = 10;
 const TURNS: &str = "turn";
-
-/// A user whose password is changed.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct StaticRole {
-    /// The database.
-    db_name: String,
-    /// The user; it stays that one.
-    username: String,
-    /// Time after which it gets another password.
-    rotation_period: Seconds,
-    /// Statements that set it; none: the usual ones.
-    #[serde(deserialize_with = "crate::statements::one_or_many")]
-    rotation_statements: Vec<String>,
-    /// `password`, the only one that there is for these databases.
-    credential_type: String,
-    /// `password_policy`, if it is not the database's.
-    credential_config: Texts,
-    /// When it was changed last, and what to.
-    #[schemars(skip)]
-    account: Account,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct Account {
-    password: Secret,
-    changed_ms: u64,
-    /// On its way to the database.
-    next: Option<Secret>,
-    /// When it is to be changed again.
-    due: u64,
-}
-
-impl Kept for StaticRole {
-    const FOLDER: &str = "static-role";
-    const WRAPPED: bool = true;
-}
 
 fn time(ms: u64) -> String {
     let ms = i64::try_from(ms).unwrap_or_default();
@@ -197,7 +164,7 @@ pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
 async fn set_password(cx: Cx<'_>, name: &str, mut role: StaticRole) -> Result<(), Failure> {
     let connection = named(cx, &role.db_name).await?;
     must_allow(&connection, name)?;
-    let server = server::of(cx, &role.db_name, &connection)?;
+    let server = drivers::of(cx, &role.db_name, &connection)?;
     let is_new = role.account.changed_ms == 0;
     if is_new {
         // Nothing is stored of a role that cannot work.

@@ -11,9 +11,9 @@ use mysql_async::{
 use strongroom_kit::{Failure, Secret};
 use zeroize::Zeroizing;
 
+use super::pool::{Limits, Pool, Used};
 use crate::{
-    connections::Connection,
-    pool::{Limits, Pool, Used},
+    records::connection::Connection,
     server::{Server, User, away, clean, only_in_root, refused},
     statements::{Dialect, Values, fill, split},
 };
@@ -27,7 +27,6 @@ const DROP: &str = "DROP USER IF EXISTS '{{name}}'@'%'";
 const DENIED: u16 = 1045;
 /// Too many connections, shutting down, read only for now.
 const BUSY: [u16; 4] = [1040, 1053, 1203, 1290];
-
 /// The driver wants a root even where it verifies nothing. This one's key was never kept.
 const NOBODY: &[u8] = b"-----BEGIN CERTIFICATE-----
 MIIBIzCB1qADAgECAgEBMAUGAytlcDARMQ8wDQYDVQQDDAZub2JvZHkwHhcNMjYx
@@ -236,7 +235,7 @@ fn tls(connection: &Connection, wanted: &str) -> Result<Option<SslOpts>, Failure
     let mut roots = Vec::new();
     match authorities {
         Some(pem) => {
-            crate::tls::certificates("tls_ca", pem.as_bytes())?;
+            super::tls::certificates("tls_ca", pem.as_bytes())?;
             roots.push(pem.as_bytes().to_vec().into());
         }
         None if any => roots.push(NOBODY.into()),

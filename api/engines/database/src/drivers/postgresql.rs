@@ -18,12 +18,14 @@ use tokio_postgres::{
 };
 use zeroize::Zeroizing;
 
-use crate::{
-    connections::Connection,
+use super::{
     pool::{Limits, Pool, Used},
+    tls::{self, Trust},
+};
+use crate::{
+    records::connection::Connection,
     server::{Server, User, away, clean, only_in_root, refused},
     statements::{Dialect, Values, fill, name as quoted, split},
-    tls::{self, Trust},
 };
 
 /// Of certificates or a key, bytes.

@@ -11,11 +11,10 @@ use std::{
 use strongroom_kit::Failure;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::connections::Connection;
+use crate::records::connection::Connection;
 
 /// For so long a connection that nobody uses stays open.
 const IDLE: Duration = Duration::from_secs(300);
-
 /// Connections at a time if nobody says otherwise: Vault's number.
 const USUAL: usize = 4;
 /// Whatever anybody says.

@@ -17,11 +17,13 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use zeroize::Zeroizing;
 
-use crate::{
-    connections::Connection,
+use super::{
     pool::{Limits, Pool, Used},
-    server::{Server, User, away, refused},
     tls::{self, Trust},
+};
+use crate::{
+    records::connection::Connection,
+    server::{Server, User, away, refused},
 };
 
 const CONNECT: Duration = Duration::from_secs(10);

@@ -1,0 +1,52 @@
+//! The kinds of databases, by their plugin names.
+
+/// A kind of database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Postgresql,
+    MySql,
+    /// One whose users have names of 16 characters at most.
+    OldMySql,
+    Redis,
+}
+
+impl Kind {
+    /// By Vault's names.
+    pub(crate) const ALL: [(&'static str, Self); 7] = [
+        ("mysql-aurora-database-plugin", Self::MySql),
+        ("mysql-database-plugin", Self::MySql),
+        ("mysql-legacy-database-plugin", Self::OldMySql),
+        ("mysql-rds-database-plugin", Self::MySql),
+        ("postgresql-database-plugin", Self::Postgresql),
+        ("redis-database-plugin", Self::Redis),
+        ("valkey-database-plugin", Self::Redis),
+    ];
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let mut all = Self::ALL.iter();
+        all.find(|(known, _)| *known == name).map(|(_, kind)| *kind)
+    }
+
+    /// Whether users can be made without a word of the role.
+    pub(crate) fn makes_by_itself(self) -> bool {
+        self == Self::Redis
+    }
+
+    /// What users are called if nobody says otherwise.
+    pub(crate) fn username_template(self) -> &'static str {
+        match self {
+            Self::Postgresql => {
+                r#"{{ printf "v-%s-%s-%s-%s" (.DisplayName | truncate 8) (.RoleName | truncate 8) (random 20) (unix_time) | truncate 63 }}"#
+            }
+            Self::MySql => {
+                r#"{{ printf "v-%s-%s-%s-%s" (.DisplayName | truncate 10) (.RoleName | truncate 10) (random 20) (unix_time) | truncate 32 }}"#
+            }
+            Self::OldMySql => {
+                r#"{{ printf "v-%s-%s" (.RoleName | truncate 4) (random 20) | truncate 16 }}"#
+            }
+            Self::Redis => {
+                r#"{{ printf "v_%s_%s_%s_%s" (.DisplayName | truncate 64) (.RoleName | truncate 64) (random 20) (unix_time) | uppercase }}"#
+            }
+        }
+    }
+}
