@@ -3,10 +3,12 @@
 //! In: a browser's requests, and an [`Api`] that carries requests out as the person who is logged in. Out: whole pages, and events
 //! for their live parts.
 //!
+//! Each folder uses only those after it: `pages`, `request`, `layout`, `client`.
+//!
 //! Invariants
 //! - Everything that a page shows or changes goes through [`Api::ask`] with the user's own token: the same policies, limits and audit
 //!   records as for any other client. This crate knows neither storage nor keys.
-//! - The token is in an encrypted cookie that no script can read ([`session`]). Any unsealed node can open it.
+//! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any unsealed node can open it.
 //! - Only forms change something, and only forms of our own pages ([`guard`]).
 //! - A value of a secret is sent when it was asked for, never before.
 //! - Every page works without JavaScript; the one script that there is makes some of it quicker.
@@ -20,25 +22,12 @@
     )
 )]
 
-mod access;
-mod api;
-mod ask;
-mod assets;
-mod cluster;
-mod elsewhere;
-mod endpoints;
-mod factor;
-mod guard;
-mod namespace;
-mod once;
-mod page;
-mod secrets;
-mod session;
-mod setup;
-mod text;
-mod unseal;
-mod user;
-mod welcome;
+mod client;
+mod layout;
+mod pages;
+mod request;
+#[cfg(test)]
+mod testing;
 
 use axum::{
     Router, middleware,
@@ -46,8 +35,19 @@ use axum::{
     routing::{get, post},
 };
 
-pub use api::{Api, Asked, Method, Said, SharedApi};
-pub use page::turned_off;
+pub use self::{
+    client::api::{Api, Asked, Method, Said, SharedApi},
+    layout::page::turned_off,
+};
+use self::{
+    layout::page,
+    pages::{
+        access, assets, cluster, endpoints,
+        login::{elsewhere, logout, setup, unseal, welcome},
+        namespace, once, secrets,
+    },
+    request::guard,
+};
 
 /// All pages. Every request needs a [`SharedApi`] among its extensions.
 pub fn router() -> Router {
@@ -58,7 +58,7 @@ pub fn router() -> Router {
         .route("/ui/setup", get(setup::form).post(setup::go_on))
         .route("/ui/login", get(welcome::form).post(welcome::log_in))
         .route("/ui/unseal", post(unseal::give))
-        .route("/ui/logout", post(welcome::log_out))
+        .route("/ui/logout", post(logout::log_out))
         .route(
             "/ui/namespace",
             get(namespace::form).post(namespace::choose),

@@ -1,0 +1,5 @@
+//! The console as a client of the API: the trait, calls, and the session cookie. Nothing here renders HTML.
+
+pub(crate) mod api;
+pub(crate) mod ask;
+pub(crate) mod session;

@@ -1,0 +1,60 @@
+//! The style sheet, the script and the icon.
+//!
+//! An address names the content by its hash, so that browsers keep a file for good. Behind a load balancer the page may come from a node
+//! of another version than the file: then the hash is not the file's, and the browser is told not to keep it.
+
+pub(crate) struct Asset {
+    pub(crate) name: &'static str,
+    pub(crate) kind: &'static str,
+    pub(crate) text: &'static str,
+    pub(crate) hash: u64,
+}
+
+impl Asset {
+    const fn new(name: &'static str, kind: &'static str, text: &'static str) -> Self {
+        Self {
+            name,
+            kind,
+            text,
+            hash: hash(text.as_bytes()),
+        }
+    }
+}
+
+pub(crate) static ASSETS: [Asset; 3] = [
+    Asset::new(
+        "style.css",
+        "text/css; charset=utf-8",
+        include_str!("../../assets/style.css"),
+    ),
+    Asset::new(
+        "console.js",
+        "text/javascript; charset=utf-8",
+        include_str!("../../assets/console.js"),
+    ),
+    Asset::new(
+        "icon.svg",
+        "image/svg+xml",
+        include_str!("../../assets/icon.svg"),
+    ),
+];
+
+/// FNV-1a: it tells versions apart, and guards nothing.
+const fn hash(bytes: &[u8]) -> u64 {
+    let mut hash = 0xcbf2_9ce4_8422_2325;
+    let mut rest = bytes;
+    while let [byte, after @ ..] = rest {
+        hash = (hash ^ *byte as u64).wrapping_mul(0x0100_0000_01b3);
+        rest = after;
+    }
+    hash
+}
+
+/// Where the file is.
+pub(crate) fn address(name: &str) -> String {
+    let hash = ASSETS
+        .iter()
+        .find(|asset| asset.name == name)
+        .map_or(0, |asset| asset.hash);
+    format!("/ui/assets/{name}?v={hash:x}")
+}

@@ -1,0 +1,185 @@
+//! What all pages have: the frame, messages, and the parts that they are built of. The markup is that of `assets/style.css`.
+
+use axum::response::{IntoResponse, Response};
+use http::{StatusCode, header};
+use maud::{DOCTYPE, Markup, html};
+
+use super::assets;
+use crate::client::api::{Said, at, texts};
+
+/// Where in the console a page is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Area {
+    Secrets,
+    Access,
+    Cluster,
+}
+
+/// A page for anybody.
+pub(crate) fn open(title: &str, standing: &str, content: &Markup) -> Markup {
+    let bar = html! {
+        a.brand href="/ui/" { (mark()) "Strongroom" }
+        span.standing { (standing) }
+    };
+    whole(title, &bar, content)
+}
+
+/// A page that only says something.
+pub(crate) fn plain(title: &str, text: &str) -> Markup {
+    let content = html! {
+        div.narrow { div.head { div { h1 { (title) } p { (text) } } } a.button href="/ui/" { "To the start" } }
+    };
+    open(title, "", &content)
+}
+
+pub(crate) fn whole(title: &str, bar: &Markup, content: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (title) " – Strongroom" }
+                link rel="icon" href=(assets::address("icon.svg")) type="image/svg+xml";
+                link rel="stylesheet" href=(assets::address("style.css"));
+                script src=(assets::address("console.js")) defer {}
+            }
+            body {
+                a.skip href="#main" { "Skip to content" }
+                header.bar-top { (bar) }
+                main #main { (content) }
+            }
+        }
+    }
+}
+
+pub(crate) fn mark() -> Markup {
+    html! { svg viewBox="0 0 24 24" aria-hidden="true" { path d="M2 2h20v20H2zM7 7h10v10H7z" {} } }
+}
+
+/// The page for an address that leads nowhere.
+pub(crate) async fn missing() -> (StatusCode, Markup) {
+    let text = "The address may be old, or mistyped.";
+    (StatusCode::NOT_FOUND, plain("There is no such page", text))
+}
+
+/// What there is instead of the console where the configuration does not turn it on.
+pub async fn turned_off() -> impl IntoResponse {
+    let headers = [(
+        header::CONTENT_SECURITY_POLICY,
+        "default-src 'none'; frame-ancestors 'none'",
+    )];
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head { meta charset="utf-8"; meta name="viewport" content="width=device-width"; title { "Strongroom" } }
+            body {
+                h1 { "The console is turned off on this node" }
+                p { "To turn it on, write " code { "ui = true" } " into the node’s configuration and restart it. The API is at " code { "/v1" } "." }
+            }
+        }
+    };
+    (StatusCode::NOT_FOUND, headers, page)
+}
+
+/// The same for whoever it is, while the node cannot say more.
+pub(crate) fn trouble(said: &Said) -> Response {
+    let text = format!("{} This page can be loaded again in a moment.", said.why());
+    (
+        shown_status(said),
+        plain("The cluster cannot answer now", &text),
+    )
+        .into_response()
+}
+
+pub(crate) fn shown_status(said: &Said) -> StatusCode {
+    let status = StatusCode::from_u16(said.status).ok();
+    status
+        .filter(|status| status.is_client_error() || status.is_server_error())
+        .unwrap_or(StatusCode::BAD_GATEWAY)
+}
+
+/// What a message is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mood {
+    /// It went well.
+    Sound,
+    /// Look at this.
+    Look,
+    /// Something is wrong, or was not done.
+    Act,
+}
+
+impl Mood {
+    /// The class that colours it.
+    pub(crate) fn class(self) -> &'static str {
+        match self {
+            Self::Sound => "sound",
+            Self::Look => "look",
+            Self::Act => "act",
+        }
+    }
+}
+
+/// A message above what it is about.
+pub(crate) fn alert(mood: Mood, text: &Markup) -> Markup {
+    let (icon, role) = match mood {
+        Mood::Sound => ("M3 10.5l4.5 4.5L17 5", "status"),
+        Mood::Look => ("M10 2 1.5 17.5h17zM10 8v4.5M10 14.2v1.5", "status"),
+        Mood::Act => ("M4 4l12 12M16 4 4 16", "alert"),
+    };
+    html! {
+        div class={ "alert after " (mood.class()) } role=(role) {
+            svg.icon viewBox="0 0 20 20" aria-hidden="true" { path d=(icon) {} }
+            div { p { (text) } }
+        }
+    }
+}
+
+/// The warnings of an answer.
+pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
+    html! { @for warning in texts(at(body, "warnings")) { (alert(Mood::Look, &words(warning))) } }
+}
+
+/// The folders above something, each a link.
+pub(crate) fn breadcrumb(above: &[(String, String)], name: &str) -> Markup {
+    html! {
+        div.where {
+            @if !above.is_empty() {
+                nav aria-label="Folders above" {
+                    ol { @for (name, address) in above { li { a href=(address) { (name) } } } }
+                }
+            }
+            h1 { (name) }
+        }
+    }
+}
+
+/// Tabs: name, address, and whether it is the open one.
+pub(crate) fn tabs(label: &str, tabs: &[(&str, &str, bool)]) -> Markup {
+    html! {
+        nav.tabs aria-label=(label) {
+            @for (name, address, open) in tabs {
+                a href=(address) aria-current=[open.then_some("page")] { (name) }
+            }
+        }
+    }
+}
+
+/// A description, in which names stand in backticks.
+pub(crate) fn words(text: &str) -> Markup {
+    html! {
+        @for (at, part) in text.split('`').enumerate() {
+            @if at % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// A part of a page that the script keeps up to date.
+pub(crate) fn live_part(name: &str, content: &Markup) -> Markup {
+    html! {
+        p.alert.look hidden data-lost role="status" { "The connection is lost. What you see is old; it goes on by itself." }
+        div data-live={ "/ui/cluster/live?of=" (name) } { (content) }
+    }
+}

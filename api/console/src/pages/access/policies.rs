@@ -1,0 +1,243 @@
+//! Policies: the list, and an editor that says which line is wrong and answers what the text would allow before it counts.
+
+use axum::{
+    extract::Path,
+    response::{IntoResponse as _, Redirect},
+};
+use maud::{Markup, html};
+use serde_json::{Map, json};
+
+use super::explain::{self, Whose};
+use crate::{
+    layout::{
+        page::{self, Area, Mood},
+        text::{encoded, with_query},
+    },
+    request::{
+        form::Form,
+        outcome::Outcome,
+        pairs::{Pairs, Query},
+        user::User,
+    },
+};
+
+/// What a new policy begins with.
+const FIRST: &str =
+    "# What this policy is for\npath \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
+const EXPLAIN: &str = "sys/capabilities/explain";
+
+/// All policies.
+pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
+    if let Some(name) = query.given("name") {
+        return Ok(Redirect::to(&address(name)).into_response());
+    }
+    let names = user.expect(user.list("sys/policies/acl").await)?.keys();
+    let content = html! {
+        (super::tabs(&user, "Policies"))
+        div.split {
+            div {
+                h1 { "Policies" }
+                table.after {
+                    caption.unseen { "Policies" }
+                    thead { tr { th scope="col" { "Name" } } }
+                    tbody { @for name in &names { tr { td.path {
+                        @if name == "root" { "root " span.soft { "allows everything" } } @else { a href=(address(name)) { (name) } }
+                    } } } }
+                }
+            }
+            @if user.rights.may_write("sys/policies/acl/") { section {
+                h2 { "New policy" }
+                form action="/ui/access/policies" {
+                    label for="name" { "Name" }
+                    input.path #name name="name" required autocapitalize="none" spellcheck="false";
+                    div.actions.after { button.button { "Write it" } }
+                }
+            } }
+        }
+    };
+    user.page("Policies", Area::Access, &content)
+}
+
+fn address(name: &str) -> String {
+    format!("/ui/access/policies/{}", encoded(name))
+}
+
+/// A policy, or the beginning of one.
+pub(crate) async fn show(user: User, Path(name): Path<String>, Query(query): Query) -> Outcome {
+    let said = user.get(&format!("sys/policies/acl/{name}")).await;
+    let (text, is_new) = match said.status {
+        404 => (FIRST.to_owned(), true),
+        _ => {
+            let said = user.expect(said)?;
+            (
+                said.field("policy").as_str().unwrap_or_default().to_owned(),
+                false,
+            )
+        }
+    };
+    let notice = query.has("done").then(|| {
+        page::alert(
+            Mood::Sound,
+            &html! { "Saved. It counts from the next request on." },
+        )
+    });
+    let line = query.get("line").parse().ok();
+    shown(&user, &name, &text, is_new, &query, line, notice).await
+}
+
+async fn shown(
+    user: &User,
+    name: &str,
+    text: &str,
+    is_new: bool,
+    given: &Pairs,
+    line: Option<usize>,
+    notice: Option<Markup>,
+) -> Outcome {
+    let path = given.get("path").trim();
+    let answer = match path {
+        "" => None,
+        path => {
+            let texts = Map::from_iter([(name.to_owned(), text.into())]);
+            Some(explain::table(user, &Whose::Policies(&texts), path, name).await)
+        }
+    };
+    let rights = user.rights_at(&[&format!("sys/policies/acl/{name}")]).await;
+    let here = format!("sys/policies/acl/{name}");
+    let is_wrong = notice.is_some() && line.is_some();
+    let content = html! {
+        (super::tabs(user, "Policies"))
+        div.head { div {
+            h1.path { (name) }
+            p.soft { @if is_new { "There is no such policy yet." } @else { "A change counts for all of its tokens at once." } }
+        } }
+        form.split.even method="post" action=(address(name)) {
+            section {
+                h2 { "What would it allow?" }
+                p.soft { "Whoever has this policy and no other, with the text as it stands in the editor." }
+                div.field.inline {
+                    div {
+                        label for="path" { "Path" }
+                        input.path #path name="path" value=(path) placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
+                    }
+                    button.button name="do" value="try" { "Ask" }
+                }
+                @if let Some(answer) = answer { (answer) }
+            }
+            section {
+                h2 { label for="policy" { "Text" } }
+                (editor(text, line, is_wrong))
+                @if let Some(notice) = notice { div #checked { (notice) } }
+                div.actions.after {
+                    @if rights.may_write(&here) { button.button.main name="do" value="save" { "Save policy" } }
+                    @if user.rights.may_write(EXPLAIN) { button.button name="do" value="check" { "Check" } }
+                    @if !is_new && rights.may("delete", &here) && name != "default" { button.button.danger name="do" value="ask" { "Delete" } }
+                }
+            }
+        }
+    };
+    user.page(name, Area::Access, &content)
+}
+
+fn editor(text: &str, line: Option<usize>, is_wrong: bool) -> Markup {
+    let lines = text.lines().count().max(12) + 2;
+    html! {
+        div.editor {
+            pre aria-hidden="true" {
+                @for number in 1..=lines {
+                    @if Some(number) == line { mark.act[is_wrong] { (number) } } @else { (number) }
+                    "\n"
+                }
+            }
+            textarea #policy name="policy" rows=(lines) wrap="off" spellcheck="false" aria-invalid=[is_wrong.then_some("true")] { "\n" (text) }
+        }
+    }
+}
+
+/// Saves, tries or deletes.
+pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): Form) -> Outcome {
+    let (path, text) = (format!("sys/policies/acl/{name}"), form.get("policy"));
+    match form.get("do") {
+        "try" => return shown(&user, &name, text, false, &form, None, None).await,
+        "check" => return check(&user, &name, &form).await,
+        "ask" => return sure(&user, &name),
+        "delete" => {
+            user.expect(user.delete(&path).await)?;
+            return Ok(Redirect::to("/ui/access/policies").into_response());
+        }
+        _ => {}
+    }
+    let said = user.post(&path, &json!({ "policy": text })).await;
+    if said.is_ok() {
+        return Ok(Redirect::to(&with_query(&address(&name), &[("done", "")])).into_response());
+    }
+    let why = said.why();
+    let notice = page::alert(Mood::Act, &html! { b { "Not saved. " } (why) });
+    shown(
+        &user,
+        &name,
+        text,
+        false,
+        &form,
+        line_of(&why),
+        Some(notice),
+    )
+    .await
+}
+
+/// Has the server parse the text, and stores nothing.
+async fn check(user: &User, name: &str, form: &Pairs) -> Outcome {
+    let text = form.get("policy");
+    let asked = json!({ "paths": ["sys/health"], "policies": { name: text } });
+    let said = user.post(EXPLAIN, &asked).await;
+    let (mood, why) = match said.is_ok() {
+        true => (
+            Mood::Sound,
+            "This is a valid policy. It is not saved yet.".to_owned(),
+        ),
+        false => (Mood::Act, said.why()),
+    };
+    let notice = page::alert(mood, &html! { (why) });
+    shown(user, name, text, false, form, line_of(&why), Some(notice)).await
+}
+
+/// The line that an error is about.
+fn line_of(why: &str) -> Option<usize> {
+    let (_, rest) = why.split_once("line ")?;
+    let end = rest
+        .find(|letter: char| !letter.is_ascii_digit())
+        .unwrap_or(rest.len());
+    rest.get(..end)?.parse().ok()
+}
+
+fn sure(user: &User, name: &str) -> Outcome {
+    let content = html! {
+        div.card.narrow {
+            h1 { "Delete the policy " span.path { (name) } "?" }
+            p { "All tokens that have it may no longer do what it gave them, from the next request on." }
+            form method="post" action=(address(name)) {
+                div.actions.after {
+                    button.button.danger name="do" value="delete" { "Delete it" }
+                    a.button href=(address(name)) { "Cancel" }
+                }
+            }
+        }
+    };
+    user.page(name, Area::Access, &content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_their_line() {
+        assert_eq!(
+            line_of("failed to parse policy: line 12: no capability"),
+            Some(12)
+        );
+        assert_eq!(line_of("at line 3"), Some(3));
+        assert_eq!(line_of("offline mode"), None);
+        assert_eq!(line_of("nothing"), None);
+    }
+}

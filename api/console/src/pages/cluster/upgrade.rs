@@ -1,0 +1,58 @@
+//! The feature level: whether an upgrade can be finalized, and which node is in the way.
+
+use maud::html;
+use serde_json::Value;
+
+use crate::{
+    client::api::at,
+    layout::{
+        page::{self, Area, Mood},
+        text,
+    },
+    request::{outcome::Outcome, user::User},
+};
+
+pub(super) const PATH: &str = "sys/storage/raft/feature-level";
+
+/// `/ui/cluster/upgrade`
+pub(crate) async fn upgrade(user: User) -> Outcome {
+    let status = user.expect(user.get(PATH).await)?;
+    let members = status.field("members").as_array();
+    let members = members.map_or(&[][..], Vec::as_slice);
+    let field = |member: &Value, name: &str| text::value(at(member, name));
+    let active = status.field("active").as_u64();
+    let is_upgrading = members
+        .iter()
+        .any(|it| at(it, "max_level").as_u64() > active);
+    let content = html! {
+        (super::tabs(&user, "Upgrade"))
+        h1 { "Feature level " (text::value(status.field("active"))) }
+        @if status.field("can_finalize").as_bool() == Some(true) {
+            (page::alert(Mood::Look, &html! {
+                "Every node supports level " (text::value(status.field("possible"))) ". Save a snapshot, then run "
+                code { "strongroom operator upgrade finalize" } ". After that, older versions cannot start or join."
+            }))
+        } @else if is_upgrading {
+            p.after { "The upgrade can be finalized when every node responds and supports a higher level. Until then it can be rolled back." }
+        } @else {
+            p.after { "There is no upgrade to finalize." }
+        }
+        table.after {
+            caption.unseen { "Nodes" }
+            thead { tr { th scope="col" { "Node" } th scope="col" { "Version" } th scope="col" { "Supported levels" } } }
+            tbody {
+                @for member in members {
+                    tr {
+                        td.path { (field(member, "node_id")) }
+                        td { (field(member, "version")) }
+                        td {
+                            @if at(member, "reachable").as_bool() == Some(true) { (field(member, "min_level")) " to " (field(member, "max_level")) }
+                            @else { b.act { "Not responding" } }
+                        }
+                    }
+                }
+            }
+        }
+    };
+    user.page("Upgrade", Area::Cluster, &content)
+}

@@ -1,0 +1,11 @@
+//! The handlers of all routes.
+
+pub(crate) mod access;
+mod access_tabs;
+pub(crate) mod assets;
+pub(crate) mod cluster;
+pub(crate) mod endpoints;
+pub(crate) mod login;
+pub(crate) mod namespace;
+pub(crate) mod once;
+pub(crate) mod secrets;

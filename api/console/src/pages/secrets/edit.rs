@@ -1,0 +1,372 @@
+//! Forms that write: a new secret, its fields, its JSON, its notes.
+//!
+//! Invariants
+//! - The fields' form holds no value of the stored secret: what is left empty stays as it is. The JSON form shows them all, as it says.
+//! - Who saves says which version they have seen. If another one was written meanwhile, nothing is, and what was typed is shown again.
+
+use maud::{Markup, html};
+use serde_json::{Map, Value};
+
+use super::{
+    place::Place,
+    read::{self, May},
+};
+use crate::{
+    client::api::at,
+    layout::{
+        page::{self, Area, Mood},
+        text::{self, with_query},
+    },
+    request::{outcome::Outcome, pairs::Pairs, user::User},
+};
+
+/// What somebody has typed.
+#[derive(Default)]
+pub(super) struct Draft {
+    /// Of a new secret.
+    pub(super) name: String,
+    /// Fields that there are: name, new value, whether it is to go.
+    pub(super) known: Vec<(String, String, bool)>,
+    /// New fields.
+    pub(super) fresh: Vec<(String, String)>,
+    /// The version that was seen; `None`: nobody knows.
+    pub(super) cas: Option<u64>,
+}
+
+impl Draft {
+    /// As the form sends it.
+    pub(super) fn of(form: &Pairs) -> Self {
+        let removed: Vec<&str> = form.all("remove").collect();
+        let known = form.all("old").zip(form.all("value"));
+        let fresh = form.all("name").zip(form.all("text"));
+        Self {
+            name: form.get("secret").trim().to_owned(),
+            known: known
+                .map(|(name, value)| (name.to_owned(), value.to_owned(), removed.contains(&name)))
+                .collect(),
+            fresh: fresh
+                .map(|(name, value)| (name.trim().to_owned(), value.to_owned()))
+                .collect(),
+            cas: form.get("cas").parse().ok(),
+        }
+    }
+
+    /// What is to change: null stands for a field that goes.
+    pub(super) fn changes(&self) -> Map<String, Value> {
+        let known = self.known.iter().filter_map(|(name, value, removed)| {
+            match (removed, value.as_str()) {
+                (true, _) => Some((name.clone(), Value::Null)),
+                (false, "") => None,
+                (false, value) => Some((name.clone(), value.into())),
+            }
+        });
+        let fresh = self.fresh.iter().filter(|(name, _)| !name.is_empty());
+        let fresh = fresh.map(|(name, value)| (name.clone(), value.as_str().into()));
+        known.chain(fresh).collect()
+    }
+}
+
+/// The form for something new in a folder.
+pub(super) async fn new(
+    user: &User,
+    place: &Place<'_>,
+    draft: &Draft,
+    refused: Option<&str>,
+) -> Outcome {
+    let content = html! {
+        div.head { (page::breadcrumb(&above_new(place), "New secret")) }
+        (not_saved(refused))
+        form method="post" action=(place.address()) {
+            div.field {
+                label for="secret" { "Name" }
+                input.path #secret name="secret" required value=(draft.name) autocapitalize="none" spellcheck="false" aria-describedby="secret-hint";
+                p.hint #secret-hint { "In " (place.name()) @if !place.inner.is_empty() { "/" } ". A slash makes folders." }
+            }
+            (rows(draft, true))
+            div.actions.after {
+                button.button.main name="do" value="create" { "Save" }
+                button.button name="do" value="more-new" formnovalidate { "Add a field" }
+                a.button href=(place.address()) { "Cancel" }
+            }
+        }
+    };
+    user.page("New secret", Area::Secrets, &content)
+}
+
+fn above_new(place: &Place<'_>) -> Vec<(String, String)> {
+    let mut above = place.above();
+    above.push((place.last().to_owned(), place.address()));
+    above
+}
+
+fn not_saved(refused: Option<&str>) -> Markup {
+    html! { @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not saved. " } (why) })) } }
+}
+
+/// The table of fields. There is always an empty row for one more.
+fn rows(draft: &Draft, is_new: bool) -> Markup {
+    let empty = (String::new(), String::new());
+    let has_room = draft.fresh.last().is_some_and(|(name, _)| name.is_empty());
+    let fresh = draft.fresh.iter().chain((!has_room).then_some(&empty));
+    html! {
+        table.edit.after {
+            caption.unseen { "Fields" }
+            thead { tr { th scope="col" { "Name" } th scope="col" { @if is_new { "Value" } @else { "New value" } } th scope="col" { span.unseen { "Remove" } } } }
+            tbody {
+                @for (name, value, removed) in &draft.known {
+                    tr {
+                        td { input type="hidden" name="old" value=(name); span.path.fixed { (name) } }
+                        td { (area("value", value, "unchanged", &format!("New value of {name}"))) }
+                        td { label.tick { input type="checkbox" name="remove" value=(name) checked[*removed]; " Remove" span.unseen { " " (name) } } }
+                    }
+                }
+                @for (name, value) in fresh {
+                    tr {
+                        td { input.path name="name" value=(name) aria-label="Name of a new field" placeholder="name" autocapitalize="none" spellcheck="false"; }
+                        td { (area("text", value, "value", "Value of the new field")) }
+                        td {}
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn area(name: &str, value: &str, placeholder: &str, label: &str) -> Markup {
+    // A browser drops the first line break of a text.
+    html! { textarea.covered name=(name) rows="1" autocomplete="off" spellcheck="false" placeholder=(placeholder) aria-label=(label) { "\n" (value) } }
+}
+
+/// `?edit=fields` or `?edit=json`.
+pub(super) async fn secret(user: &User, place: &Place<'_>, form: &str) -> Outcome {
+    let query = Pairs::of_query(&user.uri);
+    let cas = read::current(user, place)
+        .await
+        .map_err(|said| user.refused(&said))?;
+    let may = May::of(user, place).await;
+    // There may be nothing yet, or nothing any more.
+    let values = async |version| match read::values(user, place, version).await {
+        Err(said) if said.status == 404 => Ok(Map::new()),
+        values => values.map_err(|said| user.refused(&said)),
+    };
+    if form == "json" {
+        let version = query.get("version").parse().unwrap_or_default();
+        let values = if may.read {
+            values(version).await?
+        } else {
+            Map::new()
+        };
+        return json(
+            user,
+            place,
+            &format!("{:#}", Value::Object(values)),
+            cas,
+            None,
+        )
+        .await;
+    }
+    let names = match read::names(user, place, 0).await {
+        Some(names) => names,
+        None if may.read => values(0).await?.keys().cloned().collect(),
+        None => Vec::new(),
+    };
+    let known = names.into_iter().map(|name| (name, String::new(), false));
+    let draft = Draft {
+        known: known.collect(),
+        cas,
+        ..Draft::default()
+    };
+    fields(user, place, &draft, None).await
+}
+
+pub(super) async fn fields(
+    user: &User,
+    place: &Place<'_>,
+    draft: &Draft,
+    refused: Option<&str>,
+) -> Outcome {
+    let content = html! {
+        (head(place, false))
+        (not_saved(refused))
+        form method="post" action=(place.address()) {
+            (seen(draft.cas))
+            (rows(draft, false))
+            div.actions.after {
+                button.button.main name="do" value="fields" { (save(draft.cas)) }
+                button.button name="do" value="more" { "Add a field" }
+                a.button href=(place.address()) { "Close without saving" }
+            }
+        }
+        (promise(draft.cas))
+    };
+    user.page(&place.name(), Area::Secrets, &content)
+}
+
+pub(super) async fn json(
+    user: &User,
+    place: &Place<'_>,
+    text: &str,
+    cas: Option<u64>,
+    refused: Option<&str>,
+) -> Outcome {
+    let content = html! {
+        (head(place, true))
+        (not_saved(refused))
+        form method="post" action=(place.address()) {
+            (seen(cas))
+            div.field {
+                label for="json" { "All values, readable" }
+                textarea #json name="json" rows="14" spellcheck="false" wrap="off" aria-invalid=[refused.map(|_| "true")] aria-describedby="json-hint" { "\n" (text) }
+                p.hint #json-hint { "The secret will hold exactly what stands here." }
+            }
+            div.actions.after {
+                button.button.main name="do" value="json" { (save(cas)) }
+                a.button href=(place.address()) { "Close without saving" }
+            }
+        }
+        (promise(cas))
+    };
+    user.page(&place.name(), Area::Secrets, &content)
+}
+
+fn head(place: &Place<'_>, is_json: bool) -> Markup {
+    let link = |form| with_query(&place.address(), &[("edit", form)]);
+    html! {
+        div.head { (page::breadcrumb(&place.above(), place.last())) }
+        (page::tabs("Edit as", &[("Fields", &link("fields"), !is_json), ("JSON", &link("json"), is_json)]))
+    }
+}
+
+fn seen(cas: Option<u64>) -> Markup {
+    html! { @if let Some(cas) = cas { input type="hidden" name="cas" value=(cas); } }
+}
+
+fn save(cas: Option<u64>) -> String {
+    cas.map_or("Save".to_owned(), |cas| {
+        format!("Save version {}", cas.saturating_add(1))
+    })
+}
+
+fn promise(cas: Option<u64>) -> Markup {
+    html! {
+        p.hint.after {
+            @if cas.is_some() { "If somebody else saves first, nothing is overwritten, and you see that." }
+            @else { "If somebody else saves at the same time, the last one wins." }
+        }
+    }
+}
+
+/// `?edit=about`: notes and settings.
+pub(super) async fn about(
+    user: &User,
+    place: &Place<'_>,
+    refused: Option<(&str, &Pairs)>,
+) -> Outcome {
+    let known = user.get(&place.api("metadata")).await;
+    let known = if known.status == 404 {
+        known
+    } else {
+        user.expect(known)?
+    };
+    let notes = known.field("custom_metadata").as_object();
+    let typed = refused.map(|(_, form)| Draft::of(form).fresh);
+    let stored = || {
+        notes
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| (name.clone(), text::value(value)))
+            .collect()
+    };
+    let fresh: Vec<(String, String)> = typed.unwrap_or_else(stored);
+    let draft = Draft {
+        fresh,
+        ..Draft::default()
+    };
+    let given =
+        |name: &str, stored: String| refused.map_or(stored, |(_, form)| form.get(name).to_owned());
+    let number = known
+        .field("max_versions")
+        .as_u64()
+        .unwrap_or_default()
+        .to_string();
+    let after = known
+        .field("delete_version_after")
+        .as_str()
+        .unwrap_or("0s")
+        .to_owned();
+    let version = at(&known.body, "data")
+        .get("current_metadata_version")
+        .and_then(Value::as_u64);
+    let content = html! {
+        div.head { div {
+            (page::breadcrumb(&place.above(), place.last()))
+            p { "Whoever may list this secret can read its notes. Keep secrets out of them." }
+        } }
+        (not_saved(refused.map(|(why, _)| why)))
+        form method="post" action=(place.address()) {
+            @if let Some(version) = version { input type="hidden" name="cas" value=(version); }
+            (notes_rows(&draft))
+            div.field {
+                label for="max_versions" { "Versions that are kept" }
+                input.short #max_versions name="max_versions" inputmode="numeric" value=(given("max_versions", number)) aria-describedby="max-hint";
+                p.hint #max-hint { "0: as many as the store says." }
+            }
+            div.field {
+                label for="delete_version_after" { "Delete each version after" }
+                input.short #delete_version_after name="delete_version_after" value=(given("delete_version_after", after)) aria-describedby="after-hint";
+                p.hint #after-hint { "Such as 720h; 0s: never." }
+            }
+            div.field {
+                label.tick {
+                    input type="checkbox" name="cas_required" value="1" checked[known.field("cas_required") == true];
+                    span { "Whoever writes must say which version they have seen" }
+                }
+            }
+            div.actions {
+                button.button.main name="do" value="about" { "Save" }
+                a.button href=(place.address()) { "Close without saving" }
+            }
+        }
+    };
+    user.page(&place.name(), Area::Secrets, &content)
+}
+
+fn notes_rows(draft: &Draft) -> Markup {
+    let empty = (String::new(), String::new());
+    html! {
+        table.edit {
+            caption.unseen { "Notes" }
+            thead { tr { th scope="col" { "Note" } th scope="col" { "Text" } td {} } }
+            tbody {
+                @for (name, value) in draft.fresh.iter().chain([&empty, &empty]) {
+                    tr {
+                        td { input name="name" value=(name) aria-label="Name of a note" placeholder="such as owner"; }
+                        td { input name="text" value=(value) aria-label="Text of the note"; }
+                        td {}
+                    }
+                }
+            }
+        }
+        p.hint { "An empty name removes a note." }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn what_is_left_empty_stays() {
+        let form = Pairs::parse(
+            b"old=a&value=&old=b&value=new&old=c&value=x&remove=c&name=d&text=&name=&text=lost&cas=7",
+        );
+        let draft = Draft::of(&form);
+        assert_eq!(
+            Value::Object(draft.changes()),
+            json!({ "b": "new", "c": null, "d": "" })
+        );
+        assert_eq!(draft.cas, Some(7));
+    }
+}

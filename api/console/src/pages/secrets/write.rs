@@ -1,0 +1,318 @@
+//! Handlers of the forms, and confirmations of irreversible actions.
+
+use axum::response::{IntoResponse as _, Redirect};
+use http::HeaderMap;
+use maud::{Markup, html};
+use serde_json::{Map, Value, json};
+
+use super::{
+    edit::{self, Draft},
+    place::Place,
+    read,
+};
+use crate::{
+    client::api::Said,
+    layout::{
+        page::{self, Area},
+        text::with_query,
+    },
+    pages::once,
+    request::{outcome::Outcome, pairs::Pairs, user::User},
+};
+
+/// What the API says when another version was written meanwhile.
+const OVERTAKEN: &str = "check-and-set parameter did not match the current version";
+
+pub(super) async fn change(
+    user: &User,
+    place: &Place<'_>,
+    headers: &HeaderMap,
+    form: &Pairs,
+) -> Outcome {
+    let version = form.get("version").parse::<u64>().unwrap_or_default();
+    let (said, done) = match form.get("do") {
+        "create" => return create(user, place, form).await,
+        "more-new" => return edit::new(user, place, &more(form), None).await,
+        "more" => return edit::fields(user, place, &more(form), None).await,
+        "fields" => return fields(user, place, form).await,
+        "json" => return json(user, place, form).await,
+        "about" => return about(user, place, form).await,
+        "share" => return share(user, place, headers, form).await,
+        "delete" => (delete(user, place, version).await, "deleted"),
+        "undelete" => {
+            let body = json!({ "versions": [version] });
+            (user.post(&place.api("undelete"), &body).await, "restored")
+        }
+        "destroy" => {
+            let body = json!({ "versions": [version] });
+            (user.post(&place.api("destroy"), &body).await, "destroyed")
+        }
+        "remove" => {
+            user.expect(user.delete(&place.api("metadata")).await)?;
+            let above = place.above();
+            let folder = above.last().map_or("/ui/secrets/", |(_, address)| address);
+            return Ok(Redirect::to(folder).into_response());
+        }
+        _ => (
+            Said {
+                status: 400,
+                ..Said::default()
+            },
+            "",
+        ),
+    };
+    user.expect(said)?;
+    Ok(back(place, done))
+}
+
+/// Deletes the version that was shown (0: the page did not know), not one that was written since.
+async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
+    let newest = match shown {
+        // Asking could read the secret, and there is nothing to compare.
+        0 => Ok(None),
+        _ => read::current(user, place).await,
+    };
+    match newest {
+        Ok(Some(newest)) if newest != shown => Said::refused(
+            409,
+            "another version was written meanwhile; nothing was deleted",
+        ),
+        Ok(_) => user.delete(&place.api("data")).await,
+        Err(said) => said,
+    }
+}
+
+fn back(place: &Place<'_>, done: &str) -> axum::response::Response {
+    Redirect::to(&with_query(&place.address(), &[("done", done)])).into_response()
+}
+
+fn more(form: &Pairs) -> Draft {
+    let mut draft = Draft::of(form);
+    draft.fresh.push((String::new(), String::new()));
+    draft
+}
+
+/// Writes all of a secret.
+async fn put(user: &User, place: &Place<'_>, values: Map<String, Value>, cas: Option<u64>) -> Said {
+    if !place.store.has_versions {
+        return user.post(&place.api("data"), &Value::Object(values)).await;
+    }
+    user.post(&place.api("data"), &versioned(values, cas)).await
+}
+
+fn versioned(values: Map<String, Value>, cas: Option<u64>) -> Value {
+    match cas {
+        Some(cas) => json!({ "data": values, "options": { "cas": cas } }),
+        None => json!({ "data": values }),
+    }
+}
+
+async fn create(user: &User, folder: &Place<'_>, form: &Pairs) -> Outcome {
+    let draft = Draft::of(form);
+    let name = draft.name.trim_matches('/');
+    let values = draft.changes();
+    let place = folder.inside(name);
+    let why = if name.is_empty() || name.split('/').any(|part| matches!(part, "" | "." | "..")) {
+        "It needs a name whose parts between slashes are not empty.".to_owned()
+    } else if values.is_empty() {
+        "It needs a field.".to_owned()
+    } else if !place.store.has_versions && user.get(&place.api("data")).await.is_ok() {
+        "There is a secret of this name already.".to_owned()
+    } else {
+        let said = put(user, &place, values, Some(0)).await;
+        if said.is_ok() {
+            return Ok(back(&place, "saved"));
+        }
+        match said.why() {
+            why if why.contains(OVERTAKEN) => {
+                "There is, or was, a secret of this name already: open it and edit it there."
+                    .to_owned()
+            }
+            why => why,
+        }
+    };
+    edit::new(user, folder, &draft, Some(&why)).await
+}
+
+async fn fields(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
+    let mut draft = Draft::of(form);
+    let changes = draft.changes();
+    if changes.is_empty() {
+        return edit::fields(user, place, &draft, Some("Nothing is changed yet.")).await;
+    }
+    let said = merge(user, place, changes, draft.cas).await;
+    if said.is_ok() {
+        return Ok(back(place, "saved"));
+    }
+    let (why, cas) = explained(user, place, &said, draft.cas).await;
+    draft.cas = cas;
+    edit::fields(user, place, &draft, Some(&why)).await
+}
+
+/// Changes some fields, and never loses the others.
+async fn merge(
+    user: &User,
+    place: &Place<'_>,
+    changes: Map<String, Value>,
+    cas: Option<u64>,
+) -> Said {
+    if read::May::of(user, place).await.patch {
+        let said = user
+            .patch(&place.api("data"), &versioned(changes.clone(), cas))
+            .await;
+        if !matches!(said.status, 403 | 404) {
+            return said;
+        }
+    }
+    // The whole secret is written again, of what is there.
+    let mut values = match read::values(user, place, cas.unwrap_or_default()).await {
+        Ok(values) => values,
+        Err(said) if said.status == 404 => Map::new(),
+        Err(said) => return said,
+    };
+    for (name, value) in changes {
+        if value.is_null() {
+            values.remove(&name);
+        } else {
+            values.insert(name, value);
+        }
+    }
+    put(user, place, values, cas).await
+}
+
+/// Why a write was refused, and the version that the next attempt is to replace.
+async fn explained(
+    user: &User,
+    place: &Place<'_>,
+    said: &Said,
+    cas: Option<u64>,
+) -> (String, Option<u64>) {
+    let why = said.why();
+    if !why.contains(OVERTAKEN) {
+        return (why, cas);
+    }
+    let Ok(Some(now)) = read::current(user, place).await else {
+        return (why, cas);
+    };
+    let why = format!(
+        "Somebody has saved version {now} meanwhile. Look at it in another window; what you typed still stands here, and saving now puts it on top."
+    );
+    (why, Some(now))
+}
+
+async fn json(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
+    let (text, cas) = (form.get("json"), form.get("cas").parse().ok());
+    let values = match serde_json::from_str::<Value>(text) {
+        Ok(Value::Object(values)) => values,
+        Ok(_) => {
+            return edit::json(user, place, text, cas, Some("It must be an object: { … }.")).await;
+        }
+        Err(error) => {
+            let why = format!(
+                "This is no JSON: look at line {}, column {}.",
+                error.line(),
+                error.column()
+            );
+            return edit::json(user, place, text, cas, Some(&why)).await;
+        }
+    };
+    let said = put(user, place, values, cas).await;
+    if said.is_ok() {
+        return Ok(back(place, "saved"));
+    }
+    let (why, cas) = explained(user, place, &said, cas).await;
+    edit::json(user, place, text, cas, Some(&why)).await
+}
+
+async fn about(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
+    let notes: Map<String, Value> = Draft::of(form)
+        .fresh
+        .into_iter()
+        .filter(|(name, _)| !name.is_empty())
+        .map(|(name, text)| (name, text.into()))
+        .collect();
+    let mut body = json!({
+        "custom_metadata": notes,
+        "max_versions": form.get("max_versions").trim(),
+        "delete_version_after": form.get("delete_version_after").trim(),
+        "cas_required": form.has("cas_required"),
+    });
+    if let (Some(body), Ok(cas)) = (body.as_object_mut(), form.get("cas").parse::<u64>()) {
+        body.insert("metadata_cas".to_owned(), cas.into());
+    }
+    let said = user.post(&place.api("metadata"), &body).await;
+    if said.is_ok() {
+        return Ok(back(place, "about"));
+    }
+    edit::about(user, place, Some((&said.why(), form))).await
+}
+
+/// Makes a one-time link.
+async fn share(user: &User, place: &Place<'_>, headers: &HeaderMap, form: &Pairs) -> Outcome {
+    let ttl = once::ttl(form);
+    let version = form.get("version");
+    let query = [("version", version)];
+    let query: &[_] = if place.store.has_versions && !version.is_empty() {
+        &query
+    } else {
+        &[]
+    };
+    let said = user.expect(user.get_wrapped(&place.api("data"), query, ttl).await)?;
+    let content = html! {
+        div.head { div { (page::breadcrumb(&place.above(), place.last())) } }
+        (once::link(&said, headers, ttl))
+        p.after { a href=(place.address()) { "Back to the secret" } }
+    };
+    user.page(&place.name(), Area::Secrets, &content)
+}
+
+/// Asks before something is done that needs a thought.
+pub(super) async fn confirm(user: &User, place: &Place<'_>, what: &str, query: &Pairs) -> Outcome {
+    let version = query.get("version");
+    let (title, text, button, class): (String, Markup, &str, &str) = match what {
+        "share" => (
+            "Share once".to_owned(),
+            html! {
+                p { "Makes a link that shows the values of this version to the first who opens it, and to nobody else. Making it is recorded in the audit log." }
+                (once::ttl_field())
+            },
+            "Make the link",
+            "button main",
+        ),
+        "destroy" => (
+            format!("Destroy version {version}?"),
+            html! { p { "Its data are removed for ever, from all nodes. Snapshots that were taken before still have them. The other versions stay." } },
+            "Destroy it",
+            "button danger",
+        ),
+        _ => (
+            "Remove this secret?".to_owned(),
+            html! {
+                p { "All of its versions and notes are removed for ever, from all nodes. Programs that read it will fail from then on." }
+                p { "Snapshots that were taken before still have it." }
+            },
+            "Remove it",
+            "button danger",
+        ),
+    };
+    let action = if matches!(what, "share" | "destroy") {
+        what
+    } else {
+        "remove"
+    };
+    let content = html! {
+        div.head { div { (page::breadcrumb(&place.above(), place.last())) } }
+        div.card.narrow-form {
+            h2 { (title) }
+            form method="post" action=(place.address()) {
+                input type="hidden" name="version" value=(version);
+                (text)
+                div.actions.after {
+                    button class=(class) name="do" value=(action) { (button) }
+                    a.button href=(place.address()) { "Cancel" }
+                }
+            }
+        }
+    };
+    user.page(&place.name(), Area::Secrets, &content)
+}
