@@ -27,6 +27,8 @@ pub enum Feature {
     /// Settings of auth methods and PKI roles: `alias_metadata`, `allowed_organizations`, `ocsp_this_update_max_age`,
     /// `use_annotations_as_alias_metadata` and `serial_number_source`. Tokens of `cert` are bound to their certificate's key IDs.
     RoleConstraints,
+    /// Console sessions are stored, and their cookies say so.
+    ConsoleSessions,
 }
 
 impl Feature {
@@ -37,7 +39,8 @@ impl Feature {
             Self::DowngradeProtection
             | Self::SealKeyTracking
             | Self::FolderVersions
-            | Self::RoleConstraints => 2,
+            | Self::RoleConstraints
+            | Self::ConsoleSessions => 2,
         }
     }
 
@@ -48,6 +51,7 @@ impl Feature {
             Self::SealKeyTracking => "seal key tracking",
             Self::FolderVersions => "folder versions",
             Self::RoleConstraints => "this setting",
+            Self::ConsoleSessions => "storing console sessions",
         }
     }
 

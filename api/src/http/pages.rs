@@ -17,6 +17,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, header};
 use http_body_util::{BodyExt as _, Full, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use strongroom_console::{Api, Asked, Method as Does, Said, SharedApi};
+use strongroom_kit::Feature;
 use tower_service::Service as _;
 use zeroize::Zeroizing;
 
@@ -208,6 +209,11 @@ impl Api for Pages {
 
     fn now_ms(&self) -> u64 {
         self.service.0.node.now_ms()
+    }
+
+    fn stores_sessions(&self) -> bool {
+        let core = self.service.0.node.core();
+        core.is_some_and(|core| core.storage().feature_level() >= Feature::ConsoleSessions.level())
     }
 }
 

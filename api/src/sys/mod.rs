@@ -37,6 +37,8 @@ fn of_every_namespace() -> Vec<Endpoint<Sys>> {
         mounts::catalog::endpoints(),
         access::second_factor::endpoints(),
         changing_mounts(access::namespaces::endpoints()),
+        // The exception: stored for the whole cluster, but reached only by an unguessable ID.
+        access::console_sessions::endpoints(),
         diagnostics::usage::counters(),
     ];
     parts.into_iter().flatten().collect()

@@ -67,6 +67,7 @@ pub(crate) const JSON: &[&str] = &["raft Versioned"];
 pub(crate) const NOT_STORED: &[&str] = &[
     // Requests, responses and values in memory.
     "api Key",
+    "api SessionId",
     "api Subject",
     "api/engines/src/identity/standing.rs",
     "methods Leeways",

@@ -5,6 +5,8 @@ import threading
 import urllib.request
 
 import pytest
+from cluster import Cluster
+from servers import wait_for
 
 pytestmark = pytest.mark.scripts
 
@@ -112,8 +114,16 @@ def test_a_password_goes_to_no_other_namespace(server):
 
 
 def test_a_logout_that_fails_says_so(browser, server):
-    token = server.token_for("sticky", {"cubbyhole/console/*": "create read"})
-    assert "could not end the session" in browser.log_in(token).log_out().text and not browser.cookies
+    browser.log_in()
+    quota, revoke = "sys/quotas/rate-limit/logout", "sys/internal/ui/session/revoke"
+    server.write(quota, path=revoke, rate=1, interval="1h")
+    try:
+        # Each node counts for itself.
+        for node in server.nodes:
+            wait_for(lambda node=node: node.http("POST", f"/v1/{revoke}", json={}).status_code == 429)
+        assert "could not end the session" in browser.log_out().text and not browser.cookies
+    finally:
+        server.ask("DELETE", quota)
 
 
 def test_a_link_makes_and_shows_no_secret_of_an_engine(admin, server):
@@ -135,10 +145,11 @@ def by_password(browser, server, path, **user):
 
 
 @pytest.mark.own_faults
-@pytest.mark.parametrize("kind", ["typed", "password", "irrevocable"])
+@pytest.mark.parametrize("kind", ["typed", "password", "irrevocable", "batch"])
 def test_a_stolen_cookie_is_worth_nothing_after_logout(browser, server, kind):
     server.token_for("irrevocable", {"auth/token/revoke-self": "deny"})
-    stolen = (browser.log_in() if kind == "typed" else by_password(browser, server, kind, policies=kind)).cookies
+    user = {"token_type": "batch"} if kind == "batch" else {"policies": kind}
+    stolen = (browser.log_in() if kind == "typed" else by_password(browser, server, kind, **user)).cookies
 
     def statuses():
         return {node.http("GET", "/ui/secrets/", cookies=stolen).status_code for node in server.nodes}
@@ -157,9 +168,16 @@ def test_a_stream_ends_at_logout(admin, server):
     assert stream.text.endswith("event: end\ndata:\n\n")
 
 
-def test_a_batch_token_logs_out_and_is_told_what_is_left(browser, server):
-    assert "up to an hour" in by_password(browser, server, "batch", token_type="batch").log_out().text
-    assert not browser.cookies
+def test_a_logout_survives_a_restart_of_all_nodes(server: Cluster) -> None:
+    token = server.write("auth/token/create", type="batch", policies=["default"], ttl="1h")["auth"]["client_token"]
+    closed, still_open = (dict(server.form("/ui/login", {"way": "token", "token": token}).cookies) for _ in range(2))
+    assert server.form("/ui/logout", {}, cookies=closed).status_code == 303
+    for node in server.nodes:
+        node.kill()
+    server.heal()
+    for node in server.nodes:
+        assert node.http("GET", "/ui/secrets/", cookies=closed).status_code == 303
+        assert node.http("GET", "/ui/secrets/", cookies=still_open).status_code == 200
 
 
 def test_a_session_ends_with_its_token(browser, server):

@@ -18,6 +18,10 @@ pub trait Api: Send + Sync + 'static {
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>>;
     /// The cluster's clock, milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
+    /// Whether the cluster's feature level allows sessions to be stored on the server.
+    fn stores_sessions(&self) -> bool {
+        false
+    }
     /// The namespace that all requests go to; empty: each says it.
     fn namespace(&self) -> &str {
         ""

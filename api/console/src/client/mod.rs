@@ -2,4 +2,5 @@
 
 pub(crate) mod api;
 pub(crate) mod ask;
+pub(crate) mod lifecycle;
 pub(crate) mod session;

@@ -4,9 +4,8 @@
 //! of the salt. Inside: `until u64 BE, ms | kind u8 | token`.
 //!
 //! Invariants
-//! - A session ends with its token, at its own time, and at logout, whoever has a copy of the cookie then: a token that the console was
-//!   given by a login is revoked; for one that the user has typed in, and may need elsewhere, a mark in the token's own cubbyhole is
-//!   removed, without which no page is shown.
+//! - A session ends with its token, at its own time, and at logout, whoever has a copy of the cookie then ([`lifecycle`](super::lifecycle)).
+//!   At feature level 1 there is one exception, [`Kind::Unmarked`].
 //! - No script reads the cookie, and no other site's form brings it along.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, Nonce, RandomizedNonceKey};
@@ -24,8 +23,10 @@ pub(crate) const PLAIN: &str = "strongroom";
 const PURPOSE: &[u8] = b"strongroom-console-session/1";
 /// Browsers keep no longer cookies.
 const LONGEST: usize = 3_800;
+/// Sessions that are read from one request; a browser sends one cookie for HTTPS and one for HTTP.
+const MAX_SESSIONS: usize = 4;
 
-/// How a session came to be, which says how it ends.
+/// How a session came to be, which says how it ends. The first three are created only at feature level 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Its token was made for it.
@@ -34,6 +35,10 @@ pub(crate) enum Kind {
     Lent,
     /// Its token has no cubbyhole to use, and is not the console's to revoke: copies of the cookie end by time only.
     Unmarked,
+    /// It is open while the server stores it. Its token was made for it.
+    StoredOwn,
+    /// It is open while the server stores it. Its token is not the console's to revoke.
+    StoredLent,
 }
 
 /// What the cookie holds.
@@ -43,7 +48,7 @@ pub(crate) struct Session {
     pub(crate) kind: Kind,
     /// Milliseconds since the Unix epoch.
     pub(crate) until: u64,
-    /// Names it.
+    /// Names it; the server generates that of a stored session.
     pub(crate) salt: [u8; 16],
 }
 
@@ -58,9 +63,14 @@ impl Session {
         })
     }
 
+    /// What the server knows it by.
+    pub(crate) fn id(&self) -> String {
+        BASE64.encode(self.salt)
+    }
+
     /// Where the mark of a [`Kind::Lent`] session is.
     pub(crate) fn mark(&self) -> String {
-        format!("cubbyhole/console/{}", BASE64.encode(self.salt))
+        format!("cubbyhole/console/{}", self.id())
     }
 
     /// The cookie's value.
@@ -69,6 +79,8 @@ impl Session {
             Kind::Own => 0,
             Kind::Lent => 1,
             Kind::Unmarked => 2,
+            Kind::StoredOwn => 3,
+            Kind::StoredLent => 4,
         };
         let until = self.until.to_be_bytes();
         let text = Zeroizing::new([&until, [kind].as_slice(), self.token.as_bytes()].concat());
@@ -86,6 +98,8 @@ impl Session {
                 0 => Kind::Own,
                 1 => Kind::Lent,
                 2 => Kind::Unmarked,
+                3 => Kind::StoredOwn,
+                4 => Kind::StoredLent,
                 _ => return None,
             },
             until: u64::from_be_bytes(*until),
@@ -94,9 +108,15 @@ impl Session {
         (session.until > api.now_ms()).then_some(session)
     }
 
-    /// The session that a request's cookies say.
+    /// The session that a request's cookies say. It may have been closed.
     pub(crate) fn of(api: &dyn Api, headers: &HeaderMap) -> Option<Self> {
         ours(headers, "").find_map(|value| Self::open(api, value))
+    }
+
+    /// All sessions that a request's cookies say.
+    pub(crate) fn all_of(api: &dyn Api, headers: &HeaderMap) -> Vec<Self> {
+        let sessions = ours(headers, "").filter_map(|value| Self::open(api, value));
+        sessions.take(MAX_SESSIONS).collect()
     }
 
     /// The header that gives the browser the cookie; `None`: the token is too long for one, or this node is sealed.
@@ -212,7 +232,13 @@ mod tests {
     #[test]
     fn a_cookie_gives_the_session_back() {
         let api = Canned::default();
-        for kind in [Kind::Own, Kind::Lent, Kind::Unmarked] {
+        for kind in [
+            Kind::Own,
+            Kind::Lent,
+            Kind::Unmarked,
+            Kind::StoredOwn,
+            Kind::StoredLent,
+        ] {
             let session = Session::new("hvs.secret", kind, 1_000).unwrap();
             let (cookie, headers) = given(&session, &api, "https://a");
             assert!(cookie.starts_with("__Host-strongroom="));

@@ -6,7 +6,7 @@ use http::{header, request::Parts};
 use crate::{
     client::{
         api::Method,
-        ask,
+        ask, lifecycle,
         session::{self, Session},
     },
     layout::text::with_query,
@@ -22,10 +22,12 @@ use crate::{
 pub(crate) async fn form(Query(query): Query, parts: Parts) -> Outcome {
     let api = api_of(&parts)?;
     let below = match Session::of(&*api, &parts.headers) {
-        Some(session) => ask::ask(&*api, Some(&session.token), Method::Get, BELOW)
-            .await
-            .keys(),
-        None => Vec::new(),
+        Some(session) if matches!(lifecycle::is_open(&*api, &session, false).await, Ok(true)) => {
+            ask::ask(&*api, Some(&session.token), Method::Get, BELOW)
+                .await
+                .keys()
+        }
+        Some(_) | None => Vec::new(),
     };
     Ok(shown(&*api, &below, query.get("to"), None).into_response())
 }

@@ -79,6 +79,10 @@ impl Api for Within {
         self.api.now_ms()
     }
 
+    fn stores_sessions(&self) -> bool {
+        self.api.stores_sessions()
+    }
+
     fn namespace(&self) -> &str {
         &self.namespace
     }

@@ -18,8 +18,8 @@ use super::{
 use crate::{
     client::{
         api::{Asked, Method, Said, SharedApi, at},
-        ask,
-        session::{Kind, Session},
+        ask, lifecycle,
+        session::Session,
     },
     layout::{
         page::{self, Area},
@@ -175,12 +175,12 @@ impl User {
             asks(Method::Post, "sys/capabilities-self", Some(&areas)),
             asks(Method::Get, "sys/seal-status", None),
             asks(Method::Get, namespace::BELOW, None),
-            is_open(&api, &session, stale),
+            lifecycle::is_open(&*api, &session, stale),
         );
         if !api.namespace().is_empty() && matches!(mounts.status, 404 | 503) {
             return Err(namespace::closed(&*api, &mounts.why()));
         }
-        if mounts.status == 403 || !is_open? {
+        if mounts.status == 403 || !is_open.map_err(|said| Stop::with(page::trouble(&said)))? {
             return Err(Stop::LogIn(afterwards(uri)));
         }
         if !mounts.is_ok() {
@@ -205,28 +205,6 @@ impl User {
             api,
             session,
         })
-    }
-}
-
-/// Whether nobody has logged out of the session.
-async fn is_open(api: &SharedApi, session: &Session, stale: bool) -> Result<bool, Stop> {
-    match session.kind {
-        Kind::Own | Kind::Unmarked => Ok(true),
-        Kind::Lent => {
-            let token = Some(session.token.as_str());
-            let mark = session.mark();
-            let asked = Asked {
-                stale,
-                ..ask::plainly(token, Method::Get, &mark, None)
-            };
-            let mark = api.ask(asked).await;
-            match mark.status {
-                200 => Ok(true),
-                403 | 404 => Ok(false),
-                // Never a yes: a thief could use up a quota to keep the answer from coming.
-                _ => Err(Stop::with(page::trouble(&mark))),
-            }
-        }
     }
 }
 
@@ -329,7 +307,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::testing::Canned;
+    use crate::{client::session::Kind, testing::Canned};
 
     #[tokio::test]
     async fn a_session_whose_mark_cannot_be_read_is_not_open() {

@@ -2,6 +2,7 @@
 
 mod browsers;
 mod caches;
+mod console_sessions;
 mod namespaces;
 mod quotas;
 mod reference;

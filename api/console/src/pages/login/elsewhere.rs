@@ -215,7 +215,10 @@ pub(crate) async fn back(Path(path): Path<String>, Query(query): Query, parts: P
         }
     };
     // Which cookie the session gets depends on how the browser reaches this server.
-    let headers =
-        HeaderValue::from_str(origin).map(|origin| HeaderMap::from_iter([(ORIGIN, origin)]));
-    enter(&*api, &headers.unwrap_or_default(), &given, next).await
+    let mut headers = parts.headers;
+    headers.remove(ORIGIN);
+    if let Ok(origin) = HeaderValue::from_str(origin) {
+        headers.insert(ORIGIN, origin);
+    }
+    enter(&*api, &headers, &given, next).await
 }

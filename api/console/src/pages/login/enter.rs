@@ -8,7 +8,7 @@ use super::{factor, form::shown, logout::REVOKE};
 use crate::{
     client::{
         api::{Api, Method, Said, at, texts},
-        ask,
+        ask, lifecycle,
         session::{Kind, Session},
     },
     layout::text::{encoded, millis, with_query},
@@ -47,6 +47,12 @@ pub(crate) async fn enter(
     let Some(cookie) = session.cookie(api, headers) else {
         return refused("This token is too long for a browser’s cookie.").await;
     };
+    // The browser loses their cookies, so no logout could close them later.
+    for replaced in Session::all_of(api, headers) {
+        if replaced.salt != session.salt {
+            lifecycle::close(api, &replaced).await;
+        }
+    }
     // Only to a page of our own, whatever the form says.
     let to = given.get("to");
     let is_ours = to.starts_with("/ui/") && !to.contains(['\\', '\n', '\r']);
@@ -100,10 +106,10 @@ pub(crate) async fn logged_in(api: &dyn Api, given: &Pairs, said: &Said) -> Resu
     if at(auth, "token_type") == "batch" || !texts(may.field(REVOKE)).contains(&"update") {
         return lend(api, token).await.map(Next::In);
     }
-    Ok(Next::In(own))
+    lifecycle::store(api, own).await.map(Next::In)
 }
 
-pub(super) fn session(token: &str, kind: Kind, until: u64) -> Result<Session, String> {
+fn session(token: &str, kind: Kind, until: u64) -> Result<Session, String> {
     let session = Session::new(token, kind, until).filter(|_| !token.is_empty());
     session.ok_or_else(|| "The server gave out no token.".to_owned())
 }
@@ -137,6 +143,9 @@ pub(super) async fn lend(api: &dyn Api, token: &str) -> Result<Session, String> 
         .and_then(millis)
         .unwrap_or(u64::MAX);
     let mut session = session(token, Kind::Lent, end.min(now + LONGEST))?;
+    if api.stores_sessions() {
+        return lifecycle::store(api, session).await;
+    }
     let mark = json!({ "about": "An open session of the console. Without this it ends." });
     let marked = ask::send(api, Some(token), Method::Post, &session.mark(), Some(&mark)).await;
     if marked.is_trouble() {

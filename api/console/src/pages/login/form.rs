@@ -99,7 +99,7 @@ const ROLE: Field = Field {
 };
 
 /// What proves who somebody is, and is pasted in.
-pub(super) const fn proof(name: &'static str, label: &'static str) -> Field {
+const fn proof(name: &'static str, label: &'static str) -> Field {
     Field {
         name,
         label,

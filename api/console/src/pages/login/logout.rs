@@ -5,8 +5,8 @@ use http::{HeaderMap, header::SET_COOKIE, request::Parts};
 
 use crate::{
     client::{
-        api::{Method, SharedApi},
-        ask,
+        api::{Api, Method},
+        ask, lifecycle,
         session::{self, Kind, Session},
     },
     layout::page,
@@ -18,14 +18,20 @@ pub(super) const REVOKE: &str = "auth/token/revoke-self";
 /// Ends the session, for every copy of its cookie. If that fails, this browser is logged out all the same, and told what is left.
 pub(crate) async fn log_out(parts: Parts) -> Outcome {
     let api = namespace::root_api_of(&parts)?;
-    let text = match Session::of(&*api, &parts.headers) {
-        Some(session) if session.kind == Kind::Unmarked => {
-            "This token cannot end a session early: a copy of the cookie, should somebody have one, works for up to an hour, or until the token ends."
+    let mut left_open = Vec::new();
+    for session in Session::all_of(&*api, &parts.headers) {
+        if !end(&*api, &session).await {
+            left_open.push(session.kind);
         }
-        Some(session) if end(&api, &session).await => return Ok(gone(&parts.headers)),
-        // A sealed node opens no cookie.
-        None if api.cookie_key(&[0; 16]).is_some() => return Ok(gone(&parts.headers)),
-        Some(_) | None => {
+    }
+    // A sealed node opens no cookie.
+    let is_sealed = api.cookie_key(&[0; 16]).is_none();
+    let text = match (left_open.as_slice(), is_sealed) {
+        ([], false) => return Ok(gone(&parts.headers)),
+        ([Kind::Unmarked], false) => {
+            "This token cannot end a session early until the cluster’s upgrade is finalized: a copy of the cookie, should somebody have one, works for up to an hour, or until the token ends."
+        }
+        _ => {
             "The server could not end the session: a copy of the cookie, should somebody have one, works for up to twelve hours, or until the token is revoked."
         }
     };
@@ -34,20 +40,22 @@ pub(crate) async fn log_out(parts: Parts) -> Outcome {
     Ok((AppendHeaders(cookie), page).into_response())
 }
 
-/// Whether it is over now.
-async fn end(api: &SharedApi, session: &Session) -> bool {
-    let (token, mark) = (Some(session.token.as_str()), session.mark());
-    let (method, path, proof) = match session.kind {
-        Kind::Own => (Method::Post, REVOKE, "sys/internal/ui/mounts"),
-        Kind::Lent => (Method::Delete, mark.as_str(), mark.as_str()),
-        Kind::Unmarked => return false,
-    };
-    // A refusal may mean that it was over before, or that a policy is in the way.
-    ask::ask(&**api, token, method, path).await.is_ok()
-        || matches!(
-            ask::ask(&**api, token, Method::Get, proof).await.status,
-            403 | 404
-        )
+/// Closes the session, and revokes a token that was made for it. Either is enough.
+async fn end(api: &dyn Api, session: &Session) -> bool {
+    let is_closed = lifecycle::close(api, session).await;
+    let token = Some(session.token.as_str());
+    let revoke = || ask::ask(api, token, Method::Post, REVOKE);
+    match session.kind {
+        Kind::Lent | Kind::Unmarked | Kind::StoredLent => is_closed,
+        Kind::StoredOwn => revoke().await.is_ok() || is_closed,
+        // A refusal may mean that it was revoked before, or that a policy is in the way.
+        Kind::Own => {
+            revoke().await.is_ok() || {
+                let valid = ask::ask(api, token, Method::Get, "sys/internal/ui/mounts").await;
+                matches!(valid.status, 403 | 404)
+            }
+        }
+    }
 }
 
 fn gone(headers: &HeaderMap) -> Response {

@@ -19,7 +19,7 @@ use super::sealed::is_by_hand;
 use crate::{
     client::{
         api::{Api, Method, Said, at, texts},
-        ask,
+        ask, lifecycle,
         session::{self, Kind, Session},
     },
     layout::page::{self, Mood},
@@ -430,9 +430,18 @@ async fn admin(api: &dyn Api, parts: &Parts, progress: &Progress, form: &Pairs) 
         .unwrap_or_default();
     let session =
         Session::new(own, Kind::Own, api.now_ms() + FIRST_SESSION).filter(|_| !own.is_empty());
-    let cookie = session.and_then(|session| session.cookie(api, &parts.headers));
-    let Some(cookie) = cookie else {
-        return Ok(progress.shown(api, Some(&said.why())).into_response());
+    let session = match session {
+        Some(session) => lifecycle::store(api, session).await,
+        None => Err(said.why()),
+    };
+    let cookie = session.and_then(|session| {
+        session
+            .cookie(api, &parts.headers)
+            .ok_or_else(|| said.why())
+    });
+    let cookie = match cookie {
+        Ok(cookie) => cookie,
+        Err(why) => return Ok(progress.shown(api, Some(&why)).into_response()),
     };
     // Only now that somebody else can do everything.
     let revoked = ask::ask(api, token, Method::Post, "auth/token/revoke-self").await;
