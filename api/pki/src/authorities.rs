@@ -385,6 +385,7 @@ pub(crate) async fn keep_issuer(
         }
     }
     let parsed = x509::certificate(der)?;
+    x509::check_subject_and_key(parsed.subject(), parsed.public_key())?;
     if x509::authority(&parsed).is_none() {
         return Err(Failure::bad(
             "Refusing to import non-CA certificate; the certificate's basic constraints must say that it is a CA",

@@ -509,6 +509,7 @@ pub(crate) async fn sign_self_issued(
     let der = x509::certificate_of(&ask.certificate)
         .ok_or_else(|| Failure::bad("certificate could not be PEM-decoded"))?;
     let root = x509::certificate(&der)?;
+    x509::check_subject_and_key(root.subject(), root.public_key())?;
     if x509::authority(&root).is_none() {
         return Err(Failure::bad("given certificate is not a CA certificate"));
     }

@@ -592,3 +592,66 @@ fn serial_number_source_json_ignores_the_csrs() {
     let stored = write(&mount, "roles/r", role("json-csr"));
     assert_eq!(stored.get("serial_number_source"), None);
 }
+
+#[test]
+fn trailing_bytes_in_a_subject_or_public_key_are_never_signed() {
+    use crate::{
+        asn1::{self, Subject},
+        keys::{Kind, PrivateKey, Scheme},
+        x509,
+    };
+
+    let table = endpoints();
+    let mount = mount_of(&table);
+    root(&mount);
+    let role = json!({ "allow_any_name": true, "key_type": "any" });
+    write(&mount, "roles/any", role);
+    let key = block_on(PrivateKey::make(Kind::Ed25519)).unwrap();
+    let subject = Subject(vec![(asn1::COMMON_NAME, vec!["a.test".to_owned()])]).der();
+    let public = key.public().unwrap();
+    // A NULL at the end of a short sequence.
+    let padded = |der: &[u8]| [&[der[0], der[1] + 2], &der[2..], &[5, 0]].concat();
+    for (subject, public, want) in [
+        (subject.clone(), public.clone(), None),
+        (
+            padded(&subject),
+            public.clone(),
+            Some("the subject is malformed"),
+        ),
+        (
+            subject,
+            padded(&public),
+            Some("the public key is malformed"),
+        ),
+    ] {
+        let info = asn1::sequence(|der| {
+            der.next().write_u8(0);
+            der.next().write_der(&subject);
+            der.next().write_der(&public);
+            asn1::requested(der.next(), &[]);
+        });
+        let csr = block_on(key.signed(Scheme::Ed25519, &info)).unwrap();
+        let csr = json!({ "csr": x509::pem("CERTIFICATE REQUEST", &csr), "common_name": "a.test", "ttl": "1h" });
+        let ca = x509::Certificate {
+            serial: &[1],
+            issuer: &subject,
+            subject: &subject,
+            not_before: 0,
+            not_after: 4_000_000_000,
+            public: &public,
+            extensions: &[asn1::basic_constraints(Some(None))],
+        };
+        let ca = block_on(ca.signed(&key, Scheme::Ed25519)).unwrap();
+        let ca = json!({ "certificate": x509::pem("CERTIFICATE", &ca) });
+        for (path, body) in [
+            ("sign/any", &csr),
+            ("sign-verbatim", &csr),
+            ("root/sign-intermediate", &csr),
+            ("root/sign-self-issued", &ca),
+            ("issuers/import/cert", &ca),
+        ] {
+            let error = mount.data(Operation::Write, path, body).err();
+            assert_eq!(error, want.map(strongroom_kit::Failure::bad), "{path}");
+        }
+    }
+}

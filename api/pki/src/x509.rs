@@ -92,6 +92,23 @@ pub(crate) fn certificate(der: &[u8]) -> Result<X509Certificate<'_>, Failure> {
     }
 }
 
+/// Rejects a subject or public key that cannot be copied into something that is signed.
+///
+/// `x509_parser` ignores trailing bytes inside both, and returns their encoding without these bytes but with the original length. A copy
+/// would then extend into the fields that follow it.
+pub(crate) fn check_subject_and_key(
+    subject: &X509Name<'_>,
+    key: &SubjectPublicKeyInfo<'_>,
+) -> Result<(), Failure> {
+    if !strongroom_kit::ber::lengths_fit(subject.as_raw()) {
+        return Err(Failure::bad("the subject is malformed"));
+    }
+    if !strongroom_kit::ber::lengths_fit(key.raw) {
+        return Err(Failure::bad("the public key is malformed"));
+    }
+    Ok(())
+}
+
 /// A certificate's serial number as Vault writes it.
 pub(crate) fn serial_of(certificate: &X509Certificate<'_>) -> String {
     let serial = certificate.raw_serial();
@@ -205,6 +222,7 @@ impl<'a> Csr<'a> {
         };
         let csr = Self { inside };
         let info = &csr.inside.certification_request_info;
+        check_subject_and_key(&info.subject, &info.subject_pki)?;
         if csr.kind().is_none() {
             return Err(Failure::bad(
                 "the key in the certificate request is of a type that is not supported",

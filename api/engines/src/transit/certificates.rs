@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure};
+use strongroom_kit::{Cx, Data, Failure, ber::lengths_fit};
 use x509_parser::{
     certification_request::X509CertificationRequest, pem::Pem, prelude::FromDer as _,
 };
@@ -77,6 +77,10 @@ fn of_template(text: &str) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     let (_, request) = X509CertificationRequest::from_der(&template).map_err(|_| malformed())?;
     let info = &request.certification_request_info;
     let subject = info.subject.as_raw();
+    // The parser cuts trailing bytes off both, and leaves their lengths as they were.
+    if !lengths_fit(subject) || !lengths_fit(info.subject_pki.raw) {
+        return Err(malformed());
+    }
     // Attributes stand last.
     let head = match info.raw.get(1) {
         Some(len @ 0x80..) => 2 + usize::from(len & 0x7f),
@@ -248,4 +252,28 @@ pub(super) async fn set(cx: Cx<'_>, ask: Chain) -> Result<Data<Kept>, Failure> {
         kind: ring.key.kind,
         certificate_chain: ask.certificate_chain,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::{Engine as _, prelude::BASE64_STANDARD};
+
+    use super::*;
+
+    #[test]
+    fn a_template_with_trailing_bytes_in_its_subject_is_rejected() {
+        let template = |subject: &[u8]| {
+            let (algorithm, _) = algorithm(Kind::Ed25519).unwrap();
+            let bits = der(BIT_STRING, &[&[0; 33]]).unwrap();
+            let key = der(SEQUENCE, &[&algorithm, &bits]).unwrap();
+            let info = der(SEQUENCE, &[VERSION, subject, &key, NO_ATTRIBUTES]).unwrap();
+            let text = BASE64_STANDARD.encode(der(SEQUENCE, &[&info, &algorithm, &bits]).unwrap());
+            of_template(&format!(
+                "-----BEGIN CERTIFICATE REQUEST-----\n{text}\n-----END CERTIFICATE REQUEST-----\n"
+            ))
+        };
+        assert!(template(NO_NAME).is_ok());
+        let malformed = Failure::bad("the CSR is malformed");
+        assert_eq!(template(&[SEQUENCE, 2, 5, 0]), Err(malformed));
+    }
 }
