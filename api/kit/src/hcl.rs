@@ -12,6 +12,8 @@
 use serde_json::{Map, Number, Value};
 
 const MAX_DEPTH: usize = 32;
+/// Bytes of labels that lists of blocks may repeat. Callers copy the label for each block, so a short text could fill the memory.
+const MAX_REPEATED: usize = 1 << 20;
 
 /// Where a text is wrong, and why.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -120,10 +122,16 @@ pub fn labelled<'i>(
     items: &'i [Item],
     kind: &str,
 ) -> Result<Vec<(&'i Item, &'i [Item])>, HclError> {
-    let mut found = Vec::new();
+    let (mut found, mut repeated) = (Vec::new(), 0_usize);
     for item in items.iter().filter(|item| item.name == kind) {
         for label in item.blocks()?.into_iter().flatten() {
-            found.extend(label.blocks()?.into_iter().map(|block| (label, block)));
+            let blocks = label.blocks()?;
+            let copies = blocks.len().saturating_sub(1);
+            repeated = repeated.saturating_add(label.name.len().saturating_mul(copies));
+            if repeated > MAX_REPEATED {
+                return Err(label.error(format!("too many {kind:?} blocks share a label")));
+            }
+            found.extend(blocks.into_iter().map(|block| (label, block)));
         }
     }
     Ok(found)
@@ -432,6 +440,19 @@ mod tests {
         }
         let items = parse("rule = 1").unwrap();
         assert!(labelled(&items, "rule").is_err());
+    }
+
+    #[test]
+    fn a_list_of_blocks_cannot_multiply_a_long_label() {
+        let found = |blocks: usize| {
+            let text = json!({ "path": { "a".repeat(1024): vec![json!({}); blocks] } });
+            let items = parse(&text.to_string()).unwrap();
+            let found = labelled(&items, "path").map(|found| found.len());
+            found.map_err(|error| error.what)
+        };
+        assert_eq!(found(1025), Ok(1025));
+        let refused = r#"too many "path" blocks share a label"#;
+        assert_eq!(found(1026), Err(refused.to_owned()));
     }
 
     proptest! {

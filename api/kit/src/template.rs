@@ -139,6 +139,7 @@ impl Template {
                 Part::Text(text) => made.push_str(text),
                 Part::Made(pipeline) => made.push_str(&value(pipeline, fields, now_ms)?),
             }
+            check_length(&made)?;
         }
         Ok(made)
     }
@@ -277,12 +278,17 @@ fn value(pipeline: &Pipeline, fields: &[(&str, &str)], now_ms: u64) -> Result<St
             Some(function) => call(function, &arguments, now_ms)?,
             None => arguments.pop().unwrap_or_default(),
         };
-        if made.len() > MAX_MADE {
-            return Err(Failure::bad("a template makes a text that is too long"));
-        }
+        check_length(&made)?;
         before = Some(made);
     }
     Ok(before.unwrap_or_default())
+}
+
+fn check_length(output: &str) -> Result<(), Failure> {
+    if output.len() > MAX_MADE {
+        return Err(Failure::bad("a template makes a text that is too long"));
+    }
+    Ok(())
 }
 
 fn call(function: Function, arguments: &[String], now_ms: u64) -> Result<String, Failure> {
@@ -487,6 +493,13 @@ mod tests {
         }
         assert!(make(&"(".repeat(4000)).is_ok());
         assert!(make(&format!("{{{{{}", "(".repeat(4000))).is_err());
+    }
+
+    #[test]
+    fn the_length_limit_applies_to_all_actions_together() {
+        let half = "{{ random 32768 }}";
+        assert_eq!(make(&half.repeat(2)).unwrap().len(), MAX_MADE);
+        assert!(make(&half.repeat(3)).is_err());
     }
 
     proptest! {

@@ -23,6 +23,9 @@ use zeroize::Zeroizing;
 
 use super::report::{Origin, Report};
 
+/// Labels of one block. Each is a level of the tree, and the HCL parser does not count them as nesting.
+const MAX_LABELS: usize = 8;
+
 /// A file's text and name, for turning offsets into places.
 pub(super) struct Source<'a> {
     pub(super) order: usize,
@@ -152,13 +155,17 @@ impl Hcl<'_, '_> {
                         node: self.node(&attribute.value)?,
                     })
                 }
-                Structure::Block(block) => Some(self.block(block)),
+                Structure::Block(block) => self.block(block),
             })
             .collect()
     }
 
-    fn block(&mut self, block: &Block) -> Entry {
+    fn block(&mut self, block: &Block) -> Option<Entry> {
         let at = self.source.span(block.ident.span());
+        if block.labels.len() > MAX_LABELS {
+            self.report.problem(&at, "the block has too many labels");
+            return None;
+        }
         let mut value = Value::Table(self.body(&block.body));
         // Labels nest from the inside out: `a "b" {…}` is a = { b = {…} }.
         for label in block.labels.iter().rev() {
@@ -172,11 +179,11 @@ impl Hcl<'_, '_> {
                 },
             }]);
         }
-        Entry {
+        Some(Entry {
             name: block.ident.as_str().to_owned(),
             at: at.clone(),
             node: Node { at, value },
-        }
+        })
     }
 
     fn node(&mut self, expression: &Expression) -> Option<Node> {

@@ -1099,3 +1099,10 @@ fn several_seals_have_names_and_priorities() {
         assert!(found[0].contains(want), "{second}: {found:?}");
     }
 }
+
+#[test]
+fn a_block_with_endless_labels_is_a_mistake() {
+    let text = format!("listener {}{{}}\n{GOOD}", "a ".repeat(20_000));
+    let found = problems(&text);
+    assert_eq!(found, ["c.hcl:1:1: the block has too many labels"]);
+}
