@@ -35,6 +35,9 @@ const VALUE_BYTES: usize = 128;
 const STRING_BYTES: usize = 1_024;
 /// What is not worth counting, KiB: nearly every request takes less.
 const SMALL_CHANGE: usize = 16;
+/// `serde_json` takes an object whose first field has this name for a number. A secret with such a field would be changed, or could not
+/// be parsed again once it is stored.
+const RESERVED_NAME: &str = "$serde_json::private::Number";
 /// Longest path, bytes.
 const MAX_PATH: usize = 8 << 10;
 /// Names the request through forwarding and retries; a client may set it for its own retries.
@@ -218,7 +221,11 @@ fn form_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     if text.split('&').count() > MAX_STRINGS / 2 {
         return Err(too_complex("strings"));
     }
-    form::fields(text)
+    let fields = form::fields(text)?;
+    if fields.contains_key(RESERVED_NAME) {
+        return Err(reserved_name());
+    }
+    Ok(fields)
 }
 
 fn json_fields(
@@ -239,12 +246,35 @@ fn json_fields(
     if kib > SMALL_CHANGE {
         (bounds.take_memory)(kib)?;
     }
+    if has_reserved_name(body) {
+        return Err(reserved_name());
+    }
     match serde_json::from_slice::<Value>(body) {
         Ok(Value::Object(fields)) => Ok(fields),
         Ok(Value::Null) => Ok(Map::new()),
         Ok(_) => Err(bad_json("the body must be an object")),
         Err(error) => Err(bad_json(&where_json_breaks(&error))),
     }
+}
+
+/// Whether a JSON text has a field named [`RESERVED_NAME`], at any depth and however it is escaped.
+fn has_reserved_name(mut rest: &[u8]) -> bool {
+    while let Some(quoted @ [_, inside @ ..]) =
+        memchr::memchr(b'"', rest).and_then(|at| rest.get(at..))
+    {
+        rest = after_string(inside);
+        if matches!(inside, [b'$' | b'\\', ..]) && rest.trim_ascii_start().starts_with(b":") {
+            let name = quoted.get(..quoted.len() - rest.len()).unwrap_or_default();
+            if serde_json::from_slice::<String>(name).is_ok_and(|name| name == RESERVED_NAME) {
+                return true;
+            }
+        }
+    }
+    false
+}
+
+fn reserved_name() -> ApiError {
+    ApiError::BadRequest(format!("the field name {RESERVED_NAME:?} is reserved"))
 }
 
 fn too_complex(what: &str) -> ApiError {
@@ -597,6 +627,28 @@ mod tests {
         for (pairs, ok) in [(MAX_STRINGS / 2, true), (MAX_STRINGS / 2 + 1, false)] {
             let body = Bytes::from(vec!["a=b"; pairs].join("&"));
             assert_eq!(fields(&form, &body).is_ok(), ok, "{pairs}");
+        }
+    }
+
+    #[test]
+    fn the_name_that_serde_json_reserves_is_rejected() {
+        let form = typed("application/x-www-form-urlencoded");
+        for (body, is_rejected) in [
+            (r#"{"a":{"$serde_json::private::Number":"12"}}"#, true),
+            (
+                r#"{"a":[{"b":1,"$serde_json::private::Number" : "x"}]}"#,
+                true,
+            ),
+            (
+                r#"{"a":{"\u0024serde_json::private::Numbe\u0072":"1"}}"#,
+                true,
+            ),
+            ("b=1&%24serde_json::private::Number=x", true),
+            (r#"{"$ref":"$serde_json::private::Number","\"":1}"#, false),
+        ] {
+            let error = fields(&form, &Bytes::from_static(body.as_bytes())).err();
+            let want = is_rejected.then(|| reserved_name().to_string());
+            assert_eq!(error.map(|error| error.to_string()), want, "{body}");
         }
     }
 
