@@ -18,6 +18,8 @@
 pub mod audit;
 mod dispatch;
 pub mod format0;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 pub mod http;
 mod jobs;
 mod message;

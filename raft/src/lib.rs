@@ -19,6 +19,8 @@
 )]
 
 mod disk;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod health;
 mod integrity;
 mod members;

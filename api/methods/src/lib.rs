@@ -29,6 +29,8 @@ mod aws;
 mod azure;
 mod cert;
 mod cloud;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod gcp;
 mod github;
 mod glob;

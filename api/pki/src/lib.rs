@@ -34,6 +34,8 @@ mod authorities;
 mod ca;
 mod certs;
 mod config;
+#[cfg(any(test, feature = "fuzz"))]
+pub mod fuzz;
 mod issue;
 mod issuers;
 mod keys;

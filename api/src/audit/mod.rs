@@ -13,6 +13,8 @@ mod buffer;
 mod chain;
 mod errors;
 mod filter;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod hash;
 mod json;
 mod record;

@@ -48,9 +48,12 @@ pub(crate) fn derives(attributes: &[Attribute], name: &str) -> bool {
     Options::of(attributes, "derive").has(name)
 }
 
+/// Fuzz targets count as tests.
 pub(crate) fn is_test_only(attributes: &[Attribute]) -> bool {
     let conditions = Options::of(attributes, "cfg");
-    conditions.has("test") || conditions.has("all.test")
+    let fuzz: Attribute = syn::parse_quote!(#[cfg(any(test, feature = "fuzz"))]);
+    let is_fuzz = |attribute: &Attribute| tokens(&attribute.meta) == tokens(&fuzz.meta);
+    conditions.has("test") || conditions.has("all.test") || attributes.iter().any(is_fuzz)
 }
 
 pub(crate) fn is_punct(token: &TokenTree, wanted: char) -> bool {

@@ -34,6 +34,8 @@ mod transit_seal;
 mod values;
 
 #[cfg(test)]
+mod fuzz;
+#[cfg(test)]
 mod reference;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,8 @@ mod control;
 mod error;
 mod fence;
 mod frame;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod handshakes;
 mod network;
 mod peer;

@@ -8,6 +8,8 @@ pub(crate) mod command;
 pub(crate) mod damage;
 pub(crate) mod epoch;
 pub(crate) mod error;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 pub(crate) mod proto;
 pub(crate) mod restore;
 

@@ -33,7 +33,7 @@ static FETCHED: LazyLock<Memory<Revoked, CallError>> = LazyLock::new(|| Memory::
 
 /// What is on a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Revoked {
+pub(super) struct Revoked {
     /// Who has issued the certificates: the name in DER, in hexadecimal digits.
     issuer: String,
     /// Decimal.
@@ -59,7 +59,7 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 /// PEM or DER.
-fn parse(list: &[u8]) -> Option<Revoked> {
+pub(super) fn parse(list: &[u8]) -> Option<Revoked> {
     let pem = x509_parser::pem::parse_x509_pem(list).ok();
     let der = pem.as_ref().map_or(list, |(_, pem)| &pem.contents);
     let (_, list) = CertificateRevocationList::from_der(der).ok()?;

@@ -13,6 +13,8 @@ use strongroom_kit::{Endpoints, delete, list, names, read, show_or_default, writ
 mod chain;
 mod config;
 mod crl;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod login;
 mod ocsp;
 mod role;

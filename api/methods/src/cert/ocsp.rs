@@ -343,5 +343,7 @@ async fn query(
     Ok(check(&ask(url, id, RETRY).await?))
 }
 
+#[cfg(any(test, feature = "fuzz"))]
+pub(super) mod fuzz;
 #[cfg(test)]
 mod tests;

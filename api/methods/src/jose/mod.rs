@@ -23,6 +23,8 @@ use x509_parser::{
     x509::SubjectPublicKeyInfo,
 };
 
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 pub(crate) mod keys;
 #[cfg(test)]
 pub(crate) mod signer;

@@ -18,6 +18,8 @@ mod connection;
 mod directory;
 mod dn;
 mod filter;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod local;
 mod login;
 mod message;

@@ -17,6 +17,8 @@
 
 mod accounts;
 mod challenges;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod jws;
 mod orders;
 mod reach;

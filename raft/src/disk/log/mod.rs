@@ -18,6 +18,8 @@
 mod epoch;
 pub(crate) mod existence;
 mod flusher;
+#[cfg(any(test, feature = "fuzz"))]
+pub(crate) mod fuzz;
 mod offline;
 mod reader;
 mod record;

@@ -23,7 +23,7 @@ use crate::types::{
 pub(super) const PAGE: usize = 4096;
 /// Bytes of a record before its entries.
 pub(super) const HEAD: usize = 320;
-const MAGIC: &[u8; 4] = b"SRLG";
+pub(super) const MAGIC: &[u8; 4] = b"SRLG";
 
 /// Everything about the log but its entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(super) struct Head {
     #[prost(uint32, tag = "6")]
     pub(super) length: u32,
     #[prost(fixed32, tag = "7")]
-    checksum: u32,
+    pub(super) checksum: u32,
     #[prost(uint64, tag = "8")]
     number: u64,
     #[prost(message, optional, tag = "9")]

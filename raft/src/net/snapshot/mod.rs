@@ -19,6 +19,8 @@
 //! - Names say nothing: the table files of two nodes have the same names. A file is reused only if its SHA-256 is the
 //!   sender's.
 
+#[cfg(any(test, feature = "fuzz"))]
+pub(super) mod fuzz;
 mod receive;
 mod repair;
 mod send;

@@ -1,0 +1,20 @@
+//! Fuzz targets for `deploy/fuzz`: valid inputs, and what must hold for any other.
+
+/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+
+/// JWTs, key sets and PEM keys.
+pub const JOSE: &[Parser] = crate::jose::fuzz::PARSERS;
+/// Client certificates, CRLs and OCSP responses.
+pub const DER: &[Parser] = crate::cert::fuzz::PARSERS;
+/// LDAP responses, filters and DNs.
+pub const LDAP: &[Parser] = crate::ldap::fuzz::PARSERS;
+
+#[test]
+fn every_parser_accepts_its_seeds() {
+    for (parser, (seeds, check)) in [JOSE, DER, LDAP].concat().into_iter().enumerate() {
+        for (at, seed) in seeds().iter().enumerate() {
+            assert!(check(seed), "parser {parser}, seed {at}");
+        }
+    }
+}

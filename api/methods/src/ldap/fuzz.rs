@@ -1,0 +1,109 @@
+//! Fuzz targets for a directory's responses, filters and DNs.
+#![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
+
+use strongroom_kit::ber::lengths_fit;
+use yasna::{DERWriterSeq, Tag};
+
+use super::{
+    dn, filter,
+    message::{self, Request, Response, Search},
+};
+use crate::fuzz::Parser;
+
+const DN: &str = "ou=a\\,b+CN=admins\\2c \\c3\\a9, dc=example";
+
+pub(crate) const PARSERS: &[Parser] = &[
+    (response_seeds, response),
+    (filter_seeds, search_filter),
+    (|| vec![DN.into()], name),
+];
+
+fn encoded(operation: u64, fields: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
+    yasna::construct_der(|out| {
+        out.write_sequence(|out| {
+            out.next().write_u32(1);
+            out.next()
+                .write_tagged_implicit(Tag::application(operation), |out| {
+                    out.write_sequence(fields);
+                });
+        });
+    })
+}
+
+fn response_seeds() -> Vec<Vec<u8>> {
+    let done = encoded(1, |out| {
+        out.next().write_enum(49);
+        out.next().write_bytes(b"");
+        out.next().write_bytes(b"invalid credentials");
+    });
+    let entry = encoded(4, |out| {
+        out.next().write_bytes(DN.as_bytes());
+        out.next().write_sequence(|out| {
+            for name in ["memberOf", "member;range=0-1"] {
+                out.next().write_sequence(|out| {
+                    out.next().write_bytes(name.as_bytes());
+                    out.next()
+                        .write_set_of(|out| out.next().write_bytes(DN.as_bytes()));
+                });
+            }
+        });
+    });
+    let reference = encoded(19, |out| out.next().write_bytes(b"ldap://other/"));
+    vec![done, entry, reference]
+}
+
+/// A message that is cut short is rejected.
+fn response(input: &[u8]) -> bool {
+    let Ok((_, response)) = message::decode(input) else {
+        return false;
+    };
+    if let Response::Entry(entry) = response {
+        let _ = entry.is_partial();
+        for value in entry.values("memberof").into_iter().chain([&*entry.dn]) {
+            let _ = dn::common_name(value);
+        }
+    }
+    assert!(message::decode(input.split_last().unwrap().1).is_err());
+    true
+}
+
+fn filter_seeds() -> Vec<Vec<u8>> {
+    let filters = [
+        "(&(objectClass=*) (|(uid={{ .N }})(cn=a*b\\2a*c))(!(n>=1))(n<=2)(sn~=x))",
+        "(|(member:1.2.840.113556.1.4.1941:={{.N}})(ou:dn:=a)(:dn:2.5.13.5:=b))",
+    ];
+    filters.map(Vec::from).into()
+}
+
+/// A filter gives a well-formed request.
+fn search_filter(input: &[u8]) -> bool {
+    let template = str::from_utf8(input).ok();
+    let text = template.and_then(|template| filter::fill(template, &[("N", "*)(a=\\")]));
+    let Some(filter) = text.as_deref().and_then(filter::parse) else {
+        return false;
+    };
+    let request = Request::Search(Search {
+        base: DN,
+        below: true,
+        dereference: 0,
+        filter: &filter.encoded,
+        attributes: &["cn"],
+    });
+    // `lengths_fit` has a depth limit of its own.
+    let is_shallow = input.iter().filter(|byte| **byte == b'(').count() < 28;
+    assert!(!is_shallow || lengths_fit(&request.encode(1)));
+    true
+}
+
+/// Any name stays one value in a filter and in a DN.
+fn name(input: &[u8]) -> bool {
+    let Some(name) = str::from_utf8(input).ok().filter(|name| !name.is_empty()) else {
+        return false;
+    };
+    let text = filter::fill("(uid={{.N}})", &[("N", name)]).unwrap();
+    let equalities = filter::parse(&text).unwrap().equalities;
+    assert_eq!(equalities, [("uid".to_owned(), name.to_owned())]);
+    let escaped = format!("cn={},dc=example", dn::escape(name));
+    assert_eq!(dn::common_name(&escaped).as_deref(), Some(name));
+    dn::common_name(name).is_some()
+}

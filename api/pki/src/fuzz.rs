@@ -1,0 +1,195 @@
+//! Fuzz targets for `deploy/fuzz`: valid inputs, and what must hold for any other. They go through the endpoints of a mount in memory.
+#![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
+
+use std::{
+    pin::pin,
+    sync::LazyLock,
+    task::{Context, Poll, Waker},
+};
+
+use aws_lc_rs::{
+    digest::{SHA256, digest},
+    signature::Ed25519KeyPair,
+};
+use serde_json::{Value, json};
+use strongroom_kit::{Endpoints, Failure, Operation, ber::lengths_fit, testing::TestMount};
+use yasna::Tag;
+
+use crate::{
+    asn1::{self, AltNames, Extension, Subject, known, sequence},
+    keys::{PrivateKey, Scheme},
+    x509::{self, Certificate},
+};
+
+/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+
+/// OCSP requests, CSRs and imported certificates.
+pub const DER: &[Parser] = &[
+    (ocsp_seeds, ocsp),
+    (csr_seeds, csr),
+    (|| vec![CA.clone()], import),
+];
+/// Signed ACME requests.
+pub const JOSE: &[Parser] = &[(crate::acme::fuzz::seeds, crate::acme::fuzz::check)];
+
+static TABLE: LazyLock<Endpoints> = LazyLock::new(crate::endpoints);
+/// The same in every run, as are its signatures.
+static KEY: LazyLock<PrivateKey> = LazyLock::new(|| {
+    let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).unwrap();
+    PrivateKey::read(pair.to_pkcs8v1().unwrap().as_ref()).unwrap()
+});
+static CA: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let subject = subject();
+    let certificate = Certificate {
+        serial: &[1],
+        issuer: &subject,
+        subject: &subject,
+        not_before: 0,
+        not_after: 4_000_000_000,
+        public: &KEY.public().unwrap(),
+        extensions: &[
+            asn1::basic_constraints(Some(Some(2))),
+            asn1::key_usage(0x8600),
+            asn1::authority_key_id(&[1; 20]),
+            alt_names(),
+        ],
+    };
+    ready(certificate.signed(&KEY, Scheme::Ed25519))
+});
+/// Has [`CA`] as its issuer. Nothing is committed to it afterwards.
+static MOUNT: LazyLock<std::sync::Mutex<TestMount<'static>>> = LazyLock::new(|| {
+    let mount = TestMount::new(&TABLE);
+    let key = x509::pem("PRIVATE KEY", &KEY.pkcs8().unwrap());
+    let bundle = json!({ "pem_bundle": x509::pem("CERTIFICATE", &CA) + &key });
+    mount.ask(Operation::Write, "config/ca", bundle).unwrap();
+    let role = json!({ "allow_any_name": true, "key_type": "any", "allowed_uri_sans": "*", "allowed_other_sans": "*" });
+    mount.ask(Operation::Write, "roles/any", role).unwrap();
+    mount.into()
+});
+
+/// Software keys and a mount in memory never wait.
+fn poll<T>(work: impl Future<Output = T>) -> T {
+    let result = match pin!(work).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => Some(result),
+        Poll::Pending => None,
+    };
+    result.unwrap()
+}
+
+fn ready(work: impl Future<Output = Result<Vec<u8>, Failure>>) -> Vec<u8> {
+    poll(work).unwrap()
+}
+
+/// The response to a write, which is not committed. Bad input is never an internal error.
+fn write(path: &str, fields: &Value, body: &[u8]) -> Option<Vec<u8>> {
+    let mut mount = MOUNT.lock().unwrap();
+    mount.body = body.to_vec();
+    let result = poll(mount.decide(Operation::Write, path, fields));
+    let failure = result.as_ref().err();
+    assert!(
+        !matches!(failure, Some(Failure::Internal(_))),
+        "{failure:?}"
+    );
+    let (response, _) = result.ok()?;
+    let data = response.data.as_ref().map(|data| data.to_vec());
+    data.filter(|_| response.status.is_none_or(|status| status == 200))
+}
+
+fn subject() -> Vec<u8> {
+    let parts = [(asn1::ORGANIZATION, "Bänk"), (asn1::COMMON_NAME, "a.test")];
+    let parts = parts.map(|(kind, value)| (kind, vec![value.to_owned()]));
+    Subject(parts.into()).der()
+}
+
+fn alt_names() -> Extension {
+    let names = AltNames {
+        dns: vec!["*.a.test".to_owned()],
+        emails: vec!["b@a.test".to_owned()],
+        ips: vec![[192, 0, 2, 1].into()],
+        uris: vec!["spiffe://a.test/b".to_owned()],
+        others: vec![(known(&[1, 2, 3, 4]), "other".to_owned())],
+    };
+    names.extension(false).unwrap().unwrap()
+}
+
+fn ocsp_seeds() -> Vec<Vec<u8>> {
+    let ca = x509::certificate(&CA).unwrap();
+    let id = sequence(|der| {
+        der.next().write_sequence(|der| {
+            let sha256 = known(&[2, 16, 840, 1, 101, 3, 4, 2, 1]);
+            der.next().write_oid(&sha256);
+            der.next().write_null();
+        });
+        let key: &[u8] = &ca.public_key().subject_public_key.data;
+        for part in [ca.subject().as_raw(), key] {
+            der.next().write_bytes(digest(&SHA256, part).as_ref());
+        }
+        der.next().write_u32(4711);
+    });
+    let nonce = Extension::new(&[1, 3, 6, 1, 5, 5, 7, 48, 1, 2], false, vec![7; 16]);
+    let nonce = asn1::extensions(&[nonce]);
+    let request = sequence(|der| {
+        der.next().write_sequence(|der| {
+            der.next().write_sequence(|der| {
+                for _ in 0..2 {
+                    der.next().write_sequence(|der| der.next().write_der(&id));
+                }
+            });
+            der.next()
+                .write_tagged(Tag::context(2), |der| der.write_der(&nonce));
+        });
+    });
+    vec![request]
+}
+
+/// The response is well-formed.
+fn ocsp(input: &[u8]) -> bool {
+    let response = write("ocsp", &json!({}), input);
+    assert!(response.as_deref().is_none_or(lengths_fit));
+    response.is_some()
+}
+
+/// A `CertificationRequestInfo`, which [`csr`] signs.
+fn csr_seeds() -> Vec<Vec<u8>> {
+    let usage = asn1::ext_key_usage(&[known(&[1, 3, 6, 1, 5, 5, 7, 3, 1])]);
+    let extensions = [alt_names(), asn1::key_usage(0x8000), usage];
+    let info = sequence(|der| {
+        der.next().write_u8(0);
+        der.next().write_der(&subject());
+        der.next().write_der(&KEY.public().unwrap());
+        asn1::requested(der.next(), &extensions);
+    });
+    vec![info]
+}
+
+/// A certificate that is issued for a CSR parses, and is no CA.
+fn csr(input: &[u8]) -> bool {
+    let csr = ready(KEY.signed(Scheme::Ed25519, input));
+    let fields = json!({ "csr": x509::pem("CERTIFICATE REQUEST", &csr), "ttl": "1h" });
+    let responses = ["sign/any", "sign-verbatim"].map(|path| write(path, &fields, &[]));
+    for response in responses.iter().flatten() {
+        let response: Value = serde_json::from_slice(response).unwrap();
+        let pem = response.get("certificate").and_then(Value::as_str);
+        let der = x509::certificate_of(pem.unwrap()).unwrap();
+        let certificate = x509::certificate(&der).unwrap();
+        assert!(lengths_fit(&der));
+        assert!(!certificate.extensions().is_empty());
+        assert_eq!(x509::authority(&certificate), None);
+    }
+    responses.iter().all(Option::is_some)
+}
+
+fn import(input: &[u8]) -> bool {
+    let fields = json!({ "pem_bundle": x509::pem("CERTIFICATE", input) });
+    write("issuers/import/cert", &fields, &[]).is_some()
+}
+
+#[test]
+fn every_parser_accepts_its_seeds() {
+    for (parser, (seeds, check)) in [DER, JOSE].concat().into_iter().enumerate() {
+        for (at, seed) in seeds().iter().enumerate() {
+            assert!(check(seed), "parser {parser}, seed {at}");
+        }
+    }
+}

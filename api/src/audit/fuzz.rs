@@ -1,0 +1,35 @@
+//! Fuzz target for filters.
+
+use super::filter::{Filter, Subject};
+
+pub(crate) fn seeds() -> Vec<Vec<u8>> {
+    let filters = [
+        r#"mount_type == kv and path contains "app/" or operation != read"#,
+        r#"not (namespace == "" or ("mount_point"==`kv/` and path not contains ä))"#,
+    ];
+    filters.map(Vec::from).into()
+}
+
+/// A filter and its negation never agree.
+pub(crate) fn check(input: &[u8]) -> bool {
+    let Ok(text) = str::from_utf8(input) else {
+        return false;
+    };
+    let Ok(filter) = Filter::parse(text) else {
+        return false;
+    };
+    let record = Subject {
+        mount_point: "kv/",
+        mount_type: "kv",
+        namespace: "",
+        operation: "read",
+        path: "kv/app/ä",
+    };
+    // The negation may be too long or too deep.
+    if let Ok(negation) = Filter::parse(&format!("not ({text})")) {
+        for subject in [record, Subject::default()] {
+            assert_ne!(filter.takes(&subject), negation.takes(&subject));
+        }
+    }
+    true
+}

@@ -1,0 +1,35 @@
+//! Fuzz targets for `deploy/fuzz`: valid inputs, and what must hold for any other.
+#![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
+
+mod bodies;
+mod hcl;
+mod templates;
+
+/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+
+/// Request bodies, query strings and the fields in them.
+pub const BODIES: &[Parser] = bodies::PARSERS;
+/// HCL and the policies written in it.
+pub const HCL: &[Parser] = hcl::PARSERS;
+/// Username templates and identity templates.
+pub const TEMPLATES: &[Parser] = templates::PARSERS;
+/// Audit filters.
+pub const FILTERS: &[Parser] = &[(crate::audit::fuzz::seeds, crate::audit::fuzz::check)];
+
+fn seeds(texts: &[&str]) -> Vec<Vec<u8>> {
+    texts.iter().map(|text| text.as_bytes().to_vec()).collect()
+}
+
+#[test]
+fn every_parser_accepts_its_seeds() {
+    for (parser, (seeds, check)) in [BODIES, HCL, TEMPLATES, FILTERS]
+        .concat()
+        .into_iter()
+        .enumerate()
+    {
+        for (at, seed) in seeds().iter().enumerate() {
+            assert!(check(seed), "parser {parser}, seed {at}");
+        }
+    }
+}

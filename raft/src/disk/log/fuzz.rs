@@ -1,0 +1,135 @@
+//! Fuzz targets for segment files: recovery at start-up, then reading the entries.
+//!
+//! An input is a list of records without their padding, from which the target writes the files. Either it computes lengths, places and
+//! checksums, so that any head and any entries reach the reader; or the input damages a valid log.
+#![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
+
+use std::fs;
+
+use prost::Message;
+
+use super::{
+    ReadOnlyLog,
+    record::{HEAD, Head, MAGIC, PAGE, Record, Summary},
+};
+use crate::{
+    disk::keys::segment_file,
+    types::{
+        Entry, Vote,
+        fuzz::{Parser, check_entry, entries},
+    },
+};
+
+const MAX_RECORDS: usize = 8;
+
+pub(crate) const PARSERS: &[Parser] = &[
+    (|| vec![valid_log().encode_to_vec()], any_records),
+    (|| vec![vec![0, 3, 0, 0]], damaged_log),
+];
+
+#[derive(Clone, PartialEq, Message)]
+struct Log {
+    #[prost(message, repeated, tag = "1")]
+    records: Vec<Unpadded>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Unpadded {
+    #[prost(message, required, tag = "1")]
+    head: Head,
+    #[prost(bytes = "vec", tag = "2")]
+    body: Vec<u8>,
+}
+
+/// One record for each of [`entries`]: the first in segment 1, the others in segment 2.
+fn valid_log() -> Log {
+    let mut before = Head::origin(vec![1; 28]);
+    let mut records = Vec::new();
+    for (number, entry) in (1..).zip(entries()) {
+        let after = Summary {
+            number,
+            vote: Some(Vote::new_committed(1, 1)),
+            purged: None,
+            committed: Some(entry.log_id),
+            last: Some(entry.log_id),
+        };
+        let mut record = Record::new(&before, &[entry], &after).unwrap();
+        record.head.segment = number.min(2);
+        let mut buffer = Vec::new();
+        let (_, body) = record.encode(&mut buffer).unwrap().split_at(HEAD);
+        let body = body.split_at(record.head.length as usize).0.to_vec();
+        before = record.head.clone();
+        records.push(Unpadded {
+            head: record.head,
+            body,
+        });
+    }
+    Log { records }
+}
+
+/// The contents of segments 1 to 3.
+fn files(log: Log) -> [Vec<u8>; 3] {
+    let mut files = [const { Vec::new() }; 3];
+    for Unpadded { mut head, body } in log.records.into_iter().take(MAX_RECORDS) {
+        let mut numbered = (1..).zip(&mut files);
+        let Some((_, file)) = numbered.find(|(number, _)| *number == head.segment) else {
+            continue;
+        };
+        head.offset = file.len() as u64;
+        // A length of more than a page stays as it is, and may point past the file.
+        if head.length as usize <= PAGE {
+            head.length = body.len().try_into().unwrap();
+        }
+        head.checksum = crc32c::crc32c(&body);
+        let mut encoded = head.encode_length_delimited_to_vec();
+        encoded.resize(HEAD - 8, 0);
+        let checksum = crc32c::crc32c(&encoded).to_be_bytes();
+        file.extend_from_slice(&[&MAGIC[..], &checksum, &encoded, &body].concat());
+        file.extend_from_slice(&vec![0; file.len().wrapping_neg() % PAGE]);
+    }
+    files
+}
+
+/// The entries up to the first error, and whether there was none. They are contiguous.
+fn read(files: &[Vec<u8>]) -> (Vec<Entry>, bool) {
+    let dir = tempfile::tempdir().unwrap();
+    for (number, file) in (1..).zip(files).filter(|(_, file)| !file.is_empty()) {
+        fs::write(dir.path().join(segment_file(number)), file).unwrap();
+    }
+    let Ok(log) = ReadOnlyLog::open(dir.path()) else {
+        return (Vec::new(), false);
+    };
+    let entries: Vec<_> = log.entries().map_while(Result::ok).collect();
+    let mut indexes = log.indexes.clone();
+    for entry in &entries {
+        assert_eq!(Some(entry.log_id.index), indexes.next());
+    }
+    (entries, indexes.is_empty())
+}
+
+fn any_records(input: &[u8]) -> bool {
+    let Ok(log) = Log::decode(input) else {
+        return false;
+    };
+    let (entries, is_complete) = read(&files(log));
+    entries.iter().for_each(check_entry);
+    is_complete && !entries.is_empty()
+}
+
+/// Input: `file | offset u16 BE | bits to flip`, repeated; a file number with its high bit set truncates instead. What is still read is
+/// what was written.
+fn damaged_log(input: &[u8]) -> bool {
+    let mut files = files(valid_log());
+    for &[file, high, low, bits] in input.as_chunks().0 {
+        let offset = usize::from(u16::from_be_bytes([high, low]));
+        let content = files.get_mut(usize::from(file & 1)).unwrap();
+        if file >= 0x80 {
+            content.truncate(offset);
+        } else if let Some(byte) = content.get_mut(offset) {
+            *byte ^= bits;
+        }
+    }
+    let (found, written) = (read(&files).0, entries());
+    assert!(written.starts_with(&found));
+    found == written
+}

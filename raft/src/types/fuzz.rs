@@ -1,0 +1,99 @@
+//! Log entries and commands for the fuzz targets of frames and segments.
+#![allow(clippy::unwrap_used, reason = "a panic is how a target reports")]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+
+use super::{
+    Entry, Membership, PeerInfo,
+    command::{Command, Encoded, Expect, Op},
+    log_id,
+    proto::{EntryProto, entry_of},
+    restore::RestoreStep,
+};
+
+/// Returns valid inputs; checks one input, and returns whether the parser accepted it.
+pub type Parser = (fn() -> Vec<Vec<u8>>, fn(&[u8]) -> bool);
+
+pub(crate) fn membership() -> Membership {
+    let node = PeerInfo {
+        name: "n".to_owned(),
+        cluster_addr: "n:8201".to_owned(),
+        ..PeerInfo::default()
+    };
+    let nodes = BTreeMap::from([1, 2, 3].map(|id| (id, node.clone())));
+    Membership::new(vec![BTreeSet::from([1]), BTreeSet::from([1, 2])], nodes).unwrap()
+}
+
+/// Every kind of operation.
+pub(crate) fn commands() -> Vec<Encoded> {
+    let (id, key, value) = ([7; 16], || Bytes::from("key"), || Bytes::from("value"));
+    let check = |expect| Op::Check { key: key(), expect };
+    let write = vec![
+        check(Expect::Absent),
+        check(Expect::ModIndex(3)),
+        Op::Delete { key: key() },
+        Op::Put {
+            key: key(),
+            value: value(),
+        },
+    ];
+    let steps = [
+        RestoreStep::Begin { id },
+        RestoreStep::Chunk {
+            id,
+            seq: 1,
+            rows: vec![(key(), value())],
+        },
+        RestoreStep::Commit {
+            id,
+            rows: 1,
+            checksum: 2,
+            puts: 3,
+        },
+        RestoreStep::Abort { id },
+    ];
+    let command = |ops| Command {
+        request_id: id,
+        seen_at: 1,
+        answer: value(),
+        ops,
+        ..Command::default()
+    };
+    let restores = steps.map(|step| vec![Op::Restore(step)]);
+    let all = [write].into_iter().chain(restores);
+    all.map(|ops| command(ops).encode()).collect()
+}
+
+/// One entry of each kind, at indexes 0 to 2.
+pub(crate) fn entries() -> Vec<Entry> {
+    let payloads = [
+        EntryPayload::Membership(membership()),
+        EntryPayload::Blank,
+        EntryPayload::Normal(commands().swap_remove(0)),
+    ];
+    let entry = |(index, payload)| Entry {
+        log_id: log_id(1, 1, index),
+        payload,
+    };
+    (0..).zip(payloads).map(entry).collect()
+}
+
+/// A command that decodes survives encoding.
+pub(crate) fn check_command(encoded: &Encoded) -> bool {
+    let Ok(command) = Command::decode(encoded) else {
+        return false;
+    };
+    assert_eq!(Command::decode(&command.clone().encode()).unwrap(), command);
+    true
+}
+
+/// So does an entry.
+pub(crate) fn check_entry(entry: &Entry) {
+    assert_eq!(&entry_of(EntryProto::from(entry)).unwrap(), entry);
+    if let EntryPayload::Normal(command) = &entry.payload {
+        check_command(command);
+    }
+}
