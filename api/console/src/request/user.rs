@@ -100,7 +100,19 @@ pub(crate) struct User {
 #[derive(Default)]
 pub(crate) struct Rights(BTreeMap<String, Vec<String>>);
 
+/// Stands for anything in a folder. For the folder itself the API reports the rule that decides about listing it.
+fn child_of(path: &str) -> Option<String> {
+    path.ends_with('/').then(|| format!("{path}*"))
+}
+
 impl Rights {
+    /// The body of a request to `sys/capabilities-self`.
+    fn question(paths: &[&str]) -> Value {
+        let children = paths.iter().filter_map(|path| child_of(path));
+        let all = paths.iter().map(ToString::to_string).chain(children);
+        json!({ "paths": all.collect::<Vec<_>>() })
+    }
+
     fn of(said: &Said) -> Self {
         let paths = said.data().into_iter().flatten();
         let paths = paths.map(|(path, rights)| {
@@ -113,7 +125,9 @@ impl Rights {
 
     /// Whether `right` is given at `path`, which must have been asked for.
     pub(crate) fn may(&self, right: &str, path: &str) -> bool {
-        let rights = self.0.get(path).into_iter().flatten();
+        let inside = child_of(path).filter(|_| right != "list");
+        let inside = inside.and_then(|child| self.0.get(&child));
+        let rights = inside.or_else(|| self.0.get(path)).into_iter().flatten();
         rights
             .into_iter()
             .any(|given| given == right || given == "root")
@@ -168,7 +182,7 @@ impl User {
                 ..ask::plainly(token, method, path, body)
             })
         };
-        let areas = json!({ "paths": ACCESS.into_iter().chain(CLUSTER).chain(BUTTONS).collect::<Vec<_>>() });
+        let areas = Rights::question(&[&ACCESS[..], &CLUSTER, &BUTTONS].concat());
         let (mounts, known, rights, seal, below, is_open) = join!(
             asks(Method::Get, "sys/internal/ui/mounts", None),
             asks(Method::Get, "auth/token/lookup-self", None),
@@ -278,7 +292,7 @@ impl User {
     /// What the user may do at `paths`. If they may not ask, everything is offered: the API decides.
     pub(crate) async fn rights_at(&self, paths: &[&str]) -> Rights {
         let said = self
-            .post("sys/capabilities-self", &json!({ "paths": paths }))
+            .post("sys/capabilities-self", &Rights::question(paths))
             .await;
         if said.is_ok() {
             return Rights::of(&said);
