@@ -488,7 +488,19 @@ impl Writing<'_> {
         out.list("identity_policies", auth.identity_policies);
         out.flag("no_default_policy", auth.no_default_policy);
         if let Some(metadata) = auth.metadata.filter(|metadata| !metadata.is_empty()) {
-            out.map("metadata", metadata);
+            // With `oauth2_metadata` these are the identity provider's tokens.
+            let is_secret = |name: &String| name.starts_with("oauth2_");
+            let mut metadata = Cow::Borrowed(metadata);
+            if metadata.keys().any(is_secret) {
+                for (_, value) in metadata
+                    .to_mut()
+                    .iter_mut()
+                    .filter(|(name, _)| is_secret(name))
+                {
+                    *value = self.secret(value).into_owned();
+                }
+            }
+            out.map("metadata", &metadata);
         }
         out.text("entity_id", auth.entity_id);
         out.text("namespace_path", auth.namespace);

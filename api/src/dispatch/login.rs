@@ -43,9 +43,9 @@ impl Execution<'_> {
             let identities = found.ok_or(ApiError::Internal("no identity store".to_owned()))?;
             let rows = MountRows::new(self.storage, identities).writing();
             let store = Transaction::new(&rows);
-            let (accessor, groups) = (&self.target.mount.accessor, &grant.group_aliases);
+            let accessor = &self.target.mount.accessor;
             let found =
-                identity::of_login(&store, self.routed.now_ms, accessor, alias, groups).await?;
+                identity::of_grant(&store, self.routed.now_ms, accessor, alias, grant).await?;
             if let Some(standing) = identity::standing(&store, &found.entity_id).await? {
                 if standing.entity.disabled {
                     return Err(ApiError::not_allowed());

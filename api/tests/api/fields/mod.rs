@@ -86,7 +86,6 @@ async fn an_mfa_enforcement_takes_only_types_of_auth_methods() {
 }
 
 #[tokio::test]
-#[ignore = "the login pipeline does not call identity::of_grant yet"]
 async fn alias_metadata_reaches_policy_templates() {
     let lab = Lab::new(1).await;
     lab.role(json!({ "token_policies": "kv,not-own", "alias_metadata": { "own": "a" } }))

@@ -195,3 +195,16 @@ async fn invalid_tokens_cannot_fill_the_audit_device() {
     let error = asked["error"].as_str().unwrap();
     assert!(error.contains("700 earlier requests"), "{error}");
 }
+
+#[tokio::test]
+async fn an_identity_providers_tokens_in_metadata_are_hashed() {
+    let lab = Lab::new(1).await;
+    let mut device = Device::enable(&lab).await;
+    let meta = json!({ "oauth2_refresh_token": "planted", "role": "staff" });
+    let token = lab.token(json!({ "policies": "kv", "meta": meta })).await;
+    assert_eq!(lab.codes("GET kv/a", &token).await, [200]);
+    let [asked, _] = device.pair("kv/a");
+    assert_eq!(asked["auth"]["metadata"]["role"], "staff");
+    let text = std::fs::read_to_string(&device.file).unwrap();
+    assert!(!text.contains("planted"), "{text}");
+}
