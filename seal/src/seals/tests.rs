@@ -1,20 +1,17 @@
 //! Several seals and the break-glass key, on seals without an HSM; `node/tests/blackbox/multiseal.rs` has real ones.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
 
 use futures_util::FutureExt as _;
 use zeroize::Zeroizing;
 
-use super::{Hsm, NamedSeal, Seal};
+use super::{Hsm, NamedSeal, Seal, race};
 use crate::{
     config::{BreakGlass, Recovery, SealConfig},
-    error::{Health, HsmError},
+    error::HsmError,
     secret::SecretBytes,
     software::keeper::{RemoteKey, StaticKey},
     wrap::{SealWrapper, is_partial},
