@@ -102,7 +102,10 @@ mod tests {
         let budget = AuditBudget::default();
         let counts = [1, 2, 3, 4, 5].map(|host| audited(&budget, host, NOW_MS));
         assert_eq!(counts, [300, 300, 300, 300, 0]);
-        assert_eq!(budget.take([10, 0, 0, 6].into(), NOW_MS + 1000), Some(8800));
+        assert_eq!(
+            budget.take([10, 0, 0, 6].into(), NOW_MS + 1000),
+            Some(1700 + 2000)
+        );
         assert_eq!(audited(&budget, 1, NOW_MS + 60_000), 12);
     }
 

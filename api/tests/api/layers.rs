@@ -3,8 +3,9 @@
 use std::{fs, path::Path};
 
 /// From the top.
-const LAYERS: [&str; 10] = [
-    "format0", "http", "dispatch", "jobs", "sys", "state", "audit", "message", "storage", "ports",
+const LAYERS: [&str; 11] = [
+    "fuzz", "format0", "http", "dispatch", "jobs", "sys", "state", "audit", "message", "storage",
+    "ports",
 ];
 
 /// The first segment of every path that starts with `crate::`, outside comments.

@@ -88,6 +88,9 @@ async fn an_mfa_enforcement_takes_only_types_of_auth_methods() {
 #[tokio::test]
 async fn alias_metadata_reaches_policy_templates() {
     let lab = Lab::new(1).await;
+    let core = strongroom_api::ports::Node::core(&*lab.nodes[0]).unwrap();
+    core.storage()
+        .raise_feature_level(strongroom_kit::feature::MAX_LEVEL);
     lab.role(json!({ "token_policies": "kv,not-own", "alias_metadata": { "own": "a" } }))
         .await;
     let accessor = read(&lab, "sys/auth").await["approle/"]["accessor"].clone();
