@@ -20,11 +20,17 @@ const MIN_SUCCESSFUL: usize = 75;
 /// Shorter strings of a response may be in a record by chance.
 const MIN_RETURNED: usize = 16;
 
-/// Request fields that become part of a token's identity, which records show in clear text as Vault's do: path prefix and field.
-const SHOWN_IN_AUTH: &[(&str, &str)] = &[
+/// Request fields that are names, which records show in clear text as Vault's do: path prefix and field.
+const SHOWN: &[(&str, &str)] = &[
+    // Part of a token's identity.
     ("auth/token/create", "display_name"),
     ("auth/token/create", "meta"),
     ("auth/token/create", "policies"),
+    // Keys of the response.
+    ("sys/capabilities", "path"),
+    ("sys/capabilities", "paths"),
+    // In a warning.
+    ("pki/roles/", "issuer_ref"),
 ];
 
 /// Fields of a record that name things in clear text, as in Vault. A response may return the same names.
@@ -114,7 +120,7 @@ fn find<'s>(text: &str, secrets: &'s [String]) -> Option<&'s String> {
     secrets.iter().find(contains)
 }
 
-/// Where a secret of `sent`, or one of the response, has leaked to. `is_shown`: the request has given a token the secret as a name.
+/// Where a secret of `sent`, or one of the response, has leaked to. `is_shown`: the request has sent the secret as a name.
 fn leak(
     sent: &[String],
     Outcome { response, records }: &Outcome,
@@ -182,7 +188,7 @@ async fn no_secret_reaches_an_audit_record_or_the_log() {
         for (case, call) in calls {
             let applied = server.cluster.applied();
             let outcome = server.send(&call).await;
-            let is_shown = SHOWN_IN_AUTH
+            let is_shown = SHOWN
                 .iter()
                 .any(|(path, field)| call.path.starts_with(path) && *field == case);
             let leak = leak(&sent, &outcome, is_shown);

@@ -867,7 +867,8 @@ impl Node for TestNode {
     ) -> Result<Response<Bytes>, ForwardError> {
         let nodes = self.cluster.nodes.lock().unwrap().clone();
         let mut nodes = nodes.into_iter().filter_map(|node| node.upgrade());
-        let node = nodes.find(|node| format!("n{}", node.id) == name).unwrap();
+        let node = nodes.find(|node| format!("n{}", node.id) == name);
+        let node = node.ok_or_else(|| ForwardError::NotSent(format!("{name} is not running")))?;
         let service = Service::for_followers(node, self.cluster.settings());
         Ok(Answer::of(&service, request).await.into_http())
     }

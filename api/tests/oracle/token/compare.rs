@@ -102,8 +102,8 @@ fn value(case: &Case, name: &str, vault: &Outcome<'_>, ours: &Outcome<'_>) -> Ve
         names.collect::<Vec<_>>().join("+") == ours.get(name)
     };
     let both_have_it = !vault.get(name).is_empty() && !ours.get(name).is_empty();
-    let is_bound_only_here = vault.get("policies") == "root"
-        && vault.get("ttl").is_empty()
+    let is_root_without_ttl = vault.get("policies") == "root" && vault.get("ttl").is_empty();
+    let is_bound_only_here = (is_root_without_ttl || inherits_from_root_without_ttl(case))
         && vault.get("cidrs").is_empty()
         && !ours.get("cidrs").is_empty();
     // Vault takes what follows a dot in a lease ID for a namespace. No such lease exists.
@@ -154,6 +154,17 @@ fn value(case: &Case, name: &str, vault: &Outcome<'_>, ours: &Outcome<'_>) -> Ve
         _ => return Verdict::Laxer,
     };
     Verdict::Stricter(id)
+}
+
+/// Whether the token's bound CIDRs come from a parent that has none in Vault.
+fn inherits_from_root_without_ttl(case: &Case) -> bool {
+    let parent = &case.parent;
+    let policies = parent["policies"].as_array().unwrap();
+    let limits = ["ttl", "explicit_max_ttl", "period"];
+    case.role.is_null()
+        && case.parent_role == "bound"
+        && policies.contains(&"root".into())
+        && limits.iter().all(|name| parent[name].is_null())
 }
 
 /// A role's limit in hours, under its current or its deprecated name.
