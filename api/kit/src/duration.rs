@@ -14,40 +14,69 @@ pub fn seconds(value: &Value) -> Option<u64> {
     }
 }
 
-/// Seconds in `text`; parts add up, milliseconds and smaller round down.
+/// Whole seconds in `text`, rounded down.
 #[must_use]
 pub fn parse(text: &str) -> Option<u64> {
+    exact(text).map(|duration| duration.as_secs())
+}
+
+/// Whole seconds in `text`, rounded up: for a value of which 0 would turn a safeguard off.
+#[must_use]
+pub fn parse_rounding_up(text: &str) -> Option<u64> {
+    let duration = exact(text)?;
+    duration
+        .as_secs()
+        .checked_add(u64::from(duration.subsec_nanos() > 0))
+}
+
+/// The duration in `text`: a number of seconds, or numbers with units, which add up and may have a fraction.
+#[must_use]
+pub fn exact(text: &str) -> Option<Duration> {
     let text = text.trim();
     if let Ok(seconds) = text.parse::<u64>() {
-        return Some(seconds);
+        return Some(Duration::from_secs(seconds));
     }
-    if text.is_empty() {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    let mut nanos: u128 = 0;
+    loop {
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        nanos = nanos.checked_add(multiply(number, nanos_in(unit)?)?)?;
+        rest = tail;
+        if rest.is_empty() {
+            let seconds = u64::try_from(nanos / SECOND).ok()?;
+            return Some(Duration::new(seconds, u32::try_from(nanos % SECOND).ok()?));
+        }
+    }
+}
+
+const SECOND: u128 = 1_000_000_000;
+
+fn nanos_in(unit: &str) -> Option<u128> {
+    Some(match unit {
+        "ns" => 1,
+        // The micro sign and the Greek letter.
+        "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
+        "ms" => 1_000_000,
+        "s" => SECOND,
+        "m" => 60 * SECOND,
+        "h" => 3_600 * SECOND,
+        "d" => 86_400 * SECOND,
+        _ => return None,
+    })
+}
+
+/// `unit` times a decimal `number` such as `2`, `1.5`, `.5` or `2.`, rounded down.
+fn multiply(number: &str, unit: u128) -> Option<u128> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if fraction.contains('.') {
         return None;
     }
-    let mut rest = text;
-    let mut nanos: u128 = 0;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit())?;
-        let (number, tail) = rest.split_at(digits);
-        let unit_len = tail
-            .find(|c: char| c.is_ascii_digit())
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_len);
-        let unit: u128 = match unit {
-            "ns" => 1,
-            "us" | "µs" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            "d" => 86_400_000_000_000,
-            _ => return None,
-        };
-        let number: u64 = number.parse().ok()?;
-        nanos = nanos.checked_add(u128::from(number).checked_mul(unit)?)?;
-        rest = tail;
-    }
-    u64::try_from(nanos / 1_000_000_000).ok()
+    // Further digits are below a nanosecond.
+    let fraction = fraction.get(..18).unwrap_or(fraction);
+    let digits: u128 = [whole, fraction].concat().parse().ok()?;
+    Some(digits.checked_mul(unit)? / 10_u128.pow(u32::try_from(fraction.len()).ok()?))
 }
 
 /// A duration as Go prints it: `24h0m0s`, `1.5s`, `5.04ms`, `0s`.
@@ -109,6 +138,13 @@ mod tests {
     }
 
     #[test]
+    fn a_fraction_of_a_second_can_round_up() {
+        for (text, want) in [("0s", 0), ("1ns", 1), ("2", 2), ("2s", 2), ("2.1s", 3)] {
+            assert_eq!(parse_rounding_up(text), Some(want), "{text}");
+        }
+    }
+
+    #[test]
     fn reads_what_clients_send() {
         for (text, want) in [
             ("0", Some(0)),
@@ -119,6 +155,14 @@ mod tests {
             ("768h0m0s", Some(2_764_800)),
             ("7d", Some(604_800)),
             ("1500ms", Some(1)),
+            ("1.5h", Some(5400)),
+            (".5m", Some(30)),
+            ("+2.m", Some(120)),
+            ("23h59m59.999s", Some(86_399)),
+            ("0.333333333333333333333333333333333333333333h", Some(1199)),
+            ("1.5", None),
+            ("1.2.3s", None),
+            (".s", None),
             ("", None),
             ("h", None),
             ("1x", None),

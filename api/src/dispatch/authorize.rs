@@ -63,7 +63,7 @@ pub(super) async fn authorize<'a>(
     let caller = authenticated.caller().unwrap_or_default();
     let allowed = caller.and_then(|caller| {
         let (standing, namespace) = (&caller.standing, routed.namespace);
-        let path = standing.path(namespace, &api.path, api.operation)?;
+        let path = standing.path(namespace, &api.path)?;
         standing
             .acl
             .allows(&path, api.operation, &api.fields, api.wrap_ttl)

@@ -55,7 +55,8 @@ pub(crate) fn wants_help(query: &[(String, String)]) -> bool {
 pub(crate) fn query_fields(query: &[(String, String)]) -> Map<String, Value> {
     let mut fields = Map::new();
     for (name, value) in query {
-        if matches!(name.as_str(), "list" | "help") {
+        // `list=false` stays a parameter of the read, which a policy may forbid.
+        if name == "help" || (name == "list" && boolean(value) == Some(true)) {
             continue;
         }
         match fields.get_mut(name) {
@@ -78,7 +79,7 @@ pub(crate) fn wrap_ttl(headers: &HeaderMap) -> Result<Option<u64>, ApiError> {
     if text.is_empty() {
         return Ok(None);
     }
-    match duration::parse(text) {
+    match duration::parse_rounding_up(text) {
         Some(0) => Ok(None),
         Some(ttl) => Ok(Some(ttl)),
         None => Err(ApiError::BadRequest(format!(
@@ -843,6 +844,22 @@ mod tests {
             let name: http::HeaderName = name.parse().unwrap();
             let headers = HeaderMap::from_iter([(name.clone(), value.parse().unwrap())]);
             assert_eq!(wanted(&headers).ok(), want, "{name}: {value}");
+        }
+    }
+
+    #[test]
+    fn a_wrap_ttl_below_a_second_still_wraps() {
+        for (value, want) in [("0", None), ("500ms", Some(1)), ("5500ms", Some(6))] {
+            let name = http::HeaderName::from_static("x-vault-wrap-ttl");
+            let headers = HeaderMap::from_iter([(name, value.parse().unwrap())]);
+            assert_eq!(wrap_ttl(&headers).unwrap(), want, "{value}");
+        }
+    }
+
+    #[test]
+    fn list_is_a_parameter_unless_it_selects_the_operation() {
+        for (query, want) in [("list=true", 0), ("list=false", 1), ("list=", 1)] {
+            assert_eq!(query_fields(&form::query(query)).len(), want, "{query}");
         }
     }
 

@@ -53,12 +53,7 @@ pub(crate) struct Standing {
 
 impl Standing {
     /// What the token's policies call a full path that lies in `namespace`; `None`: it is out of their reach.
-    pub(crate) fn path<'p>(
-        &self,
-        namespace: &Namespace,
-        full: &'p str,
-        _operation: Operation,
-    ) -> Option<RequestPath<'p>> {
+    pub(crate) fn path<'p>(&self, namespace: &Namespace, full: &'p str) -> Option<RequestPath<'p>> {
         let path = self.namespace.inside(full)?;
         let below = self.namespace.inside(namespace.path())?;
         Some(RequestPath::in_namespace(below, path))
@@ -88,7 +83,7 @@ impl Caller {
         rights: Rights,
     ) -> bool {
         let full = namespace.full(local);
-        let path = self.standing.path(namespace, &full, operation);
+        let path = self.standing.path(namespace, &full);
         path.is_some_and(|path| self.standing.acl.rights(&path, operation).has(rights))
     }
 

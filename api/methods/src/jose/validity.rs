@@ -48,12 +48,20 @@ pub(crate) fn check(claims: &Value, expected: Expected<'_>, now: u64) -> Result<
     if !is("sub", expected.subject) {
         return Err("invalid subject (sub) claim");
     }
+    let is_text = |name| {
+        claims
+            .get(name)
+            .is_none_or(|it| it.is_string() || it.is_null())
+    };
+    if !["iss", "sub", "jti"].into_iter().all(is_text) {
+        return Err("invalid iss, sub or jti claim: expected a string");
+    }
     // It would otherwise pass for a token without an audience.
     let is_wellformed = claims
         .get("aud")
         .is_none_or(|audience| match audience.as_array() {
             Some(all) => all.iter().all(Value::is_string),
-            None => audience.is_string() || audience.is_null(),
+            None => audience.is_string(),
         });
     if !is_wellformed {
         return Err("invalid audience (aud) claim: expected a string or a list of strings");
@@ -204,6 +212,10 @@ mod tests {
             (json!({"iss": "me", "sub": "bob"}), false),
             (json!({"iss": "me", "aud": "a"}), false),
             (json!({"sub": "bob", "aud": "a"}), false),
+            (
+                json!({"iss": "me", "sub": "bob", "aud": "a", "jti": 1}),
+                false,
+            ),
             (json!({"iss": ["me"], "sub": "bob", "aud": "a"}), false),
         ] {
             assert_eq!(check(&claims, expected, 0).is_ok(), want, "{claims}");

@@ -331,7 +331,7 @@ async fn a_role_without_audience_is_for_tokens_without_one() {
     say(&mount, "role/bob", role).await;
     let why = "audience claim found in JWT but no audiences bound to the role";
     assert_eq!(refused(&mount, "bob", &signer.sign(&claims())).await, why);
-    let token = signer.sign(&with(json!({"aud": null})));
+    let token = signer.sign(&with(json!({"aud": []})));
     assert!(log_in(&mount, "bob", &token).await.is_ok());
 }
 
@@ -551,7 +551,7 @@ async fn a_malformed_audience_does_not_pass_for_none() {
     assert_eq!(say(&mount, "role/dev", role).await, "");
     let jwt = |audience: Value| signer.sign(&with(json!({"aud": audience})));
     assert!(log_in(&mount, "dev", &jwt(json!([]))).await.is_ok());
-    for audience in [json!(5), json!([5]), json!({"a": "b"})] {
+    for audience in [json!(5), json!([5]), json!({"a": "b"}), Value::Null] {
         assert!(
             refused(&mount, "dev", &jwt(audience))
                 .await

@@ -245,7 +245,7 @@ async fn tokens_that_are_not_for_the_role_are_refused() {
         ),
         (of("x", "app-1", "u-1"), "namespace not authorized"),
         (json!({"aud": ["z"]}), audience),
-        (json!({"aud": null}), audience),
+        (json!({"aud": []}), audience),
         (
             json!({"exp": NOW - 600}),
             "invalid expiration time (exp) claim: token is expired",

@@ -80,7 +80,7 @@ fn rule(path: &Item, settings: &[Item], is_json: bool) -> Result<Rule, PolicyErr
                     .required
                     .extend(names.iter().map(|name| name.to_lowercase()));
             }
-            "min_wrapping_ttl" => conditions.min_wrapping = seconds(setting)?,
+            "min_wrapping_ttl" => conditions.min_wrapping = seconds_rounded_up(setting)?,
             "max_wrapping_ttl" => conditions.max_wrapping = seconds(setting)?,
             // The latter narrows down a capability that gives nothing here.
             "comment" | "subscribe_event_types" => {}
@@ -192,6 +192,13 @@ fn flattened(values: Vec<Value>) -> Vec<Value> {
         [Value::Array(items)] if !items.is_empty() => flattened(items.clone()),
         _ => values,
     }
+}
+
+fn seconds_rounded_up(setting: &Item) -> Result<u64, PolicyError> {
+    let rounded_down = seconds(setting)?;
+    let value = setting.node.json();
+    let rounded_up = value.as_str().and_then(duration::parse_rounding_up);
+    Ok(rounded_up.unwrap_or(rounded_down))
 }
 
 fn seconds(setting: &Item) -> Result<u64, PolicyError> {

@@ -227,7 +227,7 @@ fn the_root_policy_allows_everything() {
 fn the_resultant_acl_is_vaults() {
     let acl = nobody(&[
         r#"path "a" { capabilities = ["read", "create"] allowed_parameters = { x = ["1"] y = [] } denied_parameters = { z = [5] }
-            required_parameters = ["r"] min_wrapping_ttl = "5s" max_wrapping_ttl = "1h" }
+            required_parameters = ["r"] min_wrapping_ttl = "4.1s" max_wrapping_ttl = "1h0.9s" }
         path "b*" { policy = "deny" } path "c/+/d" { policy = "read" } path "*" { capabilities = ["list"] } path "d" {}"#,
     ]);
     let want = json!({

@@ -87,13 +87,11 @@ fn in_policies<T>(
     cx: At<'_>,
     mounts: &MountTable,
     standing: &Standing,
-    (path, operation): (&str, Operation),
+    path: &str,
     ask: impl FnOnce(RequestPath<'_>) -> T,
 ) -> Option<T> {
     let full = cx.engine.namespace.full(path.trim_start_matches('/'));
-    standing
-        .path(mounts.namespace_of(&full), &full, operation)
-        .map(ask)
+    standing.path(mounts.namespace_of(&full), &full).map(ask)
 }
 
 async fn shown(
@@ -103,8 +101,7 @@ async fn shown(
 ) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
     let mounts = cx.engine.mounts().await?;
     let at = |path: &str| {
-        let asked = (path, Operation::List);
-        let names = in_policies(cx, &mounts, standing, asked, |path| {
+        let names = in_policies(cx, &mounts, standing, path, |path| {
             standing.acl.capabilities(path)
         });
         names.unwrap_or_else(|| vec!["deny"])
@@ -192,7 +189,7 @@ async fn explain(cx: At<'_>, asked: AskedWhy) -> Result<Data<Explained>, Failure
     let (standing, mounts) = (whose(cx, &asked).await?, cx.engine.mounts().await?);
     let explain = |path: &String| {
         let asked = as_requested(path, operation);
-        let found = in_policies(cx, &mounts, &standing, (&asked, operation), |path| {
+        let found = in_policies(cx, &mounts, &standing, &asked, |path| {
             standing.acl.explain(path, operation)
         });
         let out_of_reach = || Acl::default().explain(path, operation);
