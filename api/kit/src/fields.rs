@@ -439,6 +439,12 @@ impl<'a> Sent<'a> {
             .split(',')
             .map(str::trim)
             .filter(|item| !item.is_empty());
+        let mut items: Vec<_> = items.collect();
+        // `"$A,$B"` with empty variables must not clear a list that restricts something.
+        if items.is_empty() && !text.is_empty() {
+            items.push("");
+        }
+        let items = items.into_iter();
         Ok(items
             .map(|item| self.with(Form::Text(item.to_owned().into())))
             .collect())
@@ -894,6 +900,14 @@ mod tests {
             (old, new) = (after.perhaps, after.count);
             change.renamed(("perhaps", &mut old), ("count", &mut new));
             assert_eq!((old, new), want, "{sent}");
+        }
+    }
+
+    #[test]
+    fn only_an_empty_string_is_an_empty_list() {
+        for (text, want) in [("", 0), (",", 1), (" ", 1), ("a,,b,", 2)] {
+            let (role, _) = take::<Role>(&format!(r#"{{"list":"{text}"}}"#)).unwrap();
+            assert_eq!(role.list.len(), want, "{text:?}");
         }
     }
 

@@ -220,6 +220,7 @@ impl Role {
             return refuse("\"ttl\" value must be less than \"max_ttl\" value");
         }
         match self.key_type.as_str() {
+            "" => return refuse("key_type must not be empty"),
             "any" => {}
             name => self.key_bits = Kind::of(name, self.key_bits)?.bits(),
         }

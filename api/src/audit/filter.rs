@@ -54,6 +54,34 @@ impl Filter {
         }
     }
 
+    /// As [`Filter::takes`]. Version 0.1.0 recorded `create` as `update` and `help` as `read`, so a filter that does not name the newer
+    /// operation also gets what it got then.
+    pub(super) fn wants(&self, subject: &Subject<'_>) -> bool {
+        let operation = match subject.operation {
+            "create" => "update",
+            "help" => "read",
+            _ => return self.takes(subject),
+        };
+        self.takes(subject)
+            || (!self.names_operation(subject.operation)
+                && self.takes(&Subject {
+                    operation,
+                    ..*subject
+                }))
+    }
+
+    fn names_operation(&self, operation: &str) -> bool {
+        match self {
+            Self::Or(parts) | Self::And(parts) => {
+                parts.iter().any(|part| part.names_operation(operation))
+            }
+            Self::Not(part) => part.names_operation(operation),
+            Self::Is(field, value) | Self::Contains(field, value) => {
+                *field == Field::Operation && value == operation
+            }
+        }
+    }
+
     pub(super) fn takes(&self, subject: &Subject<'_>) -> bool {
         match self {
             Self::Or(parts) => parts.iter().any(|part| part.takes(subject)),
@@ -242,6 +270,22 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_filter_for_updates_keeps_getting_creates() {
+        let create = Subject {
+            operation: "create",
+            ..Subject::default()
+        };
+        for (text, want) in [
+            ("operation == update", true),
+            ("operation == read", false),
+            ("operation != create", false),
+            ("operation == update and not operation == create", false),
+        ] {
+            assert_eq!(Filter::parse(text).unwrap().wants(&create), want, "{text}");
+        }
+    }
 
     #[test]
     fn filters_take_what_they_say() {

@@ -26,7 +26,7 @@ mod writer;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
 
@@ -182,8 +182,8 @@ impl From<AuditError> for Failure {
 /// A node's devices.
 pub struct Audit {
     devices: ArcSwap<Devices>,
-    /// Held while they are changed.
-    changing: Mutex<()>,
+    /// See [`Audit::take_over`]. Held while the devices are changed.
+    former: Mutex<Vec<Weak<Running>>>,
     patience: Duration,
 }
 
@@ -219,7 +219,7 @@ impl Audit {
         );
         Self {
             devices: ArcSwap::default(),
-            changing: Mutex::default(),
+            former: Mutex::default(),
             patience,
         }
     }
@@ -236,20 +236,34 @@ impl Audit {
         self.devices.load().version
     }
 
+    /// Goes on with those of `former`'s devices that are unchanged. After a restore, requests in flight still write through `former`,
+    /// and two writers on one file would fork its hash chain.
+    pub fn take_over(&self, former: &Self) {
+        let devices = former
+            .devices
+            .load()
+            .all
+            .iter()
+            .map(Arc::downgrade)
+            .collect();
+        *self.former.lock().unwrap_or_else(PoisonError::into_inner) = devices;
+    }
+
     /// Makes the devices those of `table`, whose log index is `version`. What has not changed goes on. Older versions are passed over.
     pub fn follow(&self, version: u64, table: &Table) {
         // Every request comes here.
         if version <= self.version() {
             return;
         }
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut former = self.former.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.devices.load();
         if version <= now.version {
             return;
         }
+        let former: Vec<_> = former.drain(..).filter_map(|it| it.upgrade()).collect();
         let running = table.devices.iter().map(|(path, stored)| {
             let same = |running: &&Arc<Running>| running.path == *path && running.stored == *stored;
-            match now.all.iter().find(same) {
+            match now.all.iter().chain(&former).find(same) {
                 Some(running) => Arc::clone(running),
                 None => Arc::new(Running::start(path, stored, self.patience)),
             }
@@ -376,7 +390,7 @@ impl Devices {
         let is_wanted = move |device: &&Running| match &device.work {
             Some((settings, _)) => {
                 let filter = settings.filter.as_ref();
-                !settings.is_fallback && filter.is_none_or(|filter| filter.takes(&subject))
+                !settings.is_fallback && filter.is_none_or(|filter| filter.wants(&subject))
             }
             None => true,
         };

@@ -123,6 +123,8 @@ pub struct Mount<'a> {
     pub path: &'a str,
     /// Its type.
     pub kind: &'a str,
+    /// It is version 2 of the KV engine.
+    pub is_versioned: bool,
     /// Its accessor.
     pub accessor: &'a str,
     /// As the list of mounts has it: `running_plugin_version`.
@@ -209,14 +211,14 @@ impl<'a> Record<'a> {
         let point = mount.path.strip_prefix(self.namespace).unwrap_or_default();
         let inside = self.path.strip_prefix(point).unwrap_or_default();
         let except: &[&str] = match (mount.kind, self.operation, inside.split_once('/')) {
-            ("kv", "read", Some(("data" | "subkeys", _))) => &["metadata"],
-            ("kv", "read", Some(("metadata", _))) => &[
+            ("kv", "read", Some(("data" | "subkeys", _))) if mount.is_versioned => &["metadata"],
+            ("kv", "read", Some(("metadata", _))) if mount.is_versioned => &[
                 "current_metadata_version",
                 "current_version",
                 "max_versions",
                 "oldest_version",
             ],
-            ("kv" | "cubbyhole", "read", _) => &[],
+            ("kv" | "generic" | "cubbyhole", "read", _) => &[],
             _ if self.path == "sys/wrapping/unwrap" => &[],
             _ => return Numbers::Plain,
         };

@@ -141,6 +141,28 @@ async fn the_chain_goes_on_across_rotation_and_restarts() {
 }
 
 #[tokio::test]
+async fn a_request_from_before_a_restore_continues_the_same_chain() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("audit.log");
+    let (before, after) = (audit([file(&path)]), Audit::default());
+    write(&before, "a").await.unwrap();
+    after.take_over(&before);
+    let devices = [("0".to_owned(), file(&path))].into();
+    after.follow(
+        2,
+        &Table {
+            devices,
+            ..Table::default()
+        },
+    );
+    for audit in [&after, &before, &after] {
+        write(audit, "b").await.unwrap();
+    }
+    assert_eq!(paths(&path), ["a", "b", "b", "b"]);
+    assert!(check(&[path]).findings.is_empty());
+}
+
+#[tokio::test]
 async fn a_record_is_written_although_its_client_has_gone() {
     let folder = tempfile::tempdir().unwrap();
     let log = folder.path().join("log");

@@ -19,7 +19,7 @@ use crate::{
         response::{self, Wrapped},
     },
     state::{rights::Caller, token::Issued},
-    sys::diagnostics::metrics,
+    sys::{Table, diagnostics::metrics},
 };
 
 /// How long `sys/metrics` waits for each of its records.
@@ -78,7 +78,17 @@ fn subject<'a>(routed: &Routed<'a>, caller: Option<&'a Caller>, creates: bool) -
 pub(super) async fn request<'a>(authorized: &'a Authorized<'a>) -> Result<Audited<'a>, ApiError> {
     let routed = authorized.routed;
     let subject = subject(routed, authorized.caller, authorized.creates);
-    let trail = Trail::of(routed.core.audit(), subject).map(Box::new);
+    let is_system = routed
+        .target
+        .is_some_and(|target| matches!(target.table, Table::System(_)));
+    let trail = match authorized.caller {
+        None if routed.api.wants_help || (is_system && !routed.api.operation.is_write()) => {
+            Trail::unauthenticated(routed.core, subject)
+        }
+        None if is_system => Trail::of(routed.core.audit(), subject).map(Trail::short),
+        None | Some(_) => Trail::of(routed.core.audit(), subject),
+    };
+    let trail = trail.map(Box::new);
     let mut queued = None;
     match &trail {
         None => {}

@@ -5,7 +5,7 @@ use strongroom_kit::{Operation, Request, Rights, Transaction, Who};
 use super::{
     Mode, Replay,
     authenticate::Authenticated,
-    boundary, context,
+    boundary, context, replay,
     route::{Routed, Target},
     token_use,
 };
@@ -125,6 +125,8 @@ fn target<'a>(routed: &Routed<'a>) -> Result<Target<'a>, ApiError> {
 fn is_permitted(routed: &Routed<'_>, allowed: Option<Rights>, exists: Option<bool>) -> bool {
     let sudo = match routed.who() {
         _ if routed.api.wants_help => return true,
+        // A wrapping token may unwrap itself. Unwrapping another one needs a policy.
+        Who::Holder if replay::is_unwrap(routed) && names_token(routed) => Rights::default(),
         // These handlers look at the rights themselves.
         Who::Anybody | Who::Visitor | Who::Either | Who::Holder => return true,
         Who::Capable => Rights::default(),
@@ -138,6 +140,11 @@ fn is_permitted(routed: &Routed<'_>, allowed: Option<Rights>, exists: Option<boo
         Some(true) | None => Rights::for_operation(routed.api.operation),
     };
     allowed.is_some_and(|rights| rights.has(sudo.and(needed)))
+}
+
+fn names_token(routed: &Routed<'_>) -> bool {
+    let token = routed.api.fields.get("token");
+    token.is_some_and(|token| !token.is_null() && token != "")
 }
 
 fn needs_existence_check(routed: &Routed<'_>, target: Target<'_>, rights: Rights) -> bool {

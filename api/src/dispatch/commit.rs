@@ -68,6 +68,7 @@ impl Execution<'_> {
         Ok(
             match Box::pin(send(self.routed, self.storage, batch, &remembered)).await? {
                 Sent::Applied(index) => Outcome::Handled(response, Some(Done { answer, index })),
+                Sent::Repeated(index) => Outcome::Replayed(Done { answer, index }),
                 Sent::Before(replay) => replay.outcome()?,
             },
         )
@@ -146,7 +147,7 @@ pub(super) async fn refuse(
     token_use.add_to(storage, None, &mut batch).await?;
     let remembered = replay::to_remember(&mut error.clone().into_answer(false), routed);
     match send(routed, storage, batch, &remembered).await? {
-        Sent::Applied(_) => Err(error),
+        Sent::Applied(_) | Sent::Repeated(_) => Err(error),
         Sent::Before(replay) => replay.outcome(),
     }
 }
@@ -172,6 +173,8 @@ pub(super) fn last_response(
 enum Sent {
     /// At this log index.
     Applied(u64),
+    /// An earlier request with the same ID was applied at this log index, and had the same, empty response.
+    Repeated(u64),
     /// Another copy of the request was applied first, and its response is what has happened.
     Before(Replay),
 }
@@ -190,7 +193,8 @@ async fn send(
         (_, Some(_)) if api.has_own_id && matches!(routed.mode, Mode::Prepare) => {
             Err(ApiError::NotLeader)
         }
-        (index, Some(first)) if first.is_empty() => Ok(Sent::Applied(index)),
+        (index, Some(first)) if first.is_empty() && api.has_sent(index) => Ok(Sent::Applied(index)),
+        (index, Some(first)) if first.is_empty() => Ok(Sent::Repeated(index)),
         (index, Some(first)) => {
             let replay = Replay::new(index, first);
             if !api.has_sent(index)

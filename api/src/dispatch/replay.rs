@@ -15,6 +15,7 @@ use super::{
     route::Routed,
 };
 use crate::message::{error::ApiError, response::Answer};
+use crate::sys::access::wrapping;
 
 /// How long a client can get a response with a body again.
 const MAX_AGE: Duration = Duration::from_secs(600);
@@ -42,6 +43,9 @@ impl Replay {
 
     /// Why a client that is still authorized does not get the response again.
     pub(super) async fn refusal(&self, routed: &Routed<'_>) -> Result<Option<ApiError>, ApiError> {
+        if is_unwrap(routed) {
+            return Ok(Some(wrapping::invalid()));
+        }
         // A response that was too long to remember is reported when it is returned.
         let Ok(Answer { headers, body, .. }) = Answer::remembered(&self.remembered) else {
             return Ok(None);
@@ -72,6 +76,11 @@ impl Replay {
         }
         Ok(None)
     }
+}
+
+/// Whether the request is to `sys/wrapping/unwrap`, which returns a response once.
+pub(super) fn is_unwrap(routed: &Routed<'_>) -> bool {
+    routed.namespace.local(&routed.api.path) == "sys/wrapping/unwrap"
 }
 
 /// What is committed of `answer`, for a retry.

@@ -5,9 +5,9 @@ use std::{borrow::Cow, net::SocketAddr, sync::OnceLock};
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::StatusCode;
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Envelope, Secret, Text,
+    Answer, Envelope, Fields, Secret, Text,
     answer::{object_text, text, value_text},
 };
 
@@ -48,6 +48,8 @@ pub(super) struct Trail<'a> {
     begun: OnceLock<(Begun, Option<bool>)>,
     /// Set for a request without a valid token: how many such requests before it were not recorded.
     suppressed: Option<u64>,
+    /// See [`Trail::short`].
+    is_short: bool,
 }
 
 /// Those of the token and of its entity, sorted.
@@ -77,17 +79,26 @@ impl<'a> Trail<'a> {
             }),
             begun: OnceLock::new(),
             suppressed: None,
+            is_short: false,
         })
     }
 
-    /// For a refused request without a valid token. Anybody can send those, so their records are short, and `None` once there are too many.
+    /// For a request without a valid token that changes nothing. Anybody can send those, so their records are short, and `None` once there are too many.
     pub(super) fn unauthenticated(core: &'a Core, subject: Subject<'a>) -> Option<Self> {
         let trail = Self::of(core.audit(), subject)?;
         let budget = core.audit_budget();
         Some(Self {
             suppressed: Some(budget.take(subject.api.client.ip(), subject.now_ms)?),
-            ..trail
+            ..trail.short()
         })
+    }
+
+    /// Leaves out a long path, headers and data: for a request that anybody can send.
+    pub(super) fn short(self) -> Self {
+        Self {
+            is_short: true,
+            ..self
+        }
     }
 
     fn record(&self) -> Record<'_> {
@@ -115,6 +126,7 @@ impl<'a> Trail<'a> {
         let mount = subject.mount.map(|mount| Mount {
             path: &mount.path,
             kind: &mount.kind,
+            is_versioned: mount.is_versioned(),
             accessor: &mount.accessor,
             version: mounts::ENGINE_VERSION,
             plain_request_keys: &mount.config.audit_non_hmac_request_keys,
@@ -141,14 +153,18 @@ impl<'a> Trail<'a> {
             mount,
             ..Record::default()
         };
-        if self.suppressed.is_some() {
+        if self.is_short {
             let header_bytes: usize = api.headers.values().map(|value| value.len()).sum();
             record.headers = record
                 .headers
                 .filter(|_| header_bytes <= MAX_UNAUTHENTICATED);
             record.path = shortened(record.path);
             record.client_token = shortened(token);
-            record.fields = None;
+            let is_small = |fields: &&Fields| recorded_len(fields) <= MAX_UNAUTHENTICATED;
+            record.fields = record
+                .fields
+                .filter(is_small)
+                .filter(|_| self.suppressed.is_none());
         }
         record
     }
@@ -181,9 +197,10 @@ impl<'a> Trail<'a> {
 
     fn error_text(&self, error: &ApiError) -> String {
         let text = error.to_string();
-        match self.suppressed {
-            Some(_) => shortened(&text).to_owned(),
-            None => text,
+        if self.is_short {
+            shortened(&text).to_owned()
+        } else {
+            text
         }
     }
 
@@ -234,7 +251,8 @@ impl<'a> Trail<'a> {
             data: data.map(|data| data.as_slice()),
             auth,
             wrapped,
-            warnings: &answer.warnings,
+            // A warning repeats the names of unknown fields.
+            warnings: if self.is_short { &[] } else { &answer.warnings },
             error: error.as_deref().unwrap_or_default(),
         })
         .await
@@ -292,6 +310,25 @@ impl<'a> Trail<'a> {
 fn shortened(text: &str) -> &str {
     let mut ends = (0..=MAX_UNAUTHENTICATED.min(text.len())).rev();
     ends.find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+/// Roughly the bytes that `fields` take in a record: names as they are, values as hashes.
+fn recorded_len(fields: &Fields) -> usize {
+    const HASH: usize = 80;
+    fn of_object(fields: &Map<String, Value>) -> usize {
+        fields
+            .iter()
+            .map(|(name, value)| name.len() + of(value))
+            .sum()
+    }
+    fn of(value: &Value) -> usize {
+        HASH + match value {
+            Value::Object(fields) => of_object(fields),
+            Value::Array(items) => items.iter().map(of).sum(),
+            Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => 0,
+        }
+    }
+    of_object(fields)
 }
 
 /// A response that is no JSON, as the object that Vault records for it.

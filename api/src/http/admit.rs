@@ -186,7 +186,8 @@ impl Server {
             if found.is_some() {
                 return Ok((core, found));
             }
-            let wanted = request::wanted(asks.headers)?;
+            // A malformed header must not keep an invalid token from quotas and audit.
+            let wanted = request::wanted(asks.headers).unwrap_or_default();
             if wanted.stale && wanted.index.is_none() {
                 // What this node knows is what was asked for.
                 return Err(ApiError::Denied);

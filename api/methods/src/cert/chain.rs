@@ -153,7 +153,7 @@ pub(super) fn trusted(
     now: u64,
 ) -> Option<Vec<Vec<u8>>> {
     let (own, above) = shown.split_first()?;
-    if trusted.iter().any(|one| one.as_ref() == own) {
+    if trusted.iter().any(|one| one.as_ref() == own) && (is_ca(trusted.first()?) || !is_ca(own)) {
         // The role knows this very client.
         let (_, parsed) = x509_parser::parse_x509_certificate(own).ok()?;
         return is_valid_at(&parsed, now).then(|| vec![own.clone()]);

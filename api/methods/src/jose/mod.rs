@@ -364,6 +364,6 @@ impl<'t> Token<'t> {
     pub(crate) fn unverified(&self) -> Option<Value> {
         let json = BASE64_URL_SAFE_NO_PAD.decode(self.claims).ok()?;
         let claims: Value = serde_json::from_slice(&json).ok()?;
-        Some(claims).filter(Value::is_object)
+        is_object_with_unique_names(&json).then_some(claims)
     }
 }

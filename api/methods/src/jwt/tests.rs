@@ -559,3 +559,11 @@ async fn a_malformed_audience_does_not_pass_for_none() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_date_out_of_range_is_refused() {
+    let signer = Signer::new("a");
+    let mount = with_key(&signer).await;
+    let token = signer.sign(&with(json!({"exp": 1e30})));
+    assert!(refused(&mount, "dev", &token).await.contains("no number"));
+}

@@ -109,7 +109,9 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     let mut role = change.onto(old)?;
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
-    if role.alias_name_source.is_empty() {
+    // `null` must not map later logins to other entities.
+    let is_null = cx.request.fields.get("alias_name_source") == Some(&serde_json::Value::Null);
+    if role.alias_name_source.is_empty() && !is_null {
         "serviceaccount_uid".clone_into(&mut role.alias_name_source);
     }
     role.settle_at(cx.store.feature_level())?;

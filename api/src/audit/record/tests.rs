@@ -134,6 +134,7 @@ fn again(recorded: &Value) -> [Value; 2] {
         mount: Some(Mount {
             path: text(request, "mount_point"),
             kind: text(request, "mount_type"),
+            is_versioned: text(request, "mount_point") != "kv1/",
             accessor: text(request, "mount_accessor"),
             version: text(request, "mount_running_version"),
             plain_request_keys: &["a".to_owned()],

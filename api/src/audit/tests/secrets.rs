@@ -34,6 +34,7 @@ async fn numbers_that_a_client_sends_or_has_stored_are_hashed() {
     #[rustfmt::skip]
     let cases = [
         ("kv", "read", "m/a", json!({ "pin": 1234, "metadata": [1234] }), json!({ "pin": pin, "metadata": [pin] })),
+        ("generic", "read", "m/data/a", json!({ "metadata": { "pin": 1234 } }), json!({ "metadata": { "pin": pin } })),
         ("cubbyhole", "read", "m/a", json!({ "pin": 1234 }), json!({ "pin": pin })),
         ("kv", "read", "m/data/a", versioned, json!({ "data": { "pin": pin }, "metadata": { "version": 2 } })),
         ("system", "update", "sys/wrapping/unwrap", json!({ "data": { "pin": 1234 } }), json!({ "data": { "pin": pin } })),
@@ -56,6 +57,7 @@ async fn numbers_that_a_client_sends_or_has_stored_are_hashed() {
             mount: Some(Mount {
                 path: "team/m/",
                 kind,
+                is_versioned: kind == "kv",
                 ..Mount::default()
             }),
             ..Record::default()

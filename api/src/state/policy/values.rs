@@ -55,6 +55,10 @@ fn is_comparable(value: &Value) -> bool {
 
 /// Whether `value` is or holds `denied` in any form. If that is a list or an object: whether it holds all of its items.
 pub(super) fn is_denied(denied: &Value, value: &Value) -> bool {
+    // Handlers read `null` as `false`, 0 or an empty string.
+    if value.is_null() && is_denied(denied, &Value::from("")) {
+        return true;
+    }
     if denied == "*" || holds(value, denied) || is_empty(denied) && is_empty(value) {
         return true;
     }

@@ -127,6 +127,12 @@ async fn validate(cx: At<'_>, ask: Ask) -> Result<Result<Answer, Failure>, Failu
     let who = who.filter(|who| !who.entity.disabled).ok_or_else(invalid)?;
     let mut batch = Batch::default();
     let demands = demands((storage, &mounts), method, &store, &who, &mut batch).await?;
+    if demands.is_empty() {
+        // Any code would pass.
+        return Err(Failure::bad(
+            "no MFA enforcement applies to this login any more; log in again",
+        ));
+    }
     let verdict = identity::check(&store, &demands, &who.entity.id, &ask.mfa_payload, now).await?;
     if let Verdict::Wrong(why) = verdict {
         cx.engine.commits(gather(&rows, store.finish()));

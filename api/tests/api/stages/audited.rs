@@ -208,3 +208,53 @@ async fn an_identity_providers_tokens_in_metadata_are_hashed() {
     let text = std::fs::read_to_string(&device.file).unwrap();
     assert!(!text.contains("planted"), "{text}");
 }
+
+#[tokio::test]
+async fn records_of_endpoints_for_anybody_are_short() {
+    let lab = Lab::new(1).await;
+    let mut device = Device::enable(&lab).await;
+    let body = json!({ "k".repeat(20_000): 1 });
+    for (path, query) in [
+        ("sys/unseal", "?help=1"),
+        ("sys/mfa/validate", ""),
+        ("sys/decode-token", ""),
+    ] {
+        let before = device.read;
+        lab.ask(0, &format!("PUT {path}{query}"), "", body.clone())
+            .await;
+        device.pair(path);
+        assert!(device.read - before < 10_000, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_malformed_header_does_not_hide_an_invalid_token() {
+    let lab = Lab::new(1).await;
+    let mut device = Device::enable(&lab).await;
+    let read = crate::support::request("GET", "kv/a", "hvs.invalid", "");
+    let read = super::with_header(read, "x-vault-inconsistent", "x");
+    assert_eq!(lab.nodes[0].send(read).await.code(), 403);
+    device.pair("kv/a");
+}
+
+#[tokio::test]
+async fn an_unwrap_that_no_policy_allows_is_recorded_as_denied() {
+    let lab = Lab::new(1).await;
+    let wrapping = lab.wrapped(0, "GET kv/a", &lab.root).await.unwrap();
+    let token = lab
+        .token(json!({ "policies": "kv", "no_default_policy": true }))
+        .await;
+    let mut device = Device::enable(&lab).await;
+    let answer = lab
+        .ask(
+            0,
+            "PUT sys/wrapping/unwrap",
+            &token,
+            json!({ "token": wrapping }),
+        )
+        .await;
+    assert_eq!(answer.code(), 403);
+    for record in device.pair("sys/wrapping/unwrap") {
+        assert_eq!(record["auth"]["policy_results"]["allowed"], false);
+    }
+}

@@ -104,6 +104,51 @@ async fn a_login_that_waits_for_mfa_does_not_outlive_a_remount() {
     );
 }
 
+#[tokio::test]
+async fn a_waiting_login_gets_no_token_when_its_enforcement_is_deleted() {
+    let lab = Lab::new(1).await;
+    lab.role(json!({})).await;
+    let method = mfa_method(&lab).await;
+    enroll(&lab, "", &method, &lab.log_in(0).await).await;
+    enforce(&lab, "", &method).await;
+    let waiting = lab.log_in(0).await;
+    let names = lab
+        .ask(
+            0,
+            "LIST identity/mfa/login-enforcement",
+            &lab.root,
+            Value::Null,
+        )
+        .await;
+    let delete = format!(
+        "DELETE identity/mfa/login-enforcement/{}",
+        names.json()["data"]["keys"][0].as_str().unwrap()
+    );
+    assert_eq!(
+        lab.ask(0, &delete, &lab.root, Value::Null).await.code(),
+        204
+    );
+    let answer = validate(&lab, "", &waiting, &method, &json!("000000")).await;
+    assert!(answer.error().contains("log in again"), "{answer:?}");
+}
+
+#[tokio::test]
+async fn commas_alone_do_not_clear_bound_cidrs() {
+    let lab = Lab::new(1).await;
+    lab.role(json!({})).await;
+    for (path, field) in [
+        ("auth/approle/role/bound", "secret_id_bound_cidrs"),
+        ("auth/approle/role/bound", "token_bound_cidrs"),
+        ("auth/token/roles/bound", "token_bound_cidrs"),
+    ] {
+        lab.set(path, json!({ field: "10.0.0.0/8" })).await;
+        let answer = lab
+            .ask(0, &format!("PUT {path}"), &lab.root, json!({ field: "," }))
+            .await;
+        assert_eq!(answer.code(), 400, "{path} {field}");
+    }
+}
+
 const PUBLIC_KEY: &str = "-----BEGIN PUBLIC KEY-----\nMCowBQYDK2VwAyEAxWEgwwLT5/AK2Q4aG6UzXx1B0Mtt2/htsZ5JMy9QPYk=\n-----END PUBLIC KEY-----";
 /// `{"sub":"ann","aud":"a","nbf":1,"exp":4102444800,"groups":["ops","dev"]}`, signed with that Ed25519 key.
 const JWT: &str = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhbm4iLCJhdWQiOiJhIiwibmJmIjoxLCJleHAiOjQxMDI0NDQ4MDAsImdyb3VwcyI6WyJvcHMiLCJkZXYiXX0.\

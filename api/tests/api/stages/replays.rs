@@ -225,3 +225,26 @@ async fn a_wrapped_look_up_is_not_replayed_after_it_was_unwrapped() {
         assert_eq!(lab.nodes[node].send(asked).await.code(), 403);
     }
 }
+
+#[tokio::test]
+async fn an_unwrap_with_another_token_is_not_replayed() {
+    let lab = Lab::new(2).await;
+    let wrapping = lab.wrapped(0, "GET kv/a", &lab.root).await.unwrap();
+    let body = json!({ "token": wrapping }).to_string();
+    for (node, status) in [(0, 200), (0, 400), (1, 400)] {
+        let unwrap = repeated(request("POST", "sys/wrapping/unwrap", &lab.root, &body), 7);
+        assert_eq!(lab.nodes[node].send(unwrap).await.code(), status);
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_delete_is_recorded_as_a_replay() {
+    let lab = Lab::new(1).await;
+    let mut device = super::Device::enable(&lab).await;
+    for is_replay in [false, true] {
+        let delete = repeated(request("DELETE", "kv/a", &lab.root, ""), 7);
+        assert_eq!(lab.nodes[0].send(delete).await.code(), 204);
+        let [_, response] = device.pair("kv/a");
+        assert_eq!(response.to_string().contains("replayed"), is_replay);
+    }
+}

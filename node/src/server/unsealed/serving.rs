@@ -46,6 +46,7 @@ const NOTHING_SENT: &str = "joined, but no data have come: the leader does not r
 pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Keyring) {
     let mut bundle = running.bundle.load_full();
     let mut keyring = Some(keyring);
+    let mut former = std::sync::Weak::<Core>::new();
     loop {
         let opened = match keyring.take() {
             Some(keyring) => keyring,
@@ -64,6 +65,10 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
         if caught_up(&running, bundle.restores).await {
             let mismatches = running.raft.integrity_stats().digest_mismatches;
             let served = make_core(&shared, &running, opened, &bundle);
+            if let Some(former) = former.upgrade() {
+                served.core.audit().take_over(former.audit());
+            }
+            former = Arc::downgrade(&served.core);
             let keys = Arc::clone(&served.keys);
             running.core.store(Some(Arc::new(served)));
             running.between.store(false, Ordering::Release);

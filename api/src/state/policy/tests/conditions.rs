@@ -100,6 +100,7 @@ fn parameters_are_looked_at() {
                 no(json!({ "n": 3600 })),
                 no(json!({ "n": "60m" })),
                 no(json!({ "n": "F" })),
+                no(json!({ "n": null })),
                 no(json!({ "n": "" })),
                 ok(json!({ "n": "2h" })),
                 ok(json!({ "n": "a," })),
