@@ -29,6 +29,8 @@ pub enum Feature {
     RoleConstraints,
     /// Console sessions are stored, and their cookies say so.
     ConsoleSessions,
+    /// Further settings and records of engines, auth methods and `sys` that Vault has. `node/schema/level-2.txt` lists them.
+    VaultSettings,
 }
 
 impl Feature {
@@ -40,7 +42,8 @@ impl Feature {
             | Self::SealKeyTracking
             | Self::FolderVersions
             | Self::RoleConstraints
-            | Self::ConsoleSessions => 2,
+            | Self::ConsoleSessions
+            | Self::VaultSettings => 2,
         }
     }
 
@@ -50,7 +53,7 @@ impl Feature {
             Self::DowngradeProtection => "downgrade protection",
             Self::SealKeyTracking => "seal key tracking",
             Self::FolderVersions => "folder versions",
-            Self::RoleConstraints => "this setting",
+            Self::RoleConstraints | Self::VaultSettings => "this setting",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

@@ -108,7 +108,7 @@ enum Form<'a> {
     /// From the path: a handler need not know it.
     Path(&'a str),
     Json(&'a Value),
-    /// Between commas.
+    /// An item of a list, or the value of a `name=value`.
     Text(Cow<'a, str>),
     /// A `null` that also stands for an empty string or 0.
     Empty,
@@ -423,16 +423,46 @@ impl<'a> Sent<'a> {
         }
     }
 
-    /// The items of an array, or of one text with commas.
+    /// The entries of a map: an object, `name=value`, or an array of either. As in Vault, a comma in a value is part of it.
+    fn entries(&self, expected: &dyn Expected) -> Result<Vec<Self>, Wrong> {
+        if self.is_null() {
+            return Ok(Vec::new());
+        }
+        if let Form::Json(Value::Object(fields)) = self.form {
+            return Ok(fields
+                .iter()
+                .map(|(name, value)| Sent::json(name, value))
+                .collect());
+        }
+        if let Form::Json(Value::Array(items)) = self.form {
+            let items = items
+                .iter()
+                .map(|item| self.with(Form::Json(item)).entries(expected));
+            return Ok(items.collect::<Result<Vec<_>, _>>()?.concat());
+        }
+        let text = self.text(expected)?;
+        if text.trim().is_empty() {
+            return Ok(Vec::new());
+        }
+        let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
+        let (name, value) = pair.ok_or_else(|| self.wrong(expected))?;
+        Ok(vec![Self {
+            name: name.to_owned().into(),
+            form: Form::Text(value.to_owned().into()),
+        }])
+    }
+
+    /// The items of an array, or of one text with commas, without the white space around each.
     fn items(&self, expected: &dyn Expected) -> Result<Vec<Self>, Wrong> {
         if self.is_null() {
             return Ok(Vec::new());
         }
         if let Form::Json(Value::Array(items)) = self.form {
-            return Ok(items
-                .iter()
-                .map(|item| self.with(Form::Json(item)))
-                .collect());
+            let trimmed = |item: &'a Value| match item.as_str() {
+                Some(text) => Form::Text(text.trim().into()),
+                None => Form::Json(item),
+            };
+            return Ok(items.iter().map(|item| self.with(trimmed(item))).collect());
         }
         let text = self.text(expected)?;
         let items = text
@@ -518,30 +548,11 @@ impl<'de> Deserializer<'de> for Sent<'de> {
         visitor.visit_seq(SeqDeserializer::new(items.into_iter()))
     }
 
-    /// An object, or `name=value` once or several times.
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {
-        if let Form::Json(Value::Object(fields)) = self.form {
-            let fields = fields.iter().map(|(name, value)| {
-                let name: Cow<'de, str> = name.into();
-                (
-                    name.clone(),
-                    Self {
-                        name,
-                        form: Form::Json(value),
-                    },
-                )
-            });
-            return visitor.visit_map(MapDeserializer::new(fields));
-        }
-        let mut pairs = Vec::new();
-        for item in self.items(&visitor)? {
-            let text = item.text(&visitor)?;
-            let (name, value) = text.split_once('=').ok_or_else(|| self.wrong(&visitor))?;
-            let name: Cow<'de, str> = name.to_owned().into();
-            let form = Form::Text(value.to_owned().into());
-            pairs.push((name.clone(), Self { name, form }));
-        }
-        visitor.visit_map(MapDeserializer::new(pairs.into_iter()))
+        let entries = self.entries(&visitor)?.into_iter();
+        visitor.visit_map(MapDeserializer::new(
+            entries.map(|entry| (entry.name.clone(), entry)),
+        ))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -550,13 +561,16 @@ impl<'de> Deserializer<'de> for Sent<'de> {
         known: Names,
         visitor: V,
     ) -> Result<V::Value, Wrong> {
-        let Form::Json(Value::Object(fields)) = self.form else {
-            return Err(self.wrong(&"an object"));
+        // PHP and Lua encode an empty object as `[]`, and HCL 1 wraps an object in a list.
+        let is_object = match self.form {
+            Form::Json(Value::Array(items)) => items.iter().all(Value::is_object),
+            Form::Json(value) => value.is_object(),
+            Form::Path(_) | Form::Text(_) | Form::Empty | Form::Absent => false,
         };
-        let fields: Vec<_> = fields
-            .iter()
-            .map(|(name, value)| Sent::json(name, value))
-            .collect();
+        if !is_object {
+            return Err(self.wrong(&"an object"));
+        }
+        let fields = self.entries(&visitor)?;
         Wanted(&fields, &mut Vec::new(), |_| false).deserialize_struct(name, known, visitor)
     }
 
@@ -734,6 +748,30 @@ mod tests {
             );
             assert!(unknown.is_empty());
         }
+    }
+
+    #[test]
+    fn lists_and_maps_are_read_as_vault_does() {
+        let role = |json| take::<Role>(json).unwrap().0;
+        assert_eq!(role(r#"{"list":[" a ","b,c\n"]}"#).list, ["a", "b,c"]);
+        for (json, want) in [
+            (r#"{"texts":"dn=cn=x,ou=y"}"#, &[("dn", "cn=x,ou=y")][..]),
+            (
+                r#"{"texts":[{"a":""},"b=1,2",{"c":3}]}"#,
+                &[("a", ""), ("b", "1,2"), ("c", "3")],
+            ),
+            (r#"{"texts":[]}"#, &[]),
+            (r#"{"texts":""}"#, &[]),
+        ] {
+            let texts = role(json).texts;
+            let texts: Vec<_> = texts
+                .iter()
+                .map(|(name, value)| (&**name, &**value))
+                .collect();
+            assert_eq!(texts, want, "{json}");
+        }
+        assert_eq!(role(r#"{"inner":[]}"#).inner.cas, None);
+        assert_eq!(role(r#"{"inner":[{"cas":2}]}"#).inner.cas, Some(2));
     }
 
     #[test]

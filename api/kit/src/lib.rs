@@ -23,15 +23,18 @@ pub mod answer;
 pub mod aside;
 pub mod ber;
 pub mod duration;
+pub mod encoding;
 pub mod failure;
 pub mod feature;
 pub mod fields;
+pub mod glob;
 pub mod hcl;
 pub mod lease;
 pub mod made;
 pub mod managed;
 pub mod memory;
 pub mod password;
+pub mod pem;
 pub mod record;
 pub mod reference;
 pub mod remote;
@@ -41,7 +44,9 @@ pub mod store;
 pub mod table;
 pub mod template;
 pub mod testing;
+pub mod tls;
 pub mod tools;
+pub mod unsupported;
 
 pub use self::{
     answer::{Alias, Answer, AtTop, Data, Envelope, Grant, Keys, Plain, Raw, Renewed, Reply, Text},
@@ -56,4 +61,5 @@ pub use self::{
         remove, show, show_or_default,
     },
     table::{Endpoint, Endpoints, Row, Where, Who, delete, list, patch, read, write},
+    unsupported::Unsupported,
 };

@@ -6,32 +6,26 @@
 //! - A server shows a certificate that the call's [`Trust`] covers; there is no switch that takes any.
 //! - A redirect is followed on the same server only, so that neither secrets nor questions go elsewhere.
 //! - Every call ends by [`LONGEST`], and takes an answer of bounded size.
-//! - Proxies are those of the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, as Go programs have it.
+//! - Proxies are those of the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a loopback address is never
+//!   reached through one.
 //!
 //! A handler may be called several times for one request. What it asks of others belongs into a [`Memory`](super::memory::Memory).
 
 use std::{
     error::Error as _,
+    net::IpAddr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use reqwest::{Client, Method, redirect};
-use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_name,
-    },
-    crypto::{CryptoProvider, aws_lc_rs},
-    server::ParsedCertificate,
-};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _};
-use x509_parser::time::ASN1Time;
+use reqwest::{Client, Method, Url, redirect};
+use rustls::{ClientConfig, client::danger::ServerCertVerifier};
 use zeroize::Zeroizing;
 
-use super::Text;
+use super::{
+    Text, pem,
+    tls::{self, ServerVerifier, Verification},
+};
 
 /// Longest time for a call, from connecting to the last byte.
 pub const LONGEST: Duration = Duration::from_secs(10);
@@ -178,11 +172,11 @@ impl<'a> Call<'a> {
     /// # Errors
     /// See [`CallError`]. An answer, whatever its status, is no error.
     pub async fn send(self) -> Result<Response, CallError> {
-        let url: reqwest::Url = self.url.parse().map_err(|_| CallError::Address)?;
+        let url: Url = self.url.parse().map_err(|_| CallError::Address)?;
         if !matches!(url.scheme(), "http" | "https") {
             return Err(CallError::Address);
         }
-        let mut request = client(self.trust)?.request(self.method, url);
+        let mut request = client(self.trust, is_loopback(&url))?.request(self.method, url);
         for (name, value) in &self.headers {
             request = request.header(*name, value.as_str());
         }
@@ -224,23 +218,26 @@ fn broken(error: reqwest::Error) -> CallError {
 }
 
 /// Keeps connections open for whoever asks a server again under the same trust.
-fn client(trust: &Trust) -> Result<Client, CallError> {
-    static CLIENTS: Mutex<Vec<(Trust, Client)>> = Mutex::new(Vec::new());
+fn client(trust: &Trust, is_direct: bool) -> Result<Client, CallError> {
+    static CLIENTS: Mutex<Vec<(Trust, bool, Client)>> = Mutex::new(Vec::new());
     let lock = || CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((_, client)) = lock().iter().find(|(other, _)| other == trust) {
+    if let Some((.., client)) = lock()
+        .iter()
+        .find(|(other, direct, _)| other == trust && *direct == is_direct)
+    {
         return Ok(client.clone());
     }
     // Reading the system's certificates takes milliseconds: not while others wait.
-    let client = build(trust)?;
+    let client = build(trust, is_direct)?;
     let mut clients = lock();
     if clients.len() >= MAX_CLIENTS {
         clients.remove(0);
     }
-    clients.push((trust.clone(), client.clone()));
+    clients.push((trust.clone(), is_direct, client.clone()));
     Ok(client)
 }
 
-fn build(trust: &Trust) -> Result<Client, CallError> {
+fn build(trust: &Trust, is_direct: bool) -> Result<Client, CallError> {
     let redirects = redirect::Policy::custom(|attempt| {
         let is_same = attempt
             .previous()
@@ -254,7 +251,13 @@ fn build(trust: &Trust) -> Result<Client, CallError> {
             attempt.follow()
         }
     });
-    Client::builder()
+    let builder = Client::builder();
+    let builder = if is_direct {
+        builder.no_proxy()
+    } else {
+        builder
+    };
+    builder
         .tls_backend_preconfigured(trust.client_config()?)
         .redirect(redirects)
         .connect_timeout(CONNECTING)
@@ -286,142 +289,30 @@ impl Trust {
     /// # Errors
     /// The authorities or names cannot be used.
     pub fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, CallError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        Ok(Arc::new(Verifier::new(self, provider)?))
+        let trusted = match self.ca_pem.trim() {
+            "" => tls::system_roots(),
+            text => pem::certificates(text).map_err(|_| CallError::Authorities)?,
+        };
+        let verifier = ServerVerifier::new(Verification::Full, trusted);
+        let verifier = verifier.map_err(|_| CallError::Authorities)?;
+        let verifier = verifier.with_names(&self.server_names);
+        Ok(Arc::new(verifier.map_err(|_| CallError::ServerName)?))
     }
 
     fn client_config(&self) -> Result<ClientConfig, CallError> {
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|error| CallError::Broken(error.to_string()))?;
-        let mut config = builder
-            .dangerous()
-            .with_custom_certificate_verifier(self.verifier()?)
-            .with_no_client_auth();
+        let config = tls::client_config(self.verifier()?, None);
+        let mut config = config.map_err(|error| CallError::Broken(error.to_string()))?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)
     }
 }
 
-/// Verifies servers as rustls does, and takes two things more that Vault takes: other names than the URL's, and a server's own
-/// certificate in place of its authority's.
-#[derive(Debug)]
-struct Verifier {
-    /// `None`: the system has no authorities.
-    chains: Option<Arc<WebPkiServerVerifier>>,
-    own: Vec<CertificateDer<'static>>,
-    names: Vec<ServerName<'static>>,
-    provider: Arc<CryptoProvider>,
-}
-
-impl Verifier {
-    fn new(trust: &Trust, provider: Arc<CryptoProvider>) -> Result<Self, CallError> {
-        let mut roots = RootCertStore::empty();
-        let mut own = Vec::new();
-        if trust.ca_pem.trim().is_empty() {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        } else {
-            let found: Result<Vec<_>, _> =
-                CertificateDer::pem_slice_iter(trust.ca_pem.as_bytes()).collect();
-            own = found.map_err(|_| CallError::Authorities)?;
-            roots.add_parsable_certificates(own.iter().cloned());
-            if roots.is_empty() {
-                return Err(CallError::Authorities);
-            }
-        }
-        let names = trust
-            .server_names
-            .iter()
-            .map(|name| ServerName::try_from(name.clone()));
-        let names: Result<_, _> = names.collect();
-        let chains = if roots.is_empty() {
-            None
-        } else {
-            let builder =
-                WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
-            Some(builder.build().map_err(|_| CallError::Authorities)?)
-        };
-        Ok(Self {
-            chains,
-            own,
-            names: names.map_err(|_| CallError::ServerName)?,
-            provider,
-        })
-    }
-
-    /// Whether the operator has named this very certificate, and its dates are right.
-    fn is_own(&self, certificate: &CertificateDer<'_>, now: UnixTime) -> bool {
-        let now = i64::try_from(now.as_secs()).ok();
-        let now = now.and_then(|now| ASN1Time::from_timestamp(now).ok());
-        let parsed = x509_parser::parse_x509_certificate(certificate);
-        let is_valid = now.zip(parsed.ok());
-        let is_valid =
-            is_valid.is_some_and(|(now, (_, parsed))| parsed.validity().is_valid_at(now));
-        is_valid && self.own.iter().any(|own| own == certificate)
-    }
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        let asked = [server_name.to_owned()];
-        let names = if self.names.is_empty() {
-            asked.as_slice()
-        } else {
-            &self.names
-        };
-        let is_own = self.is_own(end_entity, now);
-        let mut outcome = Err(rustls::Error::General(
-            "there are no certificate authorities".to_owned(),
-        ));
-        for name in names {
-            outcome = if is_own {
-                verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)
-                    .map(|()| ServerCertVerified::assertion())
-            } else if let Some(chains) = &self.chains {
-                chains.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
-            } else {
-                break;
-            };
-            if outcome.is_ok() {
-                break;
-            }
-        }
-        outcome
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls12_signature(message, cert, dss, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        rustls::crypto::verify_tls13_signature(message, cert, dss, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
-    }
+/// Whether `url` names this machine, so that no proxy of the environment applies.
+#[must_use]
+pub fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default();
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
 #[cfg(test)]

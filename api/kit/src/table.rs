@@ -11,6 +11,7 @@ use super::{
     TokenSettings, Transaction,
     fields::{Fields, Sent},
     reference::shape,
+    unsupported::{self, Unsupported},
 };
 
 /// Who may call an endpoint.
@@ -74,6 +75,8 @@ pub struct Row {
     pub answers_head: bool,
     /// Older names of fields, and today's.
     pub aliases: &'static [(&'static str, &'static str)],
+    /// See [`Endpoint::unsupported`].
+    pub unsupported: Vec<Unsupported>,
     /// Whether documentation has it.
     pub listed: bool,
     /// JSON Schema of what it takes.
@@ -167,6 +170,7 @@ macro_rules! operations {
                 takes_bytes: false,
                 answers_head: false,
                 aliases: &[],
+                unsupported: Vec::new(),
                 listed: true,
                 ask: shape::<A::Fields>,
                 answer: shape::<R::Body>,
@@ -307,6 +311,13 @@ impl<E: Sync + 'static> Endpoint<E> {
     #[must_use]
     pub fn also(mut self, aliases: &'static [(&'static str, &'static str)]) -> Self {
         self.row.aliases = aliases;
+        self
+    }
+
+    /// Adds fields that Vault or OpenBao has here and the handler does not. They are checked before the handler runs.
+    #[must_use]
+    pub fn unsupported(mut self, fields: &[Unsupported]) -> Self {
+        self.row.unsupported.extend_from_slice(fields);
         self
     }
 
@@ -724,12 +735,24 @@ impl<E: Sync + 'static> Endpoints<E> {
                     if exists(cx, &sent).await? != capable {
                         return Err(Failure::Denied);
                     }
-                    (endpoint.call)(cx, &sent).await
+                    endpoint.start(cx, &sent)?.await
                 }))
             }
             _ if !capable => Err(Failure::Denied),
-            _ => Ok((endpoint.call)(cx, &sent)),
+            _ => endpoint.start(cx, &sent),
         }
+    }
+}
+
+impl<E: Sync + 'static> Endpoint<E> {
+    fn start<'a>(&self, cx: Cx<'a, E>, sent: &[Sent<'a>]) -> Result<Pending<'a, Answer>, Failure> {
+        let warnings = unsupported::check(&self.row.unsupported, cx.request.fields)?;
+        let pending = (self.call)(cx, sent);
+        if warnings.is_empty() {
+            return Ok(pending);
+        }
+        let warn = |answer| warnings.into_iter().fold(answer, Answer::warn);
+        Ok(Box::pin(pending.map(|answer| answer.map(warn))))
     }
 }
 
@@ -737,7 +760,8 @@ impl Row {
     /// Adds the fields of a request to `sent`, under their current names.
     fn add_fields<'a>(&self, fields: &'a Fields, sent: &mut Vec<Sent<'a>>) {
         for (name, value) in fields.iter() {
-            if !self.aliases.iter().any(|(old, _)| old == name) {
+            let is_unsupported = self.unsupported.iter().any(|field| field.name == name);
+            if !is_unsupported && !self.aliases.iter().any(|(old, _)| old == name) {
                 sent.push(Sent::json(name, value));
             }
         }

@@ -5,9 +5,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha224, Sha256, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
-use zeroize::Zeroizing;
 
-use super::{Answer, Cx, Data, Failure, Secret, made};
+use super::{Answer, Cx, Data, Failure, Secret, encoding, made};
 
 /// Bytes, if nobody says how many.
 const USUAL: i64 = 32;
@@ -107,9 +106,9 @@ pub async fn hash(_: Cx<'_, impl Sync>, asked: ToHash) -> Result<Data<Hash>, Fai
     let named = [&asked.urlalgorithm, &asked.algorithm];
     let algorithm = named.into_iter().find(|name| !name.is_empty());
     let algorithm = algorithm.map_or("sha2-256", String::as_str);
-    let input = BASE64.decode(asked.input.reveal());
+    let input = encoding::base64(asked.input.reveal());
     let input = input.map_err(|_| Failure::bad("unable to decode input as base64"))?;
-    let sum = digest(algorithm, &Zeroizing::new(input));
+    let sum = digest(algorithm, &input);
     let sum =
         sum.ok_or_else(|| Failure::BadRequest(format!("unsupported algorithm {algorithm}")))?;
     let format = match asked.format.as_str() {

@@ -33,7 +33,6 @@ mod cloud;
 pub mod fuzz;
 mod gcp;
 mod github;
-mod glob;
 mod jose;
 mod jwt;
 mod kubernetes;

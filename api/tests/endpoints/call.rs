@@ -21,6 +21,8 @@ pub(crate) const NUMBER: u64 = 739_184_620_571_893;
 pub(crate) struct Endpoint {
     /// Below `/v1/`, with the row's `{parameters}`.
     pub(crate) pattern: String,
+    /// The same, with `{*parameter}` and `{+parameter}` as in the row.
+    pub(crate) route: String,
     pub(crate) row: &'static Row,
     /// Names and JSON types of the fields that are not in the path.
     fields: Vec<(String, String)>,
@@ -48,6 +50,7 @@ pub(crate) fn endpoints() -> impl Iterator<Item = Endpoint> {
                 .collect();
             Endpoint {
                 pattern: [part.path.as_str(), &pattern].concat(),
+                route: [part.path.as_str(), row.pattern].concat(),
                 row,
                 fields,
             }
@@ -72,7 +75,7 @@ fn is_address(name: &str) -> bool {
 }
 
 impl Endpoint {
-    fn method(&self) -> &'static str {
+    pub(crate) fn method(&self) -> &'static str {
         match self.row.operation {
             Operation::Read => "GET",
             Operation::List => "LIST",

@@ -3,6 +3,7 @@
 //! | Module | Shows |
 //! |---|---|
 //! | `audited` | a request leaves a request and a response record, unless docs/audit.md exempts its path |
+//! | `fields` | every request field of Vault and OpenBao is implemented, or declared as unsupported |
 //! | `sudo` | `sudo` is required wherever Vault's OpenAPI document says so |
 //! | `secrets` | no secret of a request or response reaches an audit record or the log |
 //!
@@ -20,6 +21,7 @@
 
 mod audited;
 mod call;
+mod fields;
 mod fixture;
 mod mocks;
 mod secrets;
@@ -37,6 +39,6 @@ fn vault_says(word: &str) -> impl Iterator<Item = &'static str> {
 
 #[track_caller]
 fn assert_none(failures: &[String]) {
-    let shown = failures[..failures.len().min(100)].join("\n");
+    let shown = failures[..failures.len().min(300)].join("\n");
     assert!(failures.is_empty(), "{} failures:\n{shown}", failures.len());
 }

@@ -1,5 +1,5 @@
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
-use rustls::ServerConfig;
+use rustls::{ServerConfig, crypto::aws_lc_rs};
 use rustls_pki_types::PrivateKeyDer;
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
@@ -161,4 +161,21 @@ fn certificates_that_are_none_are_refused_at_once() {
         ..Trust::default()
     };
     assert_eq!(names.check(), Err(CallError::ServerName));
+}
+
+#[test]
+fn loopback_addresses_are_recognized() {
+    for (host, want) in [
+        ("LOCALHOST:1", true),
+        ("127.0.0.2", true),
+        ("[::1]", true),
+        ("localhost.test", false),
+        ("10.0.0.1", false),
+    ] {
+        assert_eq!(
+            is_loopback(&format!("http://{host}/").parse().unwrap()),
+            want,
+            "{host}"
+        );
+    }
 }

@@ -220,3 +220,32 @@ fn a_gated_endpoint_needs_its_feature_level() {
     mount.data.set_feature_level(2);
     assert!(ask(&mut mount, root, Operation::Write, "role/a", "{}").is_ok());
 }
+
+#[test]
+fn an_unsupported_field_is_refused_or_gets_a_warning() {
+    let fields = [
+        Unsupported::refused("bound", "no bounds"),
+        Unsupported::ignored("cache", "no cache"),
+    ];
+    let table = Endpoints::new(
+        "test",
+        "",
+        [write("role/{name}", change::<Role>, "").unsupported(&fields)],
+    );
+    let mount = TestMount::new(&table);
+    let warnings = |body| {
+        mount
+            .ask(Operation::Write, "role/web", body)
+            .map(|answer| answer.warnings)
+    };
+    assert_eq!(
+        warnings(r#"{"bound":"a"}"#),
+        Err(Failure::bad("bound is not supported: no bounds"))
+    );
+    assert!(mount.data.all().is_empty());
+    assert_eq!(warnings(r#"{"bound":"","cache":false}"#), Ok(Vec::new()));
+    assert_eq!(
+        warnings(r#"{"cache":true}"#).unwrap(),
+        ["cache is ignored: no cache"]
+    );
+}

@@ -10,7 +10,7 @@ use super::{
     chain::{self, Facts},
     ocsp,
 };
-use crate::glob;
+use strongroom_kit::glob;
 
 with_token_settings! {
     /// Settings of a role.
@@ -104,12 +104,12 @@ impl Settings {
         let own = std::slice::from_ref(&client.common_name);
         let any = [own, &client.dns, &client.emails].concat();
         let one_of = |allowed: &[String], names: &[String]| {
-            allowed.is_empty() || names.iter().any(|name| glob::one_fits(allowed, name))
+            allowed.is_empty() || names.iter().any(|name| glob::any_matches(allowed, name))
         };
         let has = |wanted: &String| {
             let (oid, text) = wanted.split_once(':').unwrap_or((wanted, ""));
             let mut extensions = client.extensions.iter();
-            extensions.any(|(other, is)| other == oid && glob::fits(text, is))
+            extensions.any(|(other, is)| other == oid && glob::matches(text, is))
         };
         one_of(&self.allowed_names, &any)
             && one_of(&self.allowed_common_names, own)

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 use strongroom_kit::{Alias, fields::Texts};
 
 use super::role::Settings;
-use crate::glob;
+use strongroom_kit::glob;
 
 /// Who a token is about.
 pub(super) struct Identity {
@@ -80,7 +80,7 @@ pub(super) fn check(claims: &Value, role: &Settings) -> Result<(), String> {
         let bound = listed(bound).ok_or_else(|| no_list("bound"))?;
         let fits = |bound: &Value| {
             is.iter().any(|is| match (globs, bound, is) {
-                (true, Value::String(pattern), Value::String(text)) => glob::fits(pattern, text),
+                (true, Value::String(pattern), Value::String(text)) => glob::matches(pattern, text),
                 (true, _, _) => false,
                 (false, _, _) => is_same(bound, is),
             })

@@ -3,7 +3,9 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use strongroom_kit::{Alias, Cx, Failure, Grant, Secret, TokenSettings, addresses, fields::Texts};
+use strongroom_kit::{
+    Alias, Cx, Failure, Grant, Secret, TokenSettings, addresses, fields::Texts, glob,
+};
 
 use super::{
     config::Settings,
@@ -11,12 +13,9 @@ use super::{
     role,
     selector::Selector,
 };
-use crate::{
-    glob,
-    jose::{
-        Algorithm, Token, key_of_pem,
-        validity::{self, Expected},
-    },
+use crate::jose::{
+    Algorithm, Token, key_of_pem,
+    validity::{self, Expected},
 };
 
 /// Who logs in.
@@ -49,7 +48,7 @@ pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Gran
     let config = config.ok_or_else(|| Failure::bad("could not load backend configuration"))?;
     let claims = claims(cx, &config, &settings, jwt.reveal())?;
     let says = account(&claims).ok_or_else(|| Failure::bad("could not parse UID from claims"))?;
-    if !glob::one_fits(&settings.bound_service_account_names, &says.name) {
+    if !glob::any_matches(&settings.bound_service_account_names, &says.name) {
         return Err(refused("service account name not authorized"));
     }
     let api = Api {
@@ -163,7 +162,7 @@ async fn check_namespace(
     role: &role::Settings,
     namespace: &str,
 ) -> Result<(), Failure> {
-    if glob::one_fits(&role.bound_service_account_namespaces, namespace) {
+    if glob::any_matches(&role.bound_service_account_namespaces, namespace) {
         return Ok(());
     }
     let not = || refused("namespace not authorized");

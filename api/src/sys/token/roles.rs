@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, addresses};
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, addresses, glob};
 
 use crate::{
     state::token::{
@@ -213,7 +213,7 @@ pub(super) fn lesser_limit(one: u64, other: u64) -> u64 {
 
 /// Whether `name` is one of `names` or matches one of `globs`.
 fn matches(name: &str, names: &[String], globs: &[String]) -> bool {
-    names.iter().any(|other| other == name) || globs.iter().any(|pattern| glob(pattern, name))
+    names.iter().any(|other| other == name) || glob::any_matches(globs, name)
 }
 
 /// Whether `suffix` can be a segment of the path that `sys/leases/revoke-prefix` takes.
@@ -291,45 +291,4 @@ pub(super) async fn change(cx: Cx<'_, Sys>, change: Change<TokenRole>) -> Result
             "Both '{today}' and deprecated '{old}' value supplied, ignoring the deprecated value"
         ))
     }))
-}
-
-/// Whether `text` fits `pattern`, in which `*` stands for anything.
-fn glob(pattern: &str, text: &str) -> bool {
-    let mut parts = pattern.split('*');
-    let first = parts.next().unwrap_or_default();
-    let Some(mut rest) = text.strip_prefix(first) else {
-        return false;
-    };
-    let mut parts: Vec<_> = parts.collect();
-    let Some(last) = parts.pop() else {
-        return rest.is_empty();
-    };
-    for part in parts {
-        match rest.split_once(part) {
-            Some((_, after)) => rest = after,
-            None => return false,
-        }
-    }
-    rest.ends_with(last)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_star_stands_for_anything() {
-        for (pattern, text, want) in [
-            ("a", "a", true),
-            ("a", "ab", false),
-            ("a*", "ab", true),
-            ("*b", "ab", true),
-            ("*", "", true),
-            ("a*b*c", "a1b2c", true),
-            ("a*b*c", "acb", false),
-            ("a*a", "a", false),
-        ] {
-            assert_eq!(glob(pattern, text), want, "{pattern} {text}");
-        }
-    }
 }

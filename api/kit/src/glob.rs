@@ -1,7 +1,8 @@
-//! Patterns in which `*` stands for any characters, or none; everything else stands for itself.
+//! Globs as in Vault: `*` matches any characters, or none; every other character matches itself.
 
-/// Whether all of `text` is as `pattern` says.
-pub(crate) fn fits(pattern: &str, text: &str) -> bool {
+/// Whether `pattern` matches all of `text`.
+#[must_use]
+pub fn matches(pattern: &str, text: &str) -> bool {
     let Some((start, rest)) = pattern.split_once('*') else {
         return pattern == text;
     };
@@ -19,14 +20,15 @@ pub(crate) fn fits(pattern: &str, text: &str) -> bool {
     text.ends_with(end)
 }
 
-/// Whether one of `patterns` fits.
-pub(crate) fn one_fits(patterns: &[String], text: &str) -> bool {
-    patterns.iter().any(|pattern| fits(pattern, text))
+/// Whether one of `patterns` matches all of `text`.
+#[must_use]
+pub fn any_matches(patterns: &[String], text: &str) -> bool {
+    patterns.iter().any(|pattern| matches(pattern, text))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::fits;
+    use super::matches;
 
     #[test]
     fn stars_stand_for_anything() {
@@ -49,7 +51,7 @@ mod tests {
             ("a**c", "abc", true),
             ("a?c", "abc", false),
         ] {
-            assert_eq!(fits(pattern, text), want, "{pattern} {text}");
+            assert_eq!(matches(pattern, text), want, "{pattern} {text}");
         }
     }
 }

@@ -1,0 +1,195 @@
+//! PEM (RFC 7468), as files and clients bring it: with text between the blocks, indentation, any line ending, or all on one line.
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use zeroize::Zeroizing;
+
+use crate::encoding;
+
+const BEGIN: &str = "-----BEGIN ";
+const DASHES: &str = "-----";
+
+/// One decoded block.
+pub struct Block {
+    /// Such as `CERTIFICATE`.
+    pub label: String,
+    /// Wiped on drop: it may be a key.
+    pub der: Zeroizing<Vec<u8>>,
+}
+
+/// Why a text cannot be used. No message has any of the text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PemError {
+    /// A block is cut off.
+    #[error("a PEM block has no matching END line")]
+    Unterminated,
+    /// A block's content does not decode.
+    #[error("a PEM block is not valid base64")]
+    Base64,
+    /// A private key is protected by a passphrase.
+    #[error("the private key is encrypted; decrypt it first, for example with `openssl pkey`")]
+    Encrypted,
+    /// There is no certificate.
+    #[error("no PEM certificate was found")]
+    NoCertificate,
+    /// There is no private key.
+    #[error("no PEM private key was found")]
+    NoPrivateKey,
+}
+
+/// Every block of `text`, in order, except the `EC PARAMETERS` that `openssl ecparam -genkey` writes before a key.
+pub fn blocks(text: &str) -> Result<Vec<Block>, PemError> {
+    labelled(text, |label| label != "EC PARAMETERS")
+}
+
+/// The content of the first of the [`blocks`]; `None` if there is none, or the text is damaged.
+#[must_use]
+pub fn first(text: &str) -> Option<Zeroizing<Vec<u8>>> {
+    Some(blocks(text).ok()?.into_iter().next()?.der)
+}
+
+/// The certificates in `text`, at least one. Other blocks are ignored.
+pub fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let blocks = labelled(text, |label| {
+        matches!(label, "CERTIFICATE" | "X509 CERTIFICATE")
+    })?;
+    if blocks.is_empty() {
+        return Err(PemError::NoCertificate);
+    }
+    Ok(blocks
+        .iter()
+        .map(|block| block.der.to_vec().into())
+        .collect())
+}
+
+/// The first private key in `text`: PKCS #8, PKCS #1 or SEC 1. Other blocks are ignored.
+pub fn private_key(text: &str) -> Result<PrivateKeyDer<'static>, PemError> {
+    let blocks = labelled(text, |label| label.ends_with("PRIVATE KEY"))?;
+    let block = blocks.first().ok_or(PemError::NoPrivateKey)?;
+    // By its content: some tools write PKCS #8 under another label.
+    let key = PrivateKeyDer::try_from(block.der.as_slice());
+    key.map(|key| key.clone_key())
+        .map_err(|_| PemError::NoPrivateKey)
+}
+
+/// `der` as one block with a final newline.
+#[must_use]
+pub fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
+    let text = Zeroizing::new(BASE64_STANDARD.encode(der));
+    // Large enough from the start: a text that grows leaves copies behind.
+    let mut out = Zeroizing::new(String::with_capacity(
+        text.len() * 65 / 64 + 2 * label.len() + 40,
+    ));
+    out.extend([BEGIN, label, DASHES, "\n"]);
+    for line in text.as_bytes().chunks(64) {
+        out.extend(line.iter().copied().map(char::from));
+        out.push('\n');
+    }
+    out.extend(["-----END ", label, DASHES, "\n"]);
+    out
+}
+
+/// Decodes the blocks whose label `is_wanted`.
+fn labelled(text: &str, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Block>, PemError> {
+    let (mut blocks, mut rest) = (Vec::new(), text);
+    while let Some((before, block)) = rest.split_once(BEGIN) {
+        rest = block;
+        // A CA that an operator has commented out must not be trusted.
+        if is_commented_out(before) {
+            continue;
+        }
+        let (label, block) = block.split_once(DASHES).ok_or(PemError::Unterminated)?;
+        let end = ["-----END ", label, DASHES].concat();
+        let (body, after) = block.split_once(&end).ok_or(PemError::Unterminated)?;
+        if body.contains(BEGIN) {
+            return Err(PemError::Unterminated);
+        }
+        rest = after;
+        if is_wanted(label) {
+            blocks.push(decode(label, body)?);
+        }
+    }
+    Ok(blocks)
+}
+
+/// Whether the last line of `before` has more than indentation.
+fn is_commented_out(before: &str) -> bool {
+    let line = before.rsplit(['\n', '\r']).next().unwrap_or_default();
+    !encoding::trimmed(line).is_empty()
+}
+
+fn decode(label: &str, body: &str) -> Result<Block, PemError> {
+    if label == "ENCRYPTED PRIVATE KEY" || body.contains("4,ENCRYPTED") {
+        return Err(PemError::Encrypted);
+    }
+    // A line with a colon is a header (RFC 1421).
+    let lines = body.split(['\n', '\r']).filter(|line| !line.contains(':'));
+    let mut text = Zeroizing::new(String::with_capacity(body.len()));
+    text.extend(lines.flat_map(str::split_whitespace));
+    Ok(Block {
+        label: label.to_owned(),
+        der: encoding::base64(&text).map_err(|_| PemError::Base64)?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_block_is_read_however_it_was_saved() {
+        let der: Vec<u8> = (0..200).collect();
+        let plain = encode("CERTIFICATE", &der).to_string();
+        for text in [
+            plain.clone(),
+            plain.trim().to_owned(),
+            plain.replace('\n', "\r\n"),
+            plain.replace('\n', "\r"),
+            plain.replace('\n', " \n\n\t  "),
+            plain.replace('\n', " "),
+            format!("\u{feff}{plain}"),
+            format!("Bag Attributes\n  friendlyName: a\n{plain}trailer"),
+            format!("{}{plain}", *encode("EC PARAMETERS", b"curve")),
+            plain.replacen('\n', "\nComment: a\n\n", 1),
+        ] {
+            assert_eq!(first(&text).as_deref(), Some(&der), "{text}");
+        }
+        let glued = [plain.trim(), &plain].concat();
+        assert_eq!(certificates(&glued).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_block_that_is_commented_out_is_ignored() {
+        let plain = encode("CERTIFICATE", b"a").to_string();
+        let commented: String = plain.lines().map(|line| format!("# {line}\n")).collect();
+        assert_eq!(certificates(&commented), Err(PemError::NoCertificate));
+        assert_eq!(certificates(&[commented, plain].concat()).unwrap().len(), 1);
+    }
+
+    #[test]
+    fn damage_is_named() {
+        let plain = encode("CERTIFICATE", b"abc").to_string();
+        let cut = &plain[..plain.len() - 9];
+        assert_eq!(certificates(cut), Err(PemError::Unterminated));
+        assert_eq!(
+            certificates(&format!("{cut}\n{plain}")),
+            Err(PemError::Unterminated)
+        );
+        assert_eq!(
+            certificates(&plain.replace("YW", "Y!")),
+            Err(PemError::Base64)
+        );
+        assert_eq!(private_key(&plain), Err(PemError::NoPrivateKey));
+        let encrypted = encode("ENCRYPTED PRIVATE KEY", b"a").to_string();
+        assert_eq!(private_key(&encrypted), Err(PemError::Encrypted));
+        assert!(certificates(&[encrypted, plain].concat()).is_ok());
+    }
+
+    #[test]
+    fn a_key_is_recognized_by_its_content() {
+        let der = rcgen::KeyPair::generate().unwrap().serialize_der();
+        let key = private_key(&encode("EC PRIVATE KEY", &der)).unwrap();
+        assert!(matches!(key, PrivateKeyDer::Pkcs8(_)));
+    }
+}

@@ -1,0 +1,100 @@
+//! Verifies the certificate of a client that connects to a listener.
+
+use std::sync::Arc;
+
+use rustls::{
+    DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme,
+    client::danger::HandshakeSignatureValid,
+    server::{
+        WebPkiClientVerifier,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
+};
+use rustls_pki_types::{CertificateDer, UnixTime};
+
+use super::{PROVIDER, TlsError, Usage, legacy};
+
+/// A [`ClientCertVerifier`]. It always verifies that a client has the key of the certificate that it presents.
+#[derive(Debug)]
+pub struct ClientVerifier {
+    trusted: Vec<CertificateDer<'static>>,
+    /// `None`: any certificate passes, or none.
+    chains: Option<Arc<dyn ClientCertVerifier>>,
+}
+
+impl ClientVerifier {
+    /// Requests a certificate and accepts any, or none: each `cert` auth method verifies it against its own roles.
+    #[must_use]
+    pub fn any() -> Self {
+        Self {
+            trusted: Vec::new(),
+            chains: None,
+        }
+    }
+
+    /// Requires a certificate that one of `trusted` has issued, or that is one of them.
+    pub fn issued_by(trusted: Vec<CertificateDer<'static>>) -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        let chains =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&PROVIDER));
+        let chains = chains.build().map_err(|_| TlsError::NoRoots)?;
+        Ok(Self {
+            trusted,
+            chains: Some(chains),
+        })
+    }
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.chains.is_some()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.chains
+            .as_ref()
+            .map_or(&[], |chains| chains.root_hint_subjects())
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let Some(chains) = &self.chains else {
+            return Ok(ClientCertVerified::assertion());
+        };
+        if legacy::is_listed(end_entity, &self.trusted, now)
+            || legacy::direct_issuer(end_entity, &self.trusted, Usage::Client, now).is_some()
+        {
+            return Ok(ClientCertVerified::assertion());
+        }
+        chains.verify_client_cert(end_entity, intermediates, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        legacy::verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        legacy::verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
+}

@@ -1,0 +1,156 @@
+//! End-entity certificates that webpki refuses and Go accepts: X.509 version 1 (`openssl x509 -req` without extensions), and those with
+//! `CA:TRUE` (`openssl req -x509`).
+//!
+//! Such a certificate is accepted only if it is itself trusted, or a trusted CA has signed it directly. Building paths stays with webpki.
+
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
+    client::danger::HandshakeSignatureValid, crypto,
+};
+use rustls_pki_types::{
+    CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
+use webpki::{EndEntityCert, RawPublicKeyEntity};
+use x509_parser::{certificate::X509Certificate, time::ASN1Time, x509::X509Version};
+
+use super::PROVIDER;
+
+/// What a certificate is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Usage {
+    /// `serverAuth`.
+    Server,
+    /// `clientAuth`.
+    Client,
+}
+
+/// For a version 1 or `CA:TRUE` certificate that is valid at `now` for `usage`: the one of `trusted` that has signed it.
+/// `None` for every other certificate. A CA with name constraints never counts, because they are not evaluated here.
+#[must_use]
+pub fn direct_issuer<'t>(
+    certificate: &CertificateDer<'_>,
+    trusted: &'t [CertificateDer<'t>],
+    usage: Usage,
+    now: UnixTime,
+) -> Option<&'t CertificateDer<'t>> {
+    let leaf = parse(certificate)?;
+    // webpki refuses a critical extension that it does not know.
+    let is_legacy =
+        is_version_1(&leaf) || (leaf.is_ca() && EndEntityCert::try_from(certificate).is_ok());
+    if !is_legacy || !is_usable(&leaf, usage, now) {
+        return None;
+    }
+    let (message, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
+    trusted.iter().find(|issuer| {
+        parse(issuer).is_some_and(|issuer| {
+            issuer.subject().as_raw() == leaf.issuer().as_raw()
+                && (issuer.is_ca() || is_version_1(&issuer))
+                && is_usable(&issuer, usage, now)
+                && matches!(issuer.name_constraints(), Ok(None))
+                && issuer
+                    .key_usage()
+                    .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign()))
+                && is_signed(
+                    &issuer.public_key().raw.into(),
+                    algorithms,
+                    message,
+                    signature,
+                )
+        })
+    })
+}
+
+/// Whether `certificate` is itself one of `trusted`, and valid at `now`.
+pub(super) fn is_listed(
+    certificate: &CertificateDer<'_>,
+    trusted: &[CertificateDer<'_>],
+    now: UnixTime,
+) -> bool {
+    trusted
+        .iter()
+        .any(|one| one.as_ref() == certificate.as_ref())
+        && parse(certificate).is_some_and(|parsed| is_valid_at(&parsed, now))
+}
+
+/// The public key of a version 1 certificate; `None` for every other.
+pub(super) fn version_1_key<'c>(
+    certificate: &'c CertificateDer<'_>,
+) -> Option<SubjectPublicKeyInfoDer<'c>> {
+    let parsed = parse(certificate).filter(is_version_1)?;
+    Some(parsed.tbs_certificate.subject_pki.raw.into())
+}
+
+pub(super) fn verify_tls12_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let supported = &PROVIDER.signature_verification_algorithms;
+    let Some(key) = version_1_key(certificate) else {
+        return crypto::verify_tls12_signature(message, certificate, signed, supported);
+    };
+    let found = supported
+        .mapping
+        .iter()
+        .find(|(scheme, _)| *scheme == signed.scheme);
+    let (_, algorithms) = found.ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+    if is_signed(&key, algorithms, message, signed.signature()) {
+        Ok(HandshakeSignatureValid::assertion())
+    } else {
+        Err(CertificateError::BadSignature.into())
+    }
+}
+
+pub(super) fn verify_tls13_signature(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let supported = &PROVIDER.signature_verification_algorithms;
+    match version_1_key(certificate) {
+        Some(key) => crypto::verify_tls13_signature_with_raw_key(message, &key, signed, supported),
+        None => crypto::verify_tls13_signature(message, certificate, signed, supported),
+    }
+}
+
+fn parse<'c>(certificate: &'c CertificateDer<'_>) -> Option<X509Certificate<'c>> {
+    let (rest, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
+    rest.is_empty().then_some(parsed)
+}
+
+fn is_version_1(certificate: &X509Certificate<'_>) -> bool {
+    certificate.version() == X509Version::V1 && certificate.extensions().is_empty()
+}
+
+fn is_valid_at(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
+    let now = i64::try_from(now.as_secs()).ok();
+    let now = now.and_then(|now| ASN1Time::from_timestamp(now).ok());
+    now.is_some_and(|now| certificate.validity().is_valid_at(now))
+}
+
+fn is_usable(certificate: &X509Certificate<'_>, usage: Usage, now: UnixTime) -> bool {
+    let allows_usage = certificate.extended_key_usage().is_ok_and(|extension| {
+        extension.is_none_or(|extension| {
+            extension.value.any
+                || match usage {
+                    Usage::Server => extension.value.server_auth,
+                    Usage::Client => extension.value.client_auth,
+                }
+        })
+    });
+    allows_usage && is_valid_at(certificate, now)
+}
+
+fn is_signed(
+    key: &SubjectPublicKeyInfoDer<'_>,
+    algorithms: &[&dyn SignatureVerificationAlgorithm],
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    RawPublicKeyEntity::try_from(key).is_ok_and(|key| {
+        algorithms
+            .iter()
+            .any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok())
+    })
+}

@@ -1,0 +1,163 @@
+//! Verifies the certificate of a server that we connect to.
+
+use rustls::{
+    CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
+    client::{
+        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
+    },
+    server::ParsedCertificate,
+};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::{PROVIDER, TlsError, Usage, legacy};
+
+/// How much of a server's certificate is verified. That the server has its key always is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verification {
+    /// Nothing: `tls_skip_verify`, `sslmode=require`.
+    None,
+    /// Its chain, but not its name: `sslmode=verify-ca`.
+    Chain,
+    /// Its chain and its name.
+    Full,
+}
+
+/// A [`ServerCertVerifier`].
+#[derive(Debug)]
+pub struct ServerVerifier {
+    verification: Verification,
+    trusted: Vec<CertificateDer<'static>>,
+    roots: RootCertStore,
+    names: Vec<ServerName<'static>>,
+}
+
+impl ServerVerifier {
+    /// `trusted`: CA certificates, or servers' own. With none, no server passes a verification.
+    ///
+    /// # Errors
+    /// `NoRoots` if `trusted` has certificates, and none can be parsed.
+    pub fn new(
+        verification: Verification,
+        trusted: Vec<CertificateDer<'static>>,
+    ) -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        if roots.is_empty() && !trusted.is_empty() {
+            return Err(TlsError::NoRoots);
+        }
+        Ok(Self {
+            verification,
+            trusted,
+            roots,
+            names: Vec::new(),
+        })
+    }
+
+    /// Accepts a certificate for any of `names`, in place of the one that the connection asks for. As in Go, `*.example.com` needs a
+    /// certificate with that wildcard.
+    pub fn with_names(mut self, names: &[String]) -> Result<Self, TlsError> {
+        let names = names.iter().map(|name| Self::server_name(name));
+        self.names = names.collect::<Result<_, _>>()?;
+        Ok(self)
+    }
+
+    /// Parses a configured server name. The star of a wildcard becomes a label that only a wildcard certificate covers.
+    pub fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
+        let host = name
+            .strip_prefix("*.")
+            .map_or_else(|| name.to_owned(), |domain| format!("_wildcard.{domain}"));
+        ServerName::try_from(host).map_err(|_| TlsError::ServerName(name.to_owned()))
+    }
+
+    fn verify_chain(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if legacy::is_listed(end_entity, &self.trusted, now)
+            || legacy::direct_issuer(end_entity, &self.trusted, Usage::Server, now).is_some()
+        {
+            return Ok(());
+        }
+        if legacy::version_1_key(end_entity).is_some() {
+            return Err(CertificateError::UnknownIssuer.into());
+        }
+        let algorithms = PROVIDER.signature_verification_algorithms.all;
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        verify_server_cert_signed_by_trust_anchor(
+            &parsed,
+            &self.roots,
+            intermediates,
+            now,
+            algorithms,
+        )
+    }
+
+    fn verify_name(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        requested: &ServerName<'_>,
+    ) -> Result<(), Error> {
+        if legacy::version_1_key(end_entity).is_some() {
+            return Err(Error::General(
+                "the server's certificate is X.509 version 1, so it has no subject alternative name to verify".to_owned(),
+            ));
+        }
+        let parsed = ParsedCertificate::try_from(end_entity)?;
+        let Some((last, others)) = self.names.split_last() else {
+            return verify_server_name(&parsed, requested);
+        };
+        if others
+            .iter()
+            .any(|name| verify_server_name(&parsed, name).is_ok())
+        {
+            return Ok(());
+        }
+        verify_server_name(&parsed, last)
+    }
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.verification != Verification::None {
+            self.verify_chain(end_entity, intermediates, now)?;
+        }
+        if self.verification == Verification::Full {
+            self.verify_name(end_entity, server_name)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        legacy::verify_tls12_signature(message, certificate, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        legacy::verify_tls13_signature(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        PROVIDER
+            .signature_verification_algorithms
+            .supported_schemes()
+    }
+}

@@ -1,0 +1,199 @@
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, GeneralSubtree,
+    IsCa, KeyPair, NameConstraints, PublicKeyData as _, SigningKey as _,
+};
+use rustls::{
+    ServerConfig, SupportedProtocolVersion,
+    version::{TLS12, TLS13},
+};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::parse_x509_certificate;
+
+use super::*;
+
+type Ca = CertifiedIssuer<'static, KeyPair>;
+
+struct Party {
+    certificate: CertificateDer<'static>,
+    key: KeyPair,
+}
+
+impl Party {
+    fn identity(&self) -> Result<CertifiedKey, TlsError> {
+        identity(
+            vec![self.certificate.clone()],
+            self.key.serialize_der().try_into().unwrap(),
+        )
+    }
+}
+
+fn ca_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+fn ca(params: CertificateParams) -> Ca {
+    CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap()
+}
+
+fn issue(params: &CertificateParams, ca: &Ca) -> Party {
+    let key = KeyPair::generate().unwrap();
+    let certificate = params.signed_by(&key, ca).unwrap().der().clone();
+    Party { certificate, key }
+}
+
+/// What `openssl x509 -req` writes without extensions.
+fn version_1(ca: &Ca, not_after: &str) -> Party {
+    let key = KeyPair::generate().unwrap();
+    let (_, issuer) = parse_x509_certificate(ca.der()).unwrap();
+    let sequence = |parts: &[&[u8]]| {
+        yasna::construct_der(|out| {
+            out.write_sequence(|out| parts.iter().for_each(|part| out.next().write_der(part)))
+        })
+    };
+    let time = |text: &str| [&[0x17, 13], text.as_bytes()].concat();
+    let ecdsa_with_sha256 = sequence(&[&[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2]]);
+    let validity = sequence(&[&time("000101000000Z"), &time(not_after)]);
+    let name = issuer.subject().as_raw();
+    let body = sequence(&[
+        &[2, 1, 1],
+        &ecdsa_with_sha256,
+        name,
+        &validity,
+        name,
+        &key.subject_public_key_info(),
+    ]);
+    let signature = ca.key().sign(&body).unwrap();
+    let signature =
+        yasna::construct_der(|out| out.write_bitvec_bytes(&signature, signature.len() * 8));
+    let certificate = sequence(&[&body, &ecdsa_with_sha256, &signature]).into();
+    Party { certificate, key }
+}
+
+async fn connects(
+    version: &'static SupportedProtocolVersion,
+    (server, clients): (CertifiedKey, ClientVerifier),
+    (client, servers): (Option<CertifiedKey>, ServerVerifier),
+) -> bool {
+    let server = ServerConfig::builder_with_provider(Arc::clone(&PROVIDER))
+        .with_protocol_versions(&[version])
+        .unwrap()
+        .with_client_cert_verifier(Arc::new(clients))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(server)));
+    let client = client_config(Arc::new(servers), client).unwrap();
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (accepted, connected) = tokio::join!(
+        TlsAcceptor::from(Arc::new(server)).accept(far),
+        TlsConnector::from(Arc::new(client)).connect("host.test".try_into().unwrap(), near),
+    );
+    accepted.is_ok() && connected.is_ok()
+}
+
+async fn is_trusted_server(
+    server: &Party,
+    verification: Verification,
+    trusted: &CertificateDer<'static>,
+) -> bool {
+    let mut outcomes = Vec::new();
+    for version in [&TLS12, &TLS13] {
+        let verifier = ServerVerifier::new(verification, vec![trusted.clone()]).unwrap();
+        outcomes.push(
+            connects(
+                version,
+                (server.identity().unwrap(), ClientVerifier::any()),
+                (None, verifier),
+            )
+            .await,
+        );
+    }
+    assert_eq!(outcomes[0], outcomes[1]);
+    outcomes[0]
+}
+
+#[tokio::test]
+async fn a_version_1_server_passes_every_verification_but_that_of_its_name() {
+    let (ca, other) = (ca(ca_params("ca")), ca(ca_params("ca")));
+    let server = version_1(&ca, "491231000000Z");
+    assert!(is_trusted_server(&server, Verification::None, other.der()).await);
+    assert!(is_trusted_server(&server, Verification::Chain, ca.der()).await);
+    assert!(!is_trusted_server(&server, Verification::Chain, other.der()).await);
+    assert!(!is_trusted_server(&server, Verification::Full, ca.der()).await);
+    let expired = version_1(&ca, "010101000000Z");
+    assert!(!is_trusted_server(&expired, Verification::Chain, ca.der()).await);
+}
+
+#[tokio::test]
+async fn a_version_1_client_needs_its_key_and_a_trusted_ca() {
+    let (ca, other) = (ca(ca_params("ca")), ca(ca_params("ca")));
+    let (server, client) = (
+        issue(&ca_params("host.test"), &ca),
+        version_1(&ca, "491231000000Z"),
+    );
+    let stolen = Party {
+        certificate: client.certificate.clone(),
+        key: KeyPair::generate().unwrap(),
+    };
+    assert_eq!(stolen.identity().err(), Some(TlsError::KeyMismatch));
+    let stolen = CertifiedKey::new(
+        vec![client.certificate.clone()],
+        server.identity().unwrap().key,
+    );
+    let issued_by = |ca: &Ca| ClientVerifier::issued_by(vec![ca.der().clone()]).unwrap();
+    for version in [&TLS12, &TLS13] {
+        for (identity, clients, want) in [
+            (client.identity().ok(), ClientVerifier::any(), true),
+            (client.identity().ok(), issued_by(&ca), true),
+            (client.identity().ok(), issued_by(&other), false),
+            (None, issued_by(&ca), false),
+            (Some(stolen.clone()), ClientVerifier::any(), false),
+        ] {
+            let servers = ServerVerifier::new(Verification::None, Vec::new()).unwrap();
+            let got = connects(
+                version,
+                (server.identity().unwrap(), clients),
+                (identity, servers),
+            );
+            assert_eq!(got.await, want);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_server_with_ca_true_is_held_to_its_name_usage_and_constraints() {
+    let ca = ca(ca_params("ca"));
+    let server = issue(&ca_params("host.test"), &ca);
+    assert!(is_trusted_server(&server, Verification::Full, ca.der()).await);
+    assert!(is_trusted_server(&server, Verification::Full, &server.certificate).await);
+    let elsewhere = issue(&ca_params("other.test"), &ca);
+    assert!(!is_trusted_server(&elsewhere, Verification::Full, ca.der()).await);
+
+    let mut for_clients = ca_params("host.test");
+    for_clients.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    assert!(!is_trusted_server(&issue(&for_clients, &ca), Verification::Full, ca.der()).await);
+
+    let mut constrained = ca_params("ca");
+    constrained.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName("other.test".to_owned())],
+        excluded_subtrees: Vec::new(),
+    });
+    let constrained = self::ca(constrained);
+    let server = issue(&ca_params("host.test"), &constrained);
+    assert!(!is_trusted_server(&server, Verification::Full, constrained.der()).await);
+}
+
+#[tokio::test]
+async fn a_wildcard_name_needs_a_wildcard_certificate() {
+    let ca = ca(ca_params("ca"));
+    for (name, want) in [("*.dev.test", true), ("a.dev.test", false)] {
+        let server = issue(&CertificateParams::new([name.to_owned()]).unwrap(), &ca);
+        let verifier = ServerVerifier::new(Verification::Full, vec![ca.der().clone()]).unwrap();
+        let verifier = verifier.with_names(&["*.dev.test".to_owned()]).unwrap();
+        let got = connects(
+            &TLS13,
+            (server.identity().unwrap(), ClientVerifier::any()),
+            (None, verifier),
+        );
+        assert_eq!(got.await, want, "{name}");
+    }
+}

@@ -1,0 +1,133 @@
+//! Request fields that Vault or OpenBao has on an endpoint and Strongroom does not implement. None is dropped silently.
+//!
+//! Clients send every field that they know, so a default value is always accepted without a warning.
+
+use serde_json::Value;
+
+use crate::{Failure, Fields, duration, fields::boolean};
+
+/// Such a field; see [`Endpoint::unsupported`](crate::Endpoint::unsupported).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unsupported {
+    /// As in a request.
+    pub name: &'static str,
+    /// Completes "NAME is not supported: " or "NAME is ignored: ".
+    pub reason: &'static str,
+    /// Another value than the default is a 400, and not only a warning.
+    pub is_refused: bool,
+    default: Option<&'static str>,
+}
+
+impl Unsupported {
+    /// A field that would restrict something, or change the result: setting it is a 400.
+    #[must_use]
+    pub const fn refused(name: &'static str, reason: &'static str) -> Self {
+        Self {
+            name,
+            reason,
+            is_refused: true,
+            default: None,
+        }
+    }
+
+    /// A field that is harmless to ignore: setting it adds a warning, also to a response that would be empty.
+    #[must_use]
+    pub const fn ignored(name: &'static str, reason: &'static str) -> Self {
+        Self {
+            name,
+            reason,
+            is_refused: false,
+            default: None,
+        }
+    }
+
+    /// The value that describes what Strongroom does, if that is not `false`, 0 or empty: a word, a number, a duration or `true`.
+    #[must_use]
+    pub const fn default_is(mut self, default: &'static str) -> Self {
+        self.default = Some(default);
+        self
+    }
+
+    fn is_default(&self, value: &Value) -> bool {
+        let text = match value {
+            Value::Null => return true,
+            Value::Array(items) => return items.is_empty(),
+            Value::Object(fields) => return fields.is_empty(),
+            Value::String(text) => text.trim().to_owned(),
+            Value::Bool(_) | Value::Number(_) => value.to_string(),
+        };
+        let same = |default: &str| {
+            text.eq_ignore_ascii_case(default)
+                || boolean(default).is_some_and(|flag| boolean(&text) == Some(flag))
+                || duration::exact(default).is_some_and(|span| duration::exact(&text) == Some(span))
+        };
+        text.is_empty()
+            || match self.default {
+                Some("true") => same("true"),
+                Some(default) => same(default) || same("0"),
+                None => same("0"),
+            }
+    }
+}
+
+/// The warnings for those of `unsupported` that are set in `fields`.
+///
+/// # Errors
+/// `BadRequest` for the first that is refused.
+pub(crate) fn check(unsupported: &[Unsupported], fields: &Fields) -> Result<Vec<String>, Failure> {
+    let is_set = |field: &&Unsupported| {
+        fields
+            .get(field.name)
+            .is_some_and(|value| !field.is_default(value))
+    };
+    let outcomes = unsupported.iter().filter(is_set).map(
+        |Unsupported {
+             name,
+             reason,
+             is_refused,
+             ..
+         }| {
+            if *is_refused {
+                return Err(Failure::BadRequest(format!(
+                    "{name} is not supported: {reason}"
+                )));
+            }
+            Ok(format!("{name} is ignored: {reason}"))
+        },
+    );
+    outcomes.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_default_is_recognized_in_every_spelling() {
+        let field = Unsupported::refused("a", "");
+        for (field, defaults, others) in [
+            (
+                field,
+                r#"[null,false,"False",0,"0s","0h0m0s","",[],{}]"#,
+                r#"[true,-1,"1s","x",[""],{"a":1}]"#,
+            ),
+            (
+                field.default_is("true"),
+                r#"[null,true,"1",1,""]"#,
+                r#"[false,"false",0]"#,
+            ),
+            (
+                field.default_is("5m"),
+                r#"[300,"5m0s",0]"#,
+                r#"["6m",true]"#,
+            ),
+            (field.default_is("ip"), r#"["ip","IP",""]"#, r#"["none"]"#),
+        ] {
+            for (values, want) in [(defaults, true), (others, false)] {
+                for value in serde_json::from_str::<Vec<Value>>(values).unwrap() {
+                    assert_eq!(field.is_default(&value), want, "{value} for {field:?}");
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,83 @@
+"""record.py VAULT BAO FILE: writes the request fields that either server documents for the mount types that Strongroom has."""
+
+import json
+import re
+import subprocess
+import sys
+import tempfile
+import urllib.error
+import urllib.request
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+# deploy/record-fields provides a network namespace of its own, so the port is free.
+ADDRESS = "127.0.0.1:8200"
+AUTH_METHODS = ("approle", "aws", "azure", "cert", "gcp", "github", "jwt", "kubernetes", "ldap", "userpass")
+ENGINES = ("database", "kv-v2", "pki", "rabbitmq", "ssh", "totp", "transit")
+HEADER = "# Request fields of Vault and OpenBao. Regenerate with: deploy/record-fields\n"
+
+Operation = tuple[str, str]
+
+
+def request(path: str, body: dict[str, str] | None = None) -> Any:
+    data = None if body is None else json.dumps(body).encode()
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(urllib.request.Request(f"http://{ADDRESS}/v1/{path}", data, {"X-Vault-Token": "root"}), timeout=120) as response:
+        return json.loads(response.read() or "{}")
+
+
+@contextmanager
+def server(program: str) -> Iterator[None]:
+    arguments = [program, "server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", f"-dev-listen-address={ADDRESS}", "-log-level=error"]
+    with tempfile.TemporaryDirectory() as home, subprocess.Popen(arguments, env={"HOME": home}, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            if not any(line.startswith("Root Token:") for line in process.stdout or ()):
+                sys.exit(f"{program} did not start")
+            yield
+        finally:
+            process.kill()
+
+
+def document(program: str) -> Any:
+    with server(program):
+        for table, kinds in (("auth", AUTH_METHODS), ("mounts", ENGINES)):
+            for kind in kinds:
+                try:
+                    request(f"sys/{table}/{kind}", {"type": kind})
+                except urllib.error.HTTPError as error:
+                    print(f"{Path(program).name} has no {kind}: status {error.code}", file=sys.stderr)
+        return request("sys/internal/specs/openapi")
+
+
+def fields(openapi: Any) -> Iterator[tuple[Operation, set[str]]]:
+    for path, item in openapi["paths"].items():
+        for method in ("get", "post", "patch", "delete"):
+            if (operation := item.get(method)) is None:
+                continue
+            query = {one["name"]: one for one in operation.get("parameters", []) + item.get("parameters", []) if one["in"] == "query"}
+            names = set(query)
+            for content in operation.get("requestBody", {}).get("content", {}).values():
+                schema = content["schema"]
+                if "$ref" in schema:
+                    schema = openapi["components"]["schemas"][schema["$ref"].rsplit("/", 1)[-1]]
+                names |= set(schema.get("properties") or ())
+            is_list = method == "get" and (path.endswith("/") or query.get("list", {}).get("required"))
+            pattern = re.sub(r"\{\w+\}", "{}", path).strip("/")
+            yield ("LIST" if is_list else method.upper(), pattern), names - {"list", *re.findall(r"\{(\w+)\}", path)}
+
+
+def main(vault: str, bao: str, file: str) -> None:
+    found: defaultdict[Operation, set[str]] = defaultdict(set)
+    for program in (vault, bao):
+        for operation, names in fields(document(program)):
+            found[operation] |= names
+    operations = sorted(found.items(), key=lambda item: item[0][::-1])
+    lines = [f"{method} {path} {' '.join(sorted(names))}\n" for (method, path), names in operations if names and not path.startswith("secret/")]
+    Path(file).write_text(HEADER + "".join(lines))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
