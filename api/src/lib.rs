@@ -66,8 +66,8 @@ use zeroize::Zeroizing;
 use self::ports::{Barrier, BarrierError, SealWrap, StoredBatch};
 pub use self::{
     http::{
-        Certificates, Connection, ForwardedFor, HttpSettings, Limits, MetricsAccess, NOT_LEADER,
-        Payload, RequestBody, Service, alarm, drain, is_among, places,
+        Certificates, Connection, ForwardedFor, HttpSettings, JsonLimits, Limits, MetricsAccess,
+        NOT_LEADER, Payload, RequestBody, Service, alarm, drain, is_among, places,
     },
     jobs::{seal_wrap, sweep::Broom},
     message::VERSION,

@@ -89,7 +89,8 @@ impl<'a> Execution<'a> {
             target,
             storage,
             token_use,
-            early: Early::new(storage, routed.api.deadline, Some(owner)),
+            early: Early::new(storage, routed.api.deadline, Some(owner))
+                .changing_rights(target.row.is_some_and(|row| row.changes_rights)),
             caller,
             rights: audited.authorized.rights(),
         }

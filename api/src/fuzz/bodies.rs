@@ -11,7 +11,10 @@ use strongroom_kit::{
 };
 
 use super::{Parser, seeds};
-use crate::http::request::{self, Bounds};
+use crate::http::{
+    JsonLimits,
+    request::{self, Bounds},
+};
 
 /// Low, so that short inputs reach it.
 const MAX_VALUES: usize = 200;
@@ -81,7 +84,11 @@ fn target_seeds() -> Vec<Vec<u8>> {
 fn body(content_type: &'static str, input: &[u8]) -> bool {
     let headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
     let bounds = Bounds {
-        values: MAX_VALUES,
+        limits: &JsonLimits {
+            max_json_token: MAX_VALUES,
+            ..JsonLimits::DEFAULT
+        },
+        has_token: true,
         take_memory: |_| Ok(()),
     };
     let Ok(fields) = request::fields(&headers, &Bytes::copy_from_slice(input), bounds) else {

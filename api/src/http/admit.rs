@@ -291,13 +291,11 @@ impl Room<'_> {
     /// The fields of `body`.
     pub(super) fn fields(
         &mut self,
+        server: &Server,
         headers: &HeaderMap,
         body: &Bytes,
     ) -> Result<Map<String, Value>, ApiError> {
-        let values = match self {
-            Self::Known(_) => request::MAX_VALUES,
-            Self::Unauthenticated(_) | Self::Local => request::UNAUTHENTICATED_VALUES,
-        };
+        let has_token = matches!(self, Self::Known(_));
         let take_memory = |kib| match self {
             Self::Known(seat) => seat.take_memory(kib),
             // Bounded by the number of places.
@@ -307,7 +305,8 @@ impl Room<'_> {
             headers,
             body,
             Bounds {
-                values,
+                limits: &server.settings.json,
+                has_token,
                 take_memory,
             },
         )

@@ -17,6 +17,7 @@ mod form;
 mod forward;
 mod head;
 mod here;
+mod json_limits;
 mod limits;
 mod metrics;
 mod pages;
@@ -51,6 +52,7 @@ use self::{
 };
 pub use self::{
     client::{Connection, ForwardedFor, is_among},
+    json_limits::JsonLimits,
     limits::Limits,
     metrics::MetricsAccess,
     settings::HttpSettings,

@@ -14,7 +14,10 @@ use strongroom_engines::identity::Shown;
 use strongroom_kit::{Operation, duration};
 use zeroize::Zeroizing;
 
-use super::form;
+use super::{
+    form,
+    json_limits::{JsonLimits, after_string},
+};
 pub(super) use crate::message::fields::{boolean, first, token};
 use crate::{
     message::{error::ApiError, headers::CONSISTENCY_NAME},
@@ -22,17 +25,6 @@ use crate::{
     state::namespaces,
 };
 
-/// Strings (keys and values) a body may hold; more is an attempt to make parsing expensive.
-const MAX_STRINGS: usize = 1_000;
-/// Values of any kind that a JSON body may hold. `[0],` is four bytes, and takes about two hundred when it is parsed: a vector has
-/// room for four values at least, and every number is a string of its own, so that it keeps its digits.
-pub(crate) const MAX_VALUES: usize = 250_000;
-/// The same for a client that has not shown a valid token.
-pub(crate) const UNAUTHENTICATED_VALUES: usize = 1_000;
-/// Memory that a value takes at most when it is parsed, bytes: half of `[0]`.
-const VALUE_BYTES: usize = 128;
-/// The same for a string: it may be the only field of an object, which has room for eleven.
-const STRING_BYTES: usize = 1_024;
 /// What is not worth counting, KiB: nearly every request takes less.
 const SMALL_CHANGE: usize = 16;
 /// `serde_json` takes an object whose first field has this name for a number. A secret with such a field would be changed, or could not
@@ -193,9 +185,10 @@ pub(crate) fn query(uri: &Uri) -> Vec<(String, String)> {
 }
 
 /// How much a body may hold.
-pub(crate) struct Bounds<F> {
-    /// Values of any kind.
-    pub(crate) values: usize,
+pub(crate) struct Bounds<'l, F> {
+    pub(crate) limits: &'l JsonLimits,
+    /// Whether the request has a valid token.
+    pub(crate) has_token: bool,
     /// Told how many KiB the parsed body may take besides its text, before it is parsed.
     pub(crate) take_memory: F,
 }
@@ -204,24 +197,30 @@ pub(crate) struct Bounds<F> {
 pub(crate) fn fields(
     headers: &HeaderMap,
     body: &Bytes,
-    bounds: Bounds<impl FnMut(usize) -> Result<(), ApiError>>,
+    mut bounds: Bounds<'_, impl FnMut(usize) -> Result<(), ApiError>>,
 ) -> Result<Map<String, Value>, ApiError> {
-    let is_form = media_type(headers) == Some("application/x-www-form-urlencoded");
     // Editors on Windows begin a file with a byte order mark, which RFC 8259 §8.1 lets a parser ignore.
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
-    if is_form && !form::is_json(body) {
+    let is_form =
+        media_type(headers) == Some("application/x-www-form-urlencoded") && !form::is_json(body);
+    let kib = if is_form {
+        bounds.limits.check_form(body, bounds.has_token)?
+    } else {
+        bounds.limits.check_json(body, bounds.has_token)?
+    };
+    if kib > SMALL_CHANGE {
+        (bounds.take_memory)(kib)?;
+    }
+    if is_form {
         form_fields(body)
     } else {
-        json_fields(body, bounds)
+        json_fields(body)
     }
 }
 
 fn form_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     let text = std::str::from_utf8(body)
         .map_err(|_| ApiError::BadRequest("the body is not valid UTF-8".to_owned()))?;
-    if text.split('&').count() > MAX_STRINGS / 2 {
-        return Err(too_complex("strings"));
-    }
     let fields = form::fields(text)?;
     if fields.contains_key(RESERVED_NAME) {
         return Err(reserved_name());
@@ -229,23 +228,9 @@ fn form_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     Ok(fields)
 }
 
-fn json_fields(
-    body: &[u8],
-    mut bounds: Bounds<impl FnMut(usize) -> Result<(), ApiError>>,
-) -> Result<Map<String, Value>, ApiError> {
+fn json_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(Map::new());
-    }
-    let held = count(body);
-    if held.strings > MAX_STRINGS {
-        return Err(too_complex("strings"));
-    }
-    if held.values > bounds.values {
-        return Err(too_complex("values"));
-    }
-    let kib = (held.strings * STRING_BYTES + held.values * VALUE_BYTES) / 1024;
-    if kib > SMALL_CHANGE {
-        (bounds.take_memory)(kib)?;
     }
     if has_reserved_name(body) {
         return Err(reserved_name());
@@ -278,12 +263,6 @@ fn reserved_name() -> ApiError {
     ApiError::BadRequest(format!("the field name {RESERVED_NAME:?} is reserved"))
 }
 
-fn too_complex(what: &str) -> ApiError {
-    ApiError::BadRequest(format!(
-        "refused JSON input due to high complexity: exceeded maximum number of {what}"
-    ))
-}
-
 /// The answer to a body that does not decode.
 pub(crate) fn bad_json(why: &str) -> ApiError {
     ApiError::BadRequest(format!("failed to decode JSON input: {why}"))
@@ -299,43 +278,6 @@ fn where_json_breaks(error: &serde_json::Error) -> String {
     // Writing to a String cannot fail.
     let _ = write!(text, " at line {} column {}", error.line(), error.column());
     text
-}
-
-/// What a JSON text holds.
-#[derive(Debug, PartialEq, Eq)]
-struct Held {
-    strings: usize,
-    /// Not fewer than there are, of any kind.
-    values: usize,
-}
-
-/// Counts without building anything. In front of a value stands the start of what it is in, or a comma.
-fn count(body: &[u8]) -> Held {
-    let (mut strings, mut values) = (0, 1);
-    let mut rest = body;
-    while let [byte, after @ ..] = rest {
-        rest = after;
-        match byte {
-            b'"' => {
-                strings += 1;
-                rest = after_string(rest);
-            }
-            b',' | b'[' | b'{' => values += 1,
-            _ => {}
-        }
-    }
-    Held { strings, values }
-}
-
-/// What follows the closing quote of the string that `rest` is inside of.
-fn after_string(mut rest: &[u8]) -> &[u8] {
-    loop {
-        match memchr::memchr2(b'"', b'\\', rest).and_then(|at| rest.get(at..)) {
-            Some([b'"', after @ ..]) => return after,
-            Some([_, _escaped, after @ ..]) => rest = after,
-            Some(_) | None => return &[],
-        }
-    }
 }
 
 /// The header by which clients of other protocols say who they are.
@@ -539,19 +481,25 @@ mod tests {
         }
     }
 
-    fn unbounded() -> Bounds<impl FnMut(usize) -> Result<(), ApiError>> {
-        Bounds {
-            values: MAX_VALUES,
-            take_memory: |_| Ok(()),
-        }
+    fn fields_within(
+        headers: &HeaderMap,
+        body: &Bytes,
+        take_memory: impl FnMut(usize) -> Result<(), ApiError>,
+    ) -> Result<Map<String, Value>, ApiError> {
+        let bounds = Bounds {
+            limits: &JsonLimits::DEFAULT,
+            has_token: true,
+            take_memory,
+        };
+        super::fields(headers, body, bounds)
     }
 
     fn fields(headers: &HeaderMap, body: &Bytes) -> Result<Map<String, Value>, ApiError> {
-        super::fields(headers, body, unbounded())
+        fields_within(headers, body, |_| Ok(()))
     }
 
     fn json_fields(body: &Bytes) -> Result<Map<String, Value>, ApiError> {
-        super::json_fields(body, unbounded())
+        fields(&HeaderMap::new(), body)
     }
 
     /// Bytes that a parsed value takes, as far as can be told from outside: what vectors and strings have room for.
@@ -582,18 +530,16 @@ mod tests {
             ("[0]", 80_000),
             ("0", 200_000),
             ("[]", 80_000),
-            ("{\"\":0}", 900),
+            ("{\"\":0}", 80_000),
+            ("\"a\"", 200_000),
         ] {
             let body = format!("{{\"a\":[{}]}}", vec![what; many].join(","));
             let mut asked = 0;
-            let bounds = Bounds {
-                values: MAX_VALUES,
-                take_memory: |kib| {
-                    asked += kib;
-                    Ok(())
-                },
-            };
-            let parsed = super::json_fields(&Bytes::from(body), bounds).unwrap();
+            let parsed = fields_within(&HeaderMap::new(), &Bytes::from(body), |kib| {
+                asked += kib;
+                Ok(())
+            });
+            let parsed = parsed.unwrap();
             let takes = size(&Value::Object(parsed)) / 1024;
             assert!(asked >= takes, "{what}: {takes} KiB, asked for {asked}");
             assert!(
@@ -601,34 +547,11 @@ mod tests {
                 "{what}: {takes} KiB, asked for {asked}"
             );
         }
-        let refused = super::json_fields(
-            &Bytes::from(format!("{{\"a\":[{}0]}}", "0,".repeat(10_000))),
-            Bounds {
-                values: MAX_VALUES,
-                take_memory: |_| Err(ApiError::Overloaded("no")),
-            },
-        );
+        let body = Bytes::from(format!("{{\"a\":[{}0]}}", "0,".repeat(10_000)));
+        let refused = fields_within(&HeaderMap::new(), &body, |_| {
+            Err(ApiError::Overloaded("no"))
+        });
         assert!(matches!(refused, Err(ApiError::Overloaded("no"))));
-    }
-
-    #[test]
-    fn what_a_body_holds_is_counted() {
-        for (body, strings, values) in [
-            ("{}", 0, 2),
-            (r#"{"a":1}"#, 1, 2),
-            (r#"{"a":[1,"x,[{\"",[[]]]}"#, 2, 7),
-        ] {
-            assert_eq!(count(body.as_bytes()), Held { strings, values }, "{body}");
-        }
-        let many = |count| Bytes::from(format!("{{\"a\":[{}0]}}", "0,".repeat(count)));
-        assert!(json_fields(&many(MAX_VALUES - 3)).is_ok());
-        let refused = json_fields(&many(MAX_VALUES - 2)).unwrap_err();
-        assert!(refused.to_string().ends_with("number of values"));
-        let form = typed("application/x-www-form-urlencoded");
-        for (pairs, ok) in [(MAX_STRINGS / 2, true), (MAX_STRINGS / 2 + 1, false)] {
-            let body = Bytes::from(vec!["a=b"; pairs].join("&"));
-            assert_eq!(fields(&form, &body).is_ok(), ok, "{pairs}");
-        }
     }
 
     #[test]
@@ -672,10 +595,6 @@ mod tests {
         }
         let deep = "[".repeat(100_000);
         assert!(json_fields(&Bytes::from(format!("{{\"a\":{deep}"))).is_err());
-        for (strings, ok) in [(MAX_STRINGS - 1, true), (MAX_STRINGS, false)] {
-            let body = format!("{{\"a\":[{}]}}", vec!["\"\\\"\""; strings].join(","));
-            assert_eq!(json_fields(&Bytes::from(body)).is_ok(), ok, "{strings}");
-        }
     }
 
     #[test]

@@ -66,7 +66,7 @@ impl Server {
         let fields = if facts.takes_bytes {
             serde_json::Map::new()
         } else if head.operation.has_body() {
-            room.fields(&head.headers, &body)?
+            room.fields(self, &head.headers, &body)?
         } else {
             request::query_fields(&head.query)
         };

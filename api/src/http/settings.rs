@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ForwardedFor, Limits, MetricsAccess};
+use super::{ForwardedFor, JsonLimits, Limits, MetricsAccess};
 use crate::sys::seal::shares::SharesSuffice;
 
 /// Limits of one listener.
@@ -10,6 +10,8 @@ use crate::sys::seal::shares::SharesSuffice;
 pub struct HttpSettings {
     /// Largest request body, bytes.
     pub max_request_size: usize,
+    /// What a request body may hold.
+    pub json: JsonLimits,
     /// Longest time a request may take.
     pub max_request_duration: Duration,
     /// Who may read `sys/metrics`.
@@ -28,6 +30,7 @@ impl Default for HttpSettings {
     fn default() -> Self {
         Self {
             max_request_size: 32 << 20,
+            json: JsonLimits::DEFAULT,
             max_request_duration: Duration::from_secs(90),
             metrics: MetricsAccess::default(),
             shares_suffice: SharesSuffice::default(),

@@ -92,7 +92,9 @@ pub enum StoreError {
     #[error("the disk of the leader is nearly full; it takes no writes until there is room")]
     NoRoom,
     /// Nothing was written: the batch is larger than an entry may be.
-    #[error("put failed due to value being too large; got {len} bytes, max: {max} bytes")]
+    #[error(
+        "put failed due to value being too large; got {len} bytes, max: {max} bytes (the storage stanza's max_entry_size)"
+    )]
     TooLarge {
         /// Encoded size, bytes.
         len: usize,

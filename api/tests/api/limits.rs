@@ -309,7 +309,7 @@ async fn what_passes_says_when_to_try_again() {
             Fault::TooLarge,
             413,
             None,
-            "put failed due to value being too large; got 9 bytes, max: 8 bytes",
+            "put failed due to value being too large; got 9 bytes, max: 8 bytes (the storage stanza's max_entry_size)",
         ),
     ] {
         cluster.fail_next_commits(&[fault]);

@@ -16,6 +16,7 @@ mod fields;
 mod format0;
 mod generate_root;
 mod here;
+mod large;
 mod layers;
 mod leases;
 mod limits;

@@ -133,6 +133,7 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
     let given_cluster = address_setting(&mut section, CLUSTER_ADDRESS, report);
     let tls = tls(&mut section, report);
     let max_request_size = request_size(&mut section, report);
+    let json_limits = super::json_limits::take(&mut section, report);
     let mut time = |setting: Setting<Duration>| {
         section
             .take_duration(setting, report)
@@ -178,6 +179,7 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
         cluster_address,
         tls: tls?,
         max_request_size,
+        json_limits,
         max_request_duration,
         http_read_header_timeout,
         metrics,

@@ -14,6 +14,7 @@ mod addresses;
 mod check;
 mod entropy;
 mod env;
+mod json_limits;
 mod kms;
 mod known;
 mod listener;
@@ -154,6 +155,8 @@ pub(crate) struct Listener {
     pub(crate) tls: Option<ListenerTls>,
     /// Largest request body, bytes; `None` is unlimited.
     pub(crate) max_request_size: Option<usize>,
+    /// What a request body may hold.
+    pub(crate) json_limits: strongroom_api::JsonLimits,
     /// Longest a request may take.
     pub(crate) max_request_duration: Duration,
     /// For the request's headers.

@@ -19,6 +19,7 @@ fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
     vec![
         ("Top level", "@", check::table()),
         ("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
+        ("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
         ("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
         ("`telemetry`", "telemetry {@}", telemetry::table()),
         ("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),

@@ -298,7 +298,8 @@ fn too_much(client: &Client, problems: &mut Vec<String>) {
         Some(answer) => problems.push(format!("33 MiB: {} {}", answer.status, answer.text())),
         None => problems.push("33 MiB: never an answer".to_owned()),
     }
-    let strings: serde_json::Map<_, _> = (0..2000).map(|n| (format!("k{n}"), json!("v"))).collect();
+    let strings: serde_json::Map<_, _> =
+        (0..10_001).map(|n| (format!("k{n}"), json!("v"))).collect();
     let answer = client.put("kv/a", &strings.into());
     if answer.status != 400
         || !answer
@@ -306,7 +307,7 @@ fn too_much(client: &Client, problems: &mut Vec<String>) {
             .iter()
             .any(|error| error.contains("high complexity"))
     {
-        problems.push(format!("2000 strings: {} {}", answer.status, answer.text()));
+        problems.push(format!("10,001 keys: {} {}", answer.status, answer.text()));
     }
     let deep = format!("{}1{}", "{\"a\":".repeat(10_000), "}".repeat(10_000));
     let answer = client

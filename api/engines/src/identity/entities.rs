@@ -182,16 +182,25 @@ pub(crate) struct Batch {
     entity_ids: Vec<String>,
 }
 
+/// Entities that are deleted in one Raft entry.
+const DELETIONS_PER_STEP: usize = 200;
+
 /// Removes many.
 pub(crate) async fn remove_many(cx: Cx<'_>, ask: Batch) -> Result<(), Failure> {
     if ask.entity_ids.is_empty() {
         return Err(Failure::bad("missing entity ids to delete"));
     }
-    let mut gone = Vec::new();
-    for id in &ask.entity_ids {
-        gone.extend(by_id::<Entity>(cx.store, id).await?);
+    for (step, ids) in ask.entity_ids.chunks(DELETIONS_PER_STEP).enumerate() {
+        if step > 0 {
+            cx.store.save().await?;
+        }
+        let mut gone = Vec::new();
+        for id in ids {
+            gone.extend(by_id::<Entity>(cx.store, id).await?);
+        }
+        save(cx.store, &gone, &[])?;
     }
-    save(cx.store, &gone, &[])
+    Ok(())
 }
 
 /// An entity in a list.

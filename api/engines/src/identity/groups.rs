@@ -9,13 +9,14 @@ use strongroom_kit::{Cx, Data, Failure, Name, Transaction, fields::Texts};
 use super::{
     check,
     entities::Id,
-    records::{Entity, Group, by_id, by_name, members, save},
+    membership::Changes,
+    records::{Group, by_id, by_name, members, save},
     views::{AliasName, AliasView, Listed, MOST_DETAILS, filled},
 };
 use crate::time;
 
 /// What is to be changed; what is not sent stays.
-#[derive(Default, Deserialize, JsonSchema)]
+#[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
     /// Which one. Without it the name says which, and if there is none of that name it is made.
@@ -41,8 +42,27 @@ pub(crate) struct Made {
     name: String,
 }
 
+/// A checked request, of which nothing is written yet.
+struct Update {
+    /// The group, and those that join or leave it: as they are, and as they will be.
+    before: Vec<Group>,
+    after: Vec<Group>,
+    entities: Changes,
+    created: Option<Made>,
+}
+
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
+pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
+    let mut update = prepare(cx, ask.clone()).await?;
+    if update.entities.leave_first(cx.store).await? {
+        update = prepare(cx, ask).await?;
+    }
+    save(cx.store, &update.before, &update.after)?;
+    update.entities.apply(cx.store).await?;
+    Ok(update.created.map(Data))
+}
+
+async fn prepare(cx: Cx<'_>, mut ask: Wanted) -> Result<Update, Failure> {
     cx.request.fields.refuse(|name| name == "scim_client_id")?;
     let store = cx.store;
     if cx.request.path.starts_with("group/name/") {
@@ -110,8 +130,8 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Ma
         ));
     }
     let entities = match ask.member_entity_ids {
-        Some(ids) => with_entities(store, &new, ids).await?,
-        None => Vec::new(),
+        Some(ids) => Changes::plan(store, &new.id, ids).await?,
+        None => Changes::default(),
     };
     let (mut before, mut after) = match ask.member_group_ids {
         Some(ids) => with_groups(store, &mut new, ids, now).await?,
@@ -125,10 +145,12 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Ma
     let is_new = old.is_none();
     before.extend(old);
     after.push(new);
-    save(store, &before, &after)?;
-    let (before, after): (Vec<_>, Vec<_>) = entities.into_iter().unzip();
-    save(store, &before, &after)?;
-    Ok(is_new.then_some(Data(made)))
+    Ok(Update {
+        before,
+        after,
+        entities,
+        created: is_new.then_some(made),
+    })
 }
 
 fn is_external(kind: &str, old: Option<&Group>) -> Result<bool, Failure> {
@@ -144,34 +166,6 @@ fn is_external(kind: &str, old: Option<&Group>) -> Result<bool, Failure> {
         (Some(external), _) => Ok(external),
         (None, _) => Err(Failure::bad("invalid group type")),
     }
-}
-
-/// The entities that join or leave `group` if `ids` are to be in it: as they are, and as they will be.
-async fn with_entities(
-    store: &Transaction<'_>,
-    group: &Group,
-    ids: Vec<String>,
-) -> Result<Vec<(Entity, Entity)>, Failure> {
-    let now = members(store, &group.id).await?;
-    let wanted: BTreeSet<_> = ids.into_iter().collect();
-    let mut changed = Vec::new();
-    for id in wanted.symmetric_difference(&now) {
-        let joins = wanted.contains(id);
-        match by_id::<Entity>(store, id).await? {
-            Some(old) => {
-                let mut new = old.clone();
-                if joins {
-                    new.groups.insert(group.id.clone());
-                } else {
-                    new.groups.remove(&group.id);
-                }
-                changed.push((old, new));
-            }
-            None if joins => return Err(Failure::listed("invalid entity ID")),
-            None => {}
-        }
-    }
-    Ok(changed)
 }
 
 /// Makes `ids` the groups in `group`. Gives those that this changes: as they are, and as they will be.

@@ -18,6 +18,7 @@ mod entities;
 mod group_aliases;
 mod groups;
 mod lookup;
+mod membership;
 mod merge;
 mod mfa;
 mod oidc;
@@ -68,7 +69,7 @@ fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
         read  ("entity/name/{*name}",    entities::show_named,   "An entity"),
         write ("entity/name/{*name}",    entities::change,       "Makes or changes an entity").changes_rights(),
         delete("entity/name/{*name}",    entities::remove_named, "Removes an entity and its aliases").changes_rights(),
-        write ("entity/batch-delete",    entities::remove_many,  "Removes many entities").changes_rights(),
+        write ("entity/batch-delete",    entities::remove_many,  "Removes many entities").changes_rights().with_effects(),
         write ("entity/merge",           merge::merge,           "Makes entities part of another").changes_rights(),
         write ("lookup/entity",          lookup::entity,         "Finds an entity"),
     ]
@@ -96,14 +97,14 @@ fn alias_rows() -> impl IntoIterator<Item = Endpoint> {
 #[rustfmt::skip]
 fn group_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write ("group",                  groups::change,         "Makes or changes a group").changes_rights(),
+        write ("group",                  groups::change,         "Makes or changes a group").changes_rights().with_effects(),
         list  ("group/id",               groups::ids,            "Ids of all groups"),
         read  ("group/id/{id}",          groups::show,           "A group"),
-        write ("group/id/{id}",          groups::change,         "Changes a group").changes_rights(),
+        write ("group/id/{id}",          groups::change,         "Changes a group").changes_rights().with_effects(),
         delete("group/id/{id}",          groups::remove,         "Removes a group").changes_rights(),
         list  ("group/name/{*name}",     groups::names,          "Names of all groups"),
         read  ("group/name/{*name}",     groups::show_named,     "A group"),
-        write ("group/name/{*name}",     groups::change,         "Makes or changes a group").changes_rights(),
+        write ("group/name/{*name}",     groups::change,         "Makes or changes a group").changes_rights().with_effects(),
         delete("group/name/{*name}",     groups::remove_named,   "Removes a group").changes_rights(),
         write ("group-alias",            group_aliases::change,  "Makes an alias, or changes one").changes_rights(),
         list  ("group-alias/id",         aliases::ids::<Group>,  "Ids of all aliases of groups"),

@@ -212,6 +212,18 @@ pub(crate) async fn by_id<R: Record>(
     store.get(id).await
 }
 
+/// Bytes of the one with this ID, if there is one. The request is not conditional on it.
+pub(crate) async fn stored_len<R: Record>(
+    store: &Transaction<'_>,
+    id: &str,
+) -> Result<Option<usize>, Failure> {
+    if id.len() > 64 || !is_name(id) {
+        return Ok(None);
+    }
+    let stored = store.glance(&[R::FOLDER, "/", id].concat(), false).await?;
+    Ok(stored.map(|stored| stored.len()))
+}
+
 async fn follow<R: Record>(store: &Transaction<'_>, path: &str) -> Result<Option<R>, Failure> {
     let Some(id) = store.read(path, false).await? else {
         return Ok(None);

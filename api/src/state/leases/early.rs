@@ -41,6 +41,7 @@ pub(crate) struct Early<'a> {
     deadline: Instant,
     /// `None`: nothing can be given out.
     owner: Option<Owner<'a>>,
+    changes_rights: bool,
     began: Instant,
     announced: Mutex<Option<Found>>,
 }
@@ -51,9 +52,16 @@ impl<'a> Early<'a> {
             storage,
             deadline,
             owner,
+            changes_rights: false,
             began: Instant::now(),
             announced: Mutex::default(),
         }
+    }
+
+    /// For an endpoint that may change what tokens may do: each commit then tells every node.
+    pub(crate) fn changing_rights(mut self, changes_rights: bool) -> Self {
+        self.changes_rights = changes_rights;
+        self
     }
 
     /// Commits `batch`, and that something is about to be made that `lease` is of.
@@ -86,6 +94,9 @@ impl<'a> Early<'a> {
         }
         if !batch.changes() {
             return Ok(());
+        }
+        if self.changes_rights {
+            crate::state::rights::changed(&mut batch);
         }
         // Who deletes the namespace clears away what is in it, and would miss this.
         if let Some(owner) = &self.owner

@@ -67,8 +67,10 @@ pub(crate) struct Issued {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Largest entry, bytes of JSON. Thousands are kept in memory, and a batch token holds all of it.
-const MAX_ENTRY: usize = 12_000;
+/// Largest entry of a service token, bytes of JSON.
+const MAX_ENTRY: usize = 256 << 10;
+/// The same for a batch token, which holds all of it and is sent in a header.
+const MAX_BATCH_ENTRY: usize = 12_000;
 
 /// Makes a token for somebody: stores `entry` under a new one, or `wanted`. A batch token is not stored.
 pub(crate) fn issue(
@@ -84,10 +86,16 @@ pub(crate) fn issue(
             "cannot assign policy {name:?}"
         )));
     }
-    if answer::text(&entry)?.len() > MAX_ENTRY {
-        return Err(ApiError::bad(
-            "the token's policies and metadata are too long",
-        ));
+    let (kind, max) = if entry.is_batch {
+        ("batch", MAX_BATCH_ENTRY)
+    } else {
+        ("service", MAX_ENTRY)
+    };
+    let len = answer::text(&entry)?.len();
+    if len > max {
+        return Err(ApiError::BadRequest(format!(
+            "the token's policies and metadata are too long: {len} bytes, and a {kind} token holds at most {max}"
+        )));
     }
     store(storage, entry, wanted, batch)
 }

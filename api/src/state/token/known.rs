@@ -5,7 +5,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{
+        Arc, PoisonError, RwLock,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use arc_swap::ArcSwapOption;
@@ -20,6 +23,10 @@ use crate::{
 
 /// Tokens remembered; past that all are forgotten and read again one by one.
 const MAX_REMEMBERED: usize = 16_384;
+/// Bytes of policy names and metadata above which a token counts as large.
+const LARGE: usize = 12_000;
+/// As [`MAX_REMEMBERED`], for large tokens.
+const MAX_LARGE: usize = 256;
 /// What a batch token is encrypted for.
 const BATCH_TOKEN: &str = "sys/token/batch";
 /// Longest batch token that is looked at, bytes.
@@ -27,7 +34,11 @@ const MAX_BATCH_TOKEN: usize = 16 << 10;
 
 /// See the module's description.
 #[derive(Default)]
-pub struct Tokens(RwLock<HashMap<[u8; 32], Remembered>>);
+pub struct Tokens {
+    known: RwLock<HashMap<[u8; 32], Remembered>>,
+    /// Large tokens that were added since those were last forgotten.
+    large: AtomicUsize,
+}
 
 /// A token's entry and where it was read.
 #[derive(Clone)]
@@ -44,6 +55,19 @@ pub(crate) struct Remembered {
 }
 
 impl Remembered {
+    fn is_large(&self) -> bool {
+        let metadata = self
+            .entry
+            .metadata
+            .iter()
+            .flat_map(|(name, value)| [name, value]);
+        let texts = self.entry.policies.iter().chain(metadata);
+        texts
+            .map(|text| text.len() + size_of::<String>())
+            .sum::<usize>()
+            > LARGE
+    }
+
     async fn is_current(&self, storage: &Storage) -> Result<bool, StorageError> {
         match &self.stored_key {
             Some(key) => Ok(storage.mod_index(key).await? == Some(self.mod_index)),
@@ -102,7 +126,7 @@ impl Tokens {
         };
         let Some((entry, stored_key, mod_index)) = found else {
             // Revoked: its requests are unauthenticated from now on.
-            let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
             known.remove(&id);
             return Ok(None);
         };
@@ -113,16 +137,20 @@ impl Tokens {
             entry: Arc::new(entry),
             standing: Arc::default(),
         };
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.write().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= MAX_REMEMBERED {
             known.clear();
+        }
+        if remembered.is_large() && self.large.fetch_add(1, Ordering::Relaxed) >= MAX_LARGE {
+            known.retain(|_, known| !known.is_large());
+            self.large.store(0, Ordering::Relaxed);
         }
         known.insert(id, remembered.clone());
         Ok(Some(remembered))
     }
 
     fn remembered(&self, id: &[u8; 32]) -> Option<Remembered> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known.get(id).cloned()
     }
 }

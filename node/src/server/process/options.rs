@@ -19,6 +19,7 @@ pub(crate) fn listener_settings(
     HttpSettings {
         has_console: config.ui,
         max_request_size: listener.max_request_size.unwrap_or(LARGEST_BODY),
+        json: listener.json_limits,
         max_request_duration: listener.max_request_duration,
         metrics: listener.metrics,
         shares_suffice: listener.shares_suffice,
@@ -45,6 +46,7 @@ pub(crate) fn forwarded_settings(config: &Config, limits: &Limits) -> HttpSettin
         let one = listener_settings(config, listener, limits);
         HttpSettings {
             max_request_size: widest.max_request_size.max(one.max_request_size),
+            json: widest.json.widest(one.json),
             max_request_duration: widest.max_request_duration.max(one.max_request_duration),
             ..widest
         }
