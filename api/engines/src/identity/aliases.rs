@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, slice::from_ref};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Cx, Data, Failure, fields::Texts};
+use strongroom_kit::{Cx, Data, Failure, Feature, fields::Texts};
 
 use super::{
     check,
@@ -27,6 +27,10 @@ pub(crate) struct Wanted {
     canonical_id: String,
     /// For templates of policies. Without it an alias that was found by mount and name loses what it had.
     custom_metadata: Option<Texts>,
+    /// The user's ID at the identity provider. Stored and returned; logins do not use it.
+    external_id: String,
+    /// The identity provider that issued `external_id`.
+    issuer: String,
 }
 
 /// A mount's accessor that a client has sent names one.
@@ -42,10 +46,9 @@ pub(crate) async fn change(
     cx: Cx<'_>,
     mut ask: Wanted,
 ) -> Result<Option<Data<AliasMade>>, Failure> {
-    let is_persona = cx.request.path.starts_with("persona");
-    cx.request
-        .fields
-        .refuse(|name| is_persona && name == "metadata")?;
+    for (field, value) in [("external_id", &ask.external_id), ("issuer", &ask.issuer)] {
+        Feature::VaultSettings.require_for(field, !value.is_empty(), cx.store.feature_level())?;
+    }
     if let Some(metadata) = &ask.custom_metadata {
         check::custom_metadata(metadata)?;
     }
@@ -91,6 +94,8 @@ async fn make(cx: Cx<'_>, ask: Wanted) -> Result<Data<AliasMade>, Failure> {
     }
     let alias = Alias {
         custom_metadata: ask.custom_metadata.unwrap_or_default(),
+        external_id: ask.external_id,
+        issuer: ask.issuer,
         ..Alias::new(&ask.mount_accessor, &ask.name, now)?
     };
     let id = alias.id.clone();
@@ -125,6 +130,8 @@ async fn update(
     let mut new = Alias {
         name: or(ask.name, &old.name),
         mount_accessor: or(ask.mount_accessor, &old.mount_accessor),
+        external_id: or(ask.external_id, &old.external_id),
+        issuer: or(ask.issuer, &old.issuer),
         custom_metadata: match ask.custom_metadata {
             Some(metadata) => metadata,
             None => old.custom_metadata.clone(),

@@ -46,7 +46,6 @@ pub(crate) struct Made {
 
 /// Makes or changes one.
 pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
-    cx.request.fields.refuse(|name| name == "scim_client_id")?;
     let store = cx.store;
     if cx.request.path.starts_with("entity/name/") {
         // Who may change what has this name may not change whatever they like.

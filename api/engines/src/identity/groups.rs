@@ -63,7 +63,6 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<Made>>
 }
 
 async fn prepare(cx: Cx<'_>, mut ask: Wanted) -> Result<Update, Failure> {
-    cx.request.fields.refuse(|name| name == "scim_client_id")?;
     let store = cx.store;
     if cx.request.path.starts_with("group/name/") {
         // Who may change what has this name may not change whatever they like.

@@ -28,7 +28,7 @@ mod standing;
 mod tests;
 mod views;
 
-use strongroom_kit::{Endpoint, Endpoints, Kept, delete, list, read, write};
+use strongroom_kit::{Endpoint, Endpoints, Kept, Unsupported, delete, list, read, write};
 
 use records::{Entity, Group};
 
@@ -57,17 +57,31 @@ pub fn endpoints() -> Endpoints {
     )
 }
 
+const SCIM: Unsupported =
+    Unsupported::refused("scim_client_id", "SCIM is a Vault Enterprise feature");
+const ENTITY: &[Unsupported] = &[
+    SCIM,
+    Unsupported::ignored(
+        "external_id",
+        "only SCIM, a Vault Enterprise feature, uses it",
+    ),
+];
+const PERSONA: &[Unsupported] = &[Unsupported::refused(
+    "metadata",
+    "the auth method sets an alias's metadata; use custom_metadata",
+)];
+
 #[rustfmt::skip]
 fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write ("entity",                 entities::change,       "Makes or changes an entity").changes_rights(),
+        write ("entity",                 entities::change,       "Makes or changes an entity").changes_rights().unsupported(ENTITY),
         list  ("entity/id",              entities::ids,          "Ids of all entities"),
         read  ("entity/id/{id}",         entities::show,         "An entity"),
-        write ("entity/id/{id}",         entities::change,       "Changes an entity").changes_rights(),
+        write ("entity/id/{id}",         entities::change,       "Changes an entity").changes_rights().unsupported(ENTITY),
         delete("entity/id/{id}",         entities::remove,       "Removes an entity and its aliases").changes_rights(),
         list  ("entity/name/{*name}",    entities::names,        "Names of all entities"),
         read  ("entity/name/{*name}",    entities::show_named,   "An entity"),
-        write ("entity/name/{*name}",    entities::change,       "Makes or changes an entity").changes_rights(),
+        write ("entity/name/{*name}",    entities::change,       "Makes or changes an entity").changes_rights().unsupported(ENTITY),
         delete("entity/name/{*name}",    entities::remove_named, "Removes an entity and its aliases").changes_rights(),
         write ("entity/batch-delete",    entities::remove_many,  "Removes many entities").changes_rights().with_effects(),
         write ("entity/merge",           merge::merge,           "Makes entities part of another").changes_rights(),
@@ -81,11 +95,13 @@ fn alias_rows() -> impl IntoIterator<Item = Endpoint> {
         ($($name:literal)*) => {[$(
             write($name, aliases::change, "Makes or changes an alias")
                 .changes_rights()
+                .unsupported(if $name == "persona" { PERSONA } else { &[] })
                 .also(&[("entity_id", "canonical_id")]),
             list(concat!($name, "/id"), aliases::ids::<Entity>, "Ids of all aliases"),
             read(concat!($name, "/id/{id}"), aliases::show::<Entity>, "An alias"),
             write(concat!($name, "/id/{id}"), aliases::change, "Changes an alias")
                 .changes_rights()
+                .unsupported(if $name == "persona" { PERSONA } else { &[] })
                 .also(&[("entity_id", "canonical_id")]),
             delete(concat!($name, "/id/{id}"), aliases::remove, "Removes an alias")
                 .changes_rights(),
@@ -97,14 +113,14 @@ fn alias_rows() -> impl IntoIterator<Item = Endpoint> {
 #[rustfmt::skip]
 fn group_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write ("group",                  groups::change,         "Makes or changes a group").changes_rights().with_effects(),
+        write ("group",                  groups::change,         "Makes or changes a group").changes_rights().with_effects().unsupported(&[SCIM]),
         list  ("group/id",               groups::ids,            "Ids of all groups"),
         read  ("group/id/{id}",          groups::show,           "A group"),
-        write ("group/id/{id}",          groups::change,         "Changes a group").changes_rights().with_effects(),
+        write ("group/id/{id}",          groups::change,         "Changes a group").changes_rights().with_effects().unsupported(&[SCIM]),
         delete("group/id/{id}",          groups::remove,         "Removes a group").changes_rights(),
         list  ("group/name/{*name}",     groups::names,          "Names of all groups"),
         read  ("group/name/{*name}",     groups::show_named,     "A group"),
-        write ("group/name/{*name}",     groups::change,         "Makes or changes a group").changes_rights().with_effects(),
+        write ("group/name/{*name}",     groups::change,         "Makes or changes a group").changes_rights().with_effects().unsupported(&[SCIM]),
         delete("group/name/{*name}",     groups::remove_named,   "Removes a group").changes_rights(),
         write ("group-alias",            group_aliases::change,  "Makes an alias, or changes one").changes_rights(),
         list  ("group-alias/id",         aliases::ids::<Group>,  "Ids of all aliases of groups"),

@@ -65,6 +65,11 @@ pub(crate) struct Alias {
     pub(crate) metadata: Texts,
     /// The operator's.
     pub(crate) custom_metadata: Texts,
+    /// The user's ID at the identity provider, and that provider. Only operators set them.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) external_id: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) issuer: String,
     /// Entities that it has belonged to before they were merged into another.
     pub(crate) merged_from: Vec<String>,
     pub(crate) created: u64,

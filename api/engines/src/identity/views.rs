@@ -114,6 +114,12 @@ pub(crate) struct AliasView {
     id: String,
     #[serde(flatten)]
     info: AliasInfo,
+    /// The user's ID at the identity provider.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    external_id: String,
+    /// The identity provider that issued `external_id`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    issuer: String,
     /// Entities that it belonged to before they were merged.
     merged_from_canonical_ids: Option<Vec<String>>,
     creation_time: String,
@@ -126,6 +132,8 @@ impl AliasView {
         Self {
             id: alias.id.clone(),
             info: AliasInfo::of(cx, owner, alias),
+            external_id: alias.external_id.clone(),
+            issuer: alias.issuer.clone(),
             merged_from_canonical_ids: filled(&alias.merged_from),
             creation_time: time(alias.created),
             last_update_time: time(alias.changed),

@@ -106,3 +106,24 @@ async fn alias_metadata_reaches_policy_templates() {
     assert_eq!(lab.codes("GET kv/a", &token).await, [403]);
     assert_eq!(lab.codes("GET kv/b", &token).await, [200]);
 }
+
+#[tokio::test]
+async fn an_alias_keeps_its_external_id_from_feature_level_2() {
+    let lab = Lab::new(1).await;
+    let accessor = read(&lab, "sys/auth").await["token/"]["accessor"].take();
+    let alias =
+        json!({ "name": "a", "mount_accessor": accessor, "external_id": "x", "issuer": "i" });
+    let early = lab
+        .ask(0, "PUT identity/entity-alias", &lab.root, alias.clone())
+        .await;
+    assert!(early.error().contains("needs feature level 2"), "{early:?}");
+    strongroom_api::ports::Node::core(&*lab.nodes[0])
+        .unwrap()
+        .storage()
+        .raise_feature_level(2);
+    let id = lab.set("identity/entity-alias", alias).await["data"]["id"].take();
+    let path = format!("identity/entity-alias/id/{}", id.as_str().unwrap());
+    lab.set(&path, json!({ "name": "b" })).await;
+    let alias = read(&lab, &path).await;
+    assert_eq!([&alias["external_id"], &alias["issuer"]], ["x", "i"]);
+}

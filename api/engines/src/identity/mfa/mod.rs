@@ -16,11 +16,16 @@ mod methods;
 #[cfg(test)]
 mod tests;
 
-use strongroom_kit::{Endpoint, delete, list, read, write};
+use strongroom_kit::{Endpoint, Unsupported, delete, list, read, write};
 
 pub use logins::{
     AnyOf, Constraint, Constraints, Shown, Verdict, Waiting, check, demands, take, wait,
 };
+
+const TOTP: &[Unsupported] = &[Unsupported::refused(
+    "enable_self_enrollment",
+    "it is a Vault Enterprise feature; use admin-generate",
+)];
 
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
@@ -28,9 +33,9 @@ pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
         list  ("mfa/method",                       methods::names,          "Ids of all methods"),
         read  ("mfa/method/{method_id}",           methods::show,           "A method"),
         list  ("mfa/method/totp",                  methods::names,          "The same: all methods are of this type"),
-        write ("mfa/method/totp",                  methods::make,           "Makes a method, or changes the one of this name"),
+        write ("mfa/method/totp",                  methods::make,           "Makes a method, or changes the one of this name").unsupported(TOTP),
         read  ("mfa/method/totp/{method_id}",      methods::show,           "A method"),
-        write ("mfa/method/totp/{method_id}",      methods::change,         "Changes a method"),
+        write ("mfa/method/totp/{method_id}",      methods::change,         "Changes a method").unsupported(TOTP),
         delete("mfa/method/totp/{method_id}",      methods::remove,         "Removes a method, with the keys of all apps"),
         write ("mfa/method/totp/generate",         methods::generate,       "Makes the key for the caller's app; it is shown this once"),
         write ("mfa/method/totp/admin-generate",   methods::admin_generate, "The same for somebody else"),

@@ -18,8 +18,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Cx, Data, Endpoint, Failure, Kept, Name, Plain, Secret, Transaction, delete, exists,
-    list, names, read, remove, show, write,
+    Answer, Cx, Data, Endpoint, Failure, Kept, Name, Plain, Secret, Transaction, Unsupported,
+    delete, exists, list, names, read, remove, show, write,
 };
 
 use self::{
@@ -35,6 +35,16 @@ pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     token_rows().into_iter().chain(provider_rows())
 }
 
+const ONE_FLOW: &str = "every client uses the authorization code flow";
+const CLIENT: &[Unsupported] = &[
+    Unsupported::refused("authorization_code", ONE_FLOW).default_is("true"),
+    Unsupported::refused("client_credentials", ONE_FLOW),
+];
+const TOKEN: &[Unsupported] = &[Unsupported::ignored(
+    "scope",
+    "the scopes are those of the authorization request",
+)];
+
 /// For programs that let people log in through this server.
 #[rustfmt::skip]
 fn provider_rows() -> impl IntoIterator<Item = Endpoint> {
@@ -47,12 +57,12 @@ fn provider_rows() -> impl IntoIterator<Item = Endpoint> {
         read  ("oidc/provider/{name}/.well-known/keys",   provider::public_keys,  "Tells programs what tokens are checked with").for_anybody(),
         read  ("oidc/provider/{name}/authorize",          flow::authorize,        "Gives a code by which a program learns who the caller is"),
         write ("oidc/provider/{name}/authorize",          flow::authorize,        "The same"),
-        write ("oidc/provider/{name}/token",              flow::token,            "Gives a program tokens for a code").for_anybody(),
+        write ("oidc/provider/{name}/token",              flow::token,            "Gives a program tokens for a code").for_anybody().unsupported(TOKEN),
         read  ("oidc/provider/{name}/userinfo",           flow::user_info,        "Tells a program who somebody is, by its access token").for_anybody(),
         write ("oidc/provider/{name}/userinfo",           flow::user_info,        "The same").for_anybody().only_reads(),
         list  ("oidc/client",                             clients::names,         "Names of all clients: programs that people log in to"),
         read  ("oidc/client/{name}",                      clients::show,          "A client, with its secret"),
-        write ("oidc/client/{name}",                      clients::change,        "Makes or changes a client").creates_unless(exists::<Client>),
+        write ("oidc/client/{name}",                      clients::change,        "Makes or changes a client").creates_unless(exists::<Client>).unsupported(CLIENT),
         delete("oidc/client/{name}",                      clients::remove,        "Removes a client"),
         list  ("oidc/assignment",                         clients::assignments,   "Names of all assignments: who may log in"),
         read  ("oidc/assignment/{name}",                  clients::assigned,      "An assignment"),
