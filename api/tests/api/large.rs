@@ -2,11 +2,14 @@
 
 use serde_json::{Map, Value, json};
 
+use strongroom_api::{HttpSettings, Service};
+
 use crate::support::{Answer, Cluster, TestNode, request};
 
+/// Through a listener with the default limits.
 async fn post(node: &std::sync::Arc<TestNode>, token: &str, path: &str, body: &Value) -> Answer {
-    node.send(request("POST", path, token, &body.to_string()))
-        .await
+    let service = Service::for_clients(node.port(), HttpSettings::default());
+    Answer::of(&service, request("POST", path, token, &body.to_string())).await
 }
 
 #[tokio::test]

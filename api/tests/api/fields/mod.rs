@@ -1,7 +1,5 @@
 //! A request field that takes something away or restricts it has that effect, or is refused.
 
-mod coverage;
-
 use serde_json::{Value, json};
 
 use crate::support::lab::{Lab, may, token_in};
