@@ -1,0 +1,102 @@
+//! Formats a time in UTC by a Go layout, which spells out the reference time `Mon Jan 2 15:04:05 MST 2006`.
+
+#[rustfmt::skip]
+const MONTHS: [&str; 12] = [
+    "January", "February", "March", "April", "May", "June", "July", "August", "September", "October", "November", "December",
+];
+/// From 1970-01-01.
+#[rustfmt::skip]
+const WEEKDAYS: [&str; 7] = ["Thursday", "Friday", "Saturday", "Sunday", "Monday", "Tuesday", "Wednesday"];
+
+/// The time `now_ms` after the Unix epoch.
+pub(super) fn format(layout: &str, now_ms: u64) -> String {
+    let elements = elements(now_ms / 1000);
+    let (mut output, mut rest) = (String::new(), layout);
+    while let Some(first) = rest.chars().next() {
+        let element = elements.iter().find_map(|(element, value)| {
+            let after = rest.strip_prefix(element)?;
+            // "Month" is a word.
+            let is_word =
+                matches!(*element, "Jan" | "Mon") && after.starts_with(char::is_lowercase);
+            (!is_word).then(|| (value.clone(), element.len()))
+        });
+        let (text, length) = element
+            .or_else(|| fraction(rest, now_ms % 1000))
+            .unwrap_or_else(|| (first.to_string(), first.len_utf8()));
+        output.push_str(&text);
+        rest = rest.get(length..).unwrap_or_default();
+    }
+    output
+}
+
+/// Whether version 0.1.0 rejects `layout`.
+pub(super) fn is_extended(layout: &str) -> bool {
+    let known = [
+        "2006", "01", "02", "15", "04", "05", "06", "Z07:00", "-0700",
+    ];
+    let mut rest = layout;
+    while let Some(first) = rest.chars().next() {
+        rest = match known.iter().find_map(|element| rest.strip_prefix(element)) {
+            Some(after) => after,
+            None if first.is_ascii_digit() => return true,
+            None => rest.get(first.len_utf8()..).unwrap_or_default(),
+        };
+    }
+    false
+}
+
+/// Each element of a layout with its value. An element comes before those that are a prefix of it.
+#[rustfmt::skip]
+fn elements(seconds: u64) -> Vec<(&'static str, String)> {
+    let (days, hour, minute, second) = (seconds / 86_400, seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let (year, month, day) = date(days);
+    let day_of_year = (1..=days).take_while(|back| date(days - back).0 == year).count() + 1;
+    let name = |names: &[&'static str], at: u64| usize::try_from(at).ok().and_then(|at| names.get(at).copied()).unwrap_or_default();
+    let (month_name, weekday) = (name(&MONTHS, month - 1), name(&WEEKDAYS, days % 7));
+    let (hour_12, half) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
+    let mut elements = vec![
+        ("January", month_name.to_owned()), ("Jan", format!("{month_name:.3}")),
+        ("Monday", weekday.to_owned()), ("Mon", format!("{weekday:.3}")),
+        ("2006", format!("{year:04}")), ("_2006", format!("_{year:04}")), ("06", format!("{:02}", year % 100)),
+        ("15", format!("{hour:02}")), ("03", format!("{hour_12:02}")), ("3", hour_12.to_string()),
+        ("01", format!("{month:02}")), ("1", month.to_string()),
+        ("002", format!("{day_of_year:03}")), ("__2", format!("{day_of_year:3}")),
+        ("02", format!("{day:02}")), ("_2", format!("{day:2}")), ("2", day.to_string()),
+        ("04", format!("{minute:02}")), ("4", minute.to_string()),
+        ("05", format!("{second:02}")), ("5", second.to_string()),
+        ("PM", half.to_owned()), ("pm", half.to_lowercase()), ("MST", "UTC".to_owned()),
+    ];
+    elements.extend(["Z07:00:00", "Z070000", "Z07:00", "Z0700", "Z07"].map(|zone| (zone, "Z".to_owned())));
+    elements.extend(["-07:00:00", "-070000", "-07:00", "-0700", "-07"].map(|zone| (zone, zone.replace("-07", "+00"))));
+    elements
+}
+
+/// For a layout that starts with `.000`, or with `.999`, which omits trailing zeros: the value, and the length of the element.
+fn fraction(layout: &str, millis: u64) -> Option<(String, usize)> {
+    let (separator, rest) = layout.split_at_checked(1)?;
+    let digits = rest.split(|one: char| !one.is_ascii_digit()).next()?;
+    let is_all = |digit: char| !digits.is_empty() && digits.chars().all(|one| one == digit);
+    if !matches!(separator, "." | ",") || !(is_all('0') || is_all('9')) {
+        return None;
+    }
+    let nanos = format!("{separator}{millis:03}000000");
+    let mut text = nanos.get(..=digits.len().min(9))?;
+    if is_all('9') {
+        text = text.trim_end_matches('0').trim_end_matches(separator);
+    }
+    Some((text.to_owned(), digits.len() + 1))
+}
+
+/// Year, month and day of the Gregorian calendar, so many days after 1970-01-01.
+///
+/// Source: Hinnant, "chrono-Compatible Low-Level Date Algorithms", `civil_from_days`.
+fn date(days: u64) -> (u64, u64, u64) {
+    let days = days + 719_468;
+    let (era, day) = (days / 146_097, days % 146_097);
+    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
+    let day = day - (365 * year + year / 4 - year / 100);
+    let month = (5 * day + 2) / 153;
+    let day = day - (153 * month + 2) / 5 + 1;
+    let month = if month < 10 { month + 3 } else { month - 9 };
+    (year + era * 400 + u64::from(month <= 2), month, day)
+}
