@@ -171,7 +171,8 @@ async fn connect(cx: Cx<'_>, broker: Broker) -> Result<(), Failure> {
             "connection_uri, username and password must be set",
         ));
     }
-    broker.template()?;
+    let (is_extended, level) = (broker.template()?.is_extended(), cx.store.feature_level());
+    strongroom_kit::Feature::VaultSettings.require_for("username_template", is_extended, level)?;
     if broker.verify_connection != Some(false) {
         broker.check().await?;
     }
