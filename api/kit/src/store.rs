@@ -94,6 +94,11 @@ pub trait Rows: Send + Sync {
             "nothing can be committed here before the end".to_owned(),
         ))
     }
+
+    /// See [`Transaction::withdraw`].
+    async fn withdraw(&self) -> Result<(), Failure> {
+        Ok(())
+    }
 }
 
 /// A change that a handler wants.
@@ -224,6 +229,12 @@ impl<'a> Transaction<'a> {
     pub async fn announce(&self, lease: &Lease) -> Result<(), Failure> {
         let gathered = std::mem::take(&mut *self.gathered());
         self.rows.commit(gathered, Some(lease)).await
+    }
+
+    /// Deletes the [announced](Transaction::announce) lease without revoking it. For a request that knows that it has created nothing:
+    /// the revocation could hit something else of the same name.
+    pub async fn withdraw(&self) -> Result<(), Failure> {
+        self.rows.withdraw().await
     }
 
     /// The cluster's active [feature level](crate::feature): nothing may be written that needs a higher one.

@@ -270,6 +270,7 @@ struct Shelf {
     values: BTreeMap<String, Entry>,
     /// `None`: the highest.
     feature_level: Option<u32>,
+    announced: Vec<Lease>,
 }
 
 struct Entry {
@@ -282,6 +283,12 @@ impl MemoryRows {
     /// Sets the cluster's feature level, which is the highest otherwise.
     pub fn set_feature_level(&self, level: u32) {
         self.shelf().feature_level = Some(level);
+    }
+
+    /// The leases that were announced since the last call, and not withdrawn.
+    #[must_use]
+    pub fn take_announced(&self) -> Vec<Lease> {
+        std::mem::take(&mut self.shelf().announced)
     }
 
     fn shelf(&self) -> MutexGuard<'_, Shelf> {
@@ -376,11 +383,17 @@ impl Rows for MemoryRows {
     }
 
     /// What was announced is never revoked here.
-    async fn commit(&self, gathered: Gathered, _: Option<&Lease>) -> Result<(), Failure> {
+    async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
         if Self::commit(self, gathered) {
+            self.shelf().announced.extend(lease.cloned());
             Ok(())
         } else {
             Err(Failure::Overtaken)
         }
+    }
+
+    async fn withdraw(&self) -> Result<(), Failure> {
+        self.shelf().announced.pop();
+        Ok(())
     }
 }

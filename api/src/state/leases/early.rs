@@ -13,7 +13,7 @@ use std::{
 
 use strongroom_kit::{Answer, Failure, Lease, Lifetime, lease::ANNOUNCED};
 
-use super::{ENTRY_VERSION, Found, LeaseEntry, end, internal, new_id, put, token};
+use super::{ENTRY_VERSION, Found, LeaseEntry, delete, end, internal, new_id, put, token};
 use crate::{
     message::error::ApiError,
     ports::{Expect, RequestId},
@@ -114,6 +114,20 @@ impl<'a> Early<'a> {
             entry,
             mod_index: index,
         });
+        Ok(())
+    }
+
+    /// Deletes the announced lease without revoking it. If that fails, it stays announced.
+    pub(crate) async fn withdraw(&self) -> Result<(), Failure> {
+        let Some(found) = self.announced().clone() else {
+            return Ok(());
+        };
+        let mut batch = Batch::default();
+        delete(&found, &mut batch);
+        self.storage
+            .commit(batch, &RequestId::random(), self.deadline)
+            .await?;
+        *self.announced() = None;
         Ok(())
     }
 

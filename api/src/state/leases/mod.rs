@@ -193,8 +193,8 @@ pub(crate) fn put(
     Ok(())
 }
 
-/// Ends a lease: what is left of it is a debt. Applied only if nobody else has changed it.
-pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<(), ApiError> {
+/// Deletes a lease and its index entries. Applied only if nobody else has changed it.
+fn delete(found: &Found, batch: &mut Batch) {
     let Found {
         id,
         entry,
@@ -207,6 +207,12 @@ pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<(), A
     if !entry.token.is_empty() {
         batch.delete(format!("{BY_TOKEN}/{}/{name}", entry.token));
     }
+}
+
+/// Ends a lease: what is left of it is a debt. Applied only if nobody else has changed it.
+pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<(), ApiError> {
+    delete(found, batch);
+    let Found { id, entry, .. } = found;
     let debt = Debt {
         id: id.clone(),
         mount: entry.mount.clone(),

@@ -178,6 +178,13 @@ impl Rows for MountRows<'_> {
             None => Err(Failure::NotLeader),
         }
     }
+
+    async fn withdraw(&self) -> Result<(), Failure> {
+        match self.early {
+            Some(early) => early.withdraw().await,
+            None => Ok(()),
+        }
+    }
 }
 
 /// A sealed node knows none.
