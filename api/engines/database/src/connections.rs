@@ -5,10 +5,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Secret, fields};
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, Secret};
 
 use crate::{
-    drivers,
+    details, drivers,
     records::connection::Connection,
     server::{done, refused},
 };
@@ -34,7 +34,7 @@ pub(crate) async fn named(cx: Cx<'_>, name: &str) -> Result<Connection, Failure>
     })
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Shown {
     allowed_roles: Vec<String>,
     /// What was said of the kind of database, without secrets.
@@ -43,6 +43,18 @@ pub(crate) struct Shown {
     plugin_name: String,
     plugin_version: String,
     root_credentials_rotate_statements: Vec<String>,
+    verify_connection: bool,
+    disable_automated_rotation: bool,
+    /// Always 0: root credentials are not rotated automatically.
+    rotation_period: Seconds,
+    /// Always empty.
+    rotation_policy: String,
+    /// Always empty.
+    rotation_schedule: String,
+    /// Always 0.
+    rotation_window: Seconds,
+    /// Always false.
+    skip_static_role_import_rotation: bool,
 }
 
 pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
@@ -50,33 +62,16 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>,
     if let Some(url) = &mut connection.connection_url {
         *url = without_password(url);
     }
-    let mut details = fields::json(&connection)?;
-    let is_secret = |name: &str| {
-        matches!(
-            name,
-            "password" | "private_key" | "tls_certificate_key" | "next_password"
-        )
-    };
-    let is_own = |name: &str| {
-        matches!(
-            name,
-            "plugin_name"
-                | "plugin_version"
-                | "verify_connection"
-                | "allowed_roles"
-                | "root_rotation_statements"
-                | "password_policy"
-                | "form"
-        )
-    };
-    details.retain(|name, value| !value.is_null() && !is_secret(name) && !is_own(name));
     Ok(Data(Shown {
         allowed_roles: connection.allowed_roles.clone(),
-        connection_details: details,
+        connection_details: details::of(&connection)?,
         password_policy: connection.password_policy.clone(),
         plugin_name: connection.plugin_name.clone(),
         plugin_version: connection.plugin_version.clone(),
         root_credentials_rotate_statements: connection.root_rotation_statements.clone(),
+        verify_connection: connection.verify_connection != Some(false),
+        disable_automated_rotation: connection.disable_automated_rotation,
+        ..Shown::default()
     }))
 }
 
@@ -106,9 +101,11 @@ fn without_password(url: &str) -> String {
 pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Answer, Failure> {
     let old = cx.store.get::<Connection>(&change.name).await?;
     let next_password = old.as_ref().and_then(|old| old.next_password.clone());
+    let spellings = old.as_ref().map(|old| old.spellings.clone());
     let mut connection = change.onto(old)?;
     // Nobody else's business.
     connection.next_password = next_password;
+    connection.spellings = spellings.unwrap_or_default();
     if connection.plugin_name.is_empty() {
         return Err(Failure::bad("empty plugin name"));
     }
@@ -126,9 +123,12 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Ans
     let template = connection.template().map_err(cannot)?;
     let some = [("DisplayName", "name"), ("RoleName", "role")];
     template.make(&some, cx.request.now_ms).map_err(cannot)?;
+    let level = cx.store.feature_level();
+    Feature::VaultSettings.require_for("username_template", template.is_extended(), level)?;
     let server = drivers::open(cx, kind, &connection).map_err(cannot)?;
+    let mut warnings = server.review(level).map_err(cannot)?;
     if connection.verify_connection != Some(false) {
-        done(server.check()).await.map_err(|error| {
+        done(server.verify()).await.map_err(|error| {
             let why = error.to_string();
             let why = why.trim_start_matches("1 error occurred:\n\t* ").trim_end();
             Failure::BadRequest(format!(
@@ -136,17 +136,23 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Ans
             ))
         })?;
     }
-    // Said of this request only.
-    connection.verify_connection = None;
-    cx.store.put(&change.name, &connection)?;
-    let url = connection.connection_url.as_deref().unwrap_or_default();
-    Ok(if password_in(url).is_some() {
-        Answer::default().warn(
-            "Password found in connection_url, use a templated url to enable root rotation and prevent read access to password information.",
-        )
+    if Feature::VaultSettings.require(level).is_ok() {
+        details::note_spellings(&mut connection, &change, cx.request.fields)?;
     } else {
-        Answer::default()
-    })
+        // Version 0.1.0 accepts these, and stores neither.
+        connection.verify_connection = None;
+        if std::mem::take(&mut connection.disable_automated_rotation) {
+            warnings
+                .push("disable_automated_rotation is not stored below feature level 2.".to_owned());
+        }
+    }
+    cx.store.put(&change.name, &connection)?;
+    if password_in(connection.connection_url.as_deref().unwrap_or_default()).is_some() {
+        warnings.push(
+            "Password found in connection_url, use a templated url to enable root rotation and prevent read access to password information.".to_owned(),
+        );
+    }
+    Ok(warnings.into_iter().fold(Answer::default(), Answer::warn))
 }
 
 pub(crate) async fn forget(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
@@ -160,6 +166,46 @@ pub(crate) async fn reset(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure
     let connection = named(cx, &name).await?;
     drivers::close(cx, &name);
     done(drivers::of(cx, &name, &connection)?.check()).await
+}
+
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct ReloadRequest {
+    /// Name of the database plugin.
+    plugin_name: String,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct ReloadResponse {
+    /// Names of the connections that were reset.
+    connections: Vec<String>,
+    count: usize,
+}
+
+/// Resets every connection that uses a plugin.
+pub(crate) async fn reload(
+    cx: Cx<'_>,
+    request: ReloadRequest,
+) -> Result<Data<ReloadResponse>, Failure> {
+    let mut found = Vec::new();
+    for name in cx.store.names::<Connection>("").await? {
+        let connection = cx.store.get::<Connection>(&name).await?;
+        if let Some(connection) = connection.filter(|one| one.plugin_name == request.plugin_name) {
+            drivers::close(cx, &name);
+            found.push((name, connection));
+        }
+    }
+    for (name, connection) in &found {
+        if connection.verify_connection != Some(false) {
+            let checked = done(drivers::of(cx, name, connection)?.check()).await;
+            checked.map_err(|error| {
+                Failure::Refused(format!("failed to reload connection {name:?}: {error}"))
+            })?;
+        }
+    }
+    Ok(Data(ReloadResponse {
+        count: found.len(),
+        connections: found.into_iter().map(|(name, _)| name).collect(),
+    }))
 }
 
 /// Changes the password of the server's own user.

@@ -5,16 +5,20 @@
 //! | file | |
 //! |---|---|
 //! | `static_roles.rs` | passwords of users that are there anyway |
+//! | `rotation.rs` | rotates them |
 //! | `roles.rs` | users for a time |
 //! | `connections.rs` | databases, as operators configure them; their own user's password |
-//! | `drivers/` | the list of drivers and their open connections; a file for each driver; `pool.rs` and `tls.rs`, which they share |
+//! | `details.rs` | the `connection_details` of a response |
+//! | `locks.rs` | locks for users and static roles |
+//! | `drivers/` | the list of drivers and their open connections; a module for each driver; `pool.rs` and `tls.rs`, which they share |
 //! | `server.rs` | the trait that a driver implements |
 //! | `records/` | what is stored |
+//! | `schedule.rs` | cron schedules |
 //! | `statements.rs` | operators' statements |
 //!
 //! Invariants
 //! - Before something is changed in a database, what will be changed is stored. After a crash the leader undoes the change, or finishes it.
-//! - Revoking a user succeeds when there is none, and not before.
+//! - Revoking a user succeeds when there is none, and not before. A failed creation never revokes a user that existed before it.
 //! - Passwords lie behind the HSM's layer, whatever the mount was made with, and stand in no error text and no log.
 //! - No call waits for a database for longer than [`ELSEWHERE`](strongroom_kit::lease::ELSEWHERE), and no more connections are open than was
 //!   allowed.
@@ -29,9 +33,13 @@
 )]
 
 mod connections;
+mod details;
 mod drivers;
+mod locks;
 mod records;
 mod roles;
+mod rotation;
+mod schedule;
 mod server;
 mod statements;
 mod static_roles;
@@ -42,13 +50,39 @@ mod tests;
 use std::{sync::LazyLock, time::Duration};
 
 use strongroom_kit::{
-    Cx, Endpoints, Failure, Where, delete, exists, list, names, read, remove, write,
+    Cx, Endpoints, Failure, Unsupported, Where, delete, exists, list, names, read, remove, write,
 };
 
 use records::{connection::Connection, kind::Kind, role::Role, static_role::StaticRole};
 
 /// How often it is looked whether a password is to be changed.
 const ROUND: Duration = Duration::from_secs(5);
+
+const NO_ROOT_ROTATION: &str = "root credentials are not rotated automatically; use rotate-root";
+const ALWAYS_ROTATED: &str = "a static role's password is rotated when the role is created";
+const NO_CLOUD_LOGIN: &str = "cloud IAM authentication is not available";
+const NO_SNAPSHOTS: &str = "snapshots cannot be loaded beside the live data";
+
+#[rustfmt::skip]
+const CONNECTION_FIELDS: &[Unsupported] = &[
+    Unsupported::refused("rotation_period", NO_ROOT_ROTATION),
+    Unsupported::refused("rotation_policy", NO_ROOT_ROTATION),
+    Unsupported::refused("rotation_schedule", NO_ROOT_ROTATION),
+    Unsupported::refused("rotation_window", NO_ROOT_ROTATION),
+    Unsupported::refused("skip_static_role_import_rotation", ALWAYS_ROTATED),
+    Unsupported::refused("self_managed", "a connection needs a username and password of its own"),
+    Unsupported::refused("auth_type", NO_CLOUD_LOGIN),
+    Unsupported::ignored("service_account_json", NO_CLOUD_LOGIN),
+    Unsupported::ignored("use_private_ip", NO_CLOUD_LOGIN),
+    Unsupported::ignored("use_psc", NO_CLOUD_LOGIN),
+];
+const STATIC_ROLE_FIELDS: &[Unsupported] = &[
+    Unsupported::refused("skip_import_rotation", ALWAYS_ROTATED),
+    Unsupported::ignored("password", ALWAYS_ROTATED),
+    Unsupported::ignored("self_managed_password", ALWAYS_ROTATED),
+    Unsupported::refused("recover_snapshot_id", NO_SNAPSHOTS),
+];
+const SNAPSHOT_READ: &[Unsupported] = &[Unsupported::refused("read_snapshot_id", NO_SNAPSHOTS)];
 
 static TABLE: LazyLock<Endpoints> = LazyLock::new(endpoints);
 
@@ -70,20 +104,21 @@ fn endpoints() -> Endpoints {
     Endpoints::new("database", "Users of databases, for a time", [
         list  ("config",              names::<Connection>,  "Names of all databases"),
         read  ("config/{name}",       connections::show,    "How a database is reached"),
-        write ("config/{name}",       connections::change,  "Says how a database is reached, and tries it").creates_unless(exists::<Connection>).runs(Leader),
+        write ("config/{name}",       connections::change,  "Says how a database is reached, and tries it").creates_unless(exists::<Connection>).runs(Leader).unsupported(CONNECTION_FIELDS),
         delete("config/{name}",       connections::forget,  "Forgets a database; what was made there stays until it is reached again"),
         write ("reset/{name}",        connections::reset,   "Closes all connections to a database, and opens new ones").runs(Leader),
+        write ("reload/{plugin_name}", connections::reload, "Resets every connection that uses the named plugin").runs(Leader),
         write ("rotate-root/{name}",  connections::rotate,  "Changes the password that the server itself uses there; nobody knows it from then on").runs(Leader),
         list  ("roles",               names::<Role>,        "Names of all roles"),
         read  ("roles/{name}",        roles::show,          "A role"),
         write ("roles/{name}",        roles::change,        "Makes or changes a role: what users are like").creates_unless(exists::<Role>),
         delete("roles/{name}",        remove::<Role>,       "Deletes a role; its users live on until their leases end"),
         read  ("creds/{name}",        roles::give_out,      "Makes a user").makes(),
-        list  ("static-roles",        names::<StaticRole>,  "Names of all static roles"),
-        read  ("static-roles/{name}", static_roles::show,   "A static role"),
-        write ("static-roles/{name}", static_roles::change, "Takes over the password of a user, or changes how that is done").creates_unless(exists::<StaticRole>).runs(Leader),
+        list  ("static-roles",        names::<StaticRole>,  "Names of all static roles").unsupported(SNAPSHOT_READ),
+        read  ("static-roles/{name}", static_roles::show,   "A static role").unsupported(SNAPSHOT_READ),
+        write ("static-roles/{name}", static_roles::change, "Takes over the password of a user, or changes how that is done").creates_unless(exists::<StaticRole>).runs(Leader).unsupported(STATIC_ROLE_FIELDS),
         delete("static-roles/{name}", static_roles::forget, "Leaves a user alone from now on"),
-        read  ("static-creds/{name}", static_roles::creds,  "The password of a user"),
+        read  ("static-creds/{name}", static_roles::creds,  "The password of a user").unsupported(SNAPSHOT_READ),
         write ("rotate-role/{name}",  static_roles::rotate, "Changes the password of a user now").runs(Leader),
     ])
     .revokes_by(roles::revoke)
@@ -94,5 +129,5 @@ fn endpoints() -> Endpoints {
 /// Changes passwords whose time has come, and finishes what was cut off.
 async fn regularly(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     connections::finish_rotations(cx).await?;
-    static_roles::rotate_due(cx).await
+    rotation::rotate_due(cx).await
 }

@@ -7,9 +7,9 @@ use strongroom_kit::{Answer, Change, Cx, Data, Failure, Lease, Name, Secret, fie
 
 use crate::{
     connections::named,
-    drivers,
+    drivers, locks,
     records::{connection::Connection, role::Role, static_role::StaticRole},
-    server::{User, done, refused},
+    server::{CreateError, GENERATED, Revocation, Server, User, done, refused},
     statements::plain,
 };
 
@@ -62,7 +62,7 @@ pub(crate) struct Made {
     username: String,
     role: String,
     db_name: String,
-    /// Those of the day: the role may be gone when they are needed.
+    /// The role's when the user was created, for when the role is gone; or those of [`Server::exact_revocation`].
     #[serde(default)]
     revocation_statements: Vec<String>,
 }
@@ -101,12 +101,7 @@ pub(crate) async fn give_out(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, 
     let connection = named(cx, &role.db_name).await?;
     must_allow(&connection, &name)?;
     must_be_password(&role.credential_type)?;
-    if !connection.kind()?.makes_by_itself()
-        && role
-            .creation_statements
-            .iter()
-            .all(|text| text.trim().is_empty())
-    {
+    if !connection.kind()?.makes_by_itself() && is_blank(&role.creation_statements) {
         return Err(refused("empty creation statements"));
     }
     let ttl = cx.time_of(role.default_ttl.0, role.max_ttl.0)?;
@@ -122,25 +117,67 @@ pub(crate) async fn give_out(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, 
         .map(|(name, value)| (*name, value.as_str()));
     let username = connection.template()?.make(&fields, cx.request.now_ms)?;
     let server = drivers::of(cx, &role.db_name, &connection)?;
+    // Held from the existence check to the creation: two requests must not both take one user for their own.
+    let lock = locks::user(cx, &username);
+    let (_guard, existed) =
+        done(async { Ok((lock.lock().await, server.exists(&username).await?)) }).await?;
+    let mut revocation_statements = role.revocation_statements.clone();
+    if existed != Some(false) && is_blank(&revocation_statements) {
+        revocation_statements = server.exact_revocation(&role.creation_statements);
+    }
     let made = Made {
         username,
         role: name,
         db_name: role.db_name.clone(),
-        revocation_statements: role.revocation_statements.clone(),
+        revocation_statements,
     };
     let lease = made.lease(&role)?;
-    cx.store.announce(&lease).await?;
     let user = User {
         name: &made.username,
         password: &password,
         expiration: &expiration,
     };
-    done(server.make(&role.creation_statements, user)).await?;
+    if existed == Some(true) {
+        // The statements may be meant for an existing user. If they fail, it must stay, so nothing is announced.
+        let created = done(async { Ok(server.make(&role.creation_statements, user).await) });
+        created.await?.map_err(|error| error.failure)?;
+    } else {
+        create(cx, &*server, &role, user, &lease).await?;
+    }
     let given = Answer::of(&Credentials {
         username: made.username,
         password,
     })?;
     Ok(given.leased(lease))
+}
+
+/// Creates a user under an announced lease, which revokes whatever a failure or a crash leaves behind.
+async fn create(
+    cx: Cx<'_>,
+    server: &dyn Server,
+    role: &Role,
+    user: User<'_>,
+    lease: &Lease,
+) -> Result<(), Failure> {
+    let name = user.name;
+    cx.store.announce(lease).await?;
+    let created = done(async { Ok(server.make(&role.creation_statements, user).await) }).await?;
+    let Err(CreateError {
+        failure,
+        may_have_created,
+    }) = created
+    else {
+        return Ok(());
+    };
+    // Statements can commit by themselves, so the database is asked too.
+    if !may_have_created && matches!(done(server.exists(name)).await, Ok(Some(false) | None)) {
+        cx.store.withdraw().await?;
+    }
+    Err(failure)
+}
+
+fn is_blank(statements: &[String]) -> bool {
+    statements.iter().all(|text| text.trim().is_empty())
 }
 
 /// A password as the role wants it, or else the database.
@@ -183,7 +220,23 @@ pub(crate) async fn renew(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
 pub(crate) async fn revoke(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
     let connection = named(cx, &made.db_name).await?;
     let server = drivers::of(cx, &made.db_name, &connection)?;
-    server
-        .remove(&made.revocation_statements, &made.username)
-        .await
+    let role = cx.store.get::<Role>(&made.role).await?;
+    // The statements of a role that has moved are for another database.
+    let role = role.filter(|role| role.db_name == made.db_name);
+    let is_generated = made
+        .revocation_statements
+        .iter()
+        .any(|text| text.starts_with(GENERATED));
+    let statements = match &role {
+        Some(role) if !(is_generated && is_blank(&role.revocation_statements)) => {
+            &role.revocation_statements
+        }
+        Some(_) | None => &made.revocation_statements,
+    };
+    let revocation = Revocation {
+        name: &made.username,
+        statements,
+        creation_statements: role.as_ref().map_or(&[], |role| &role.creation_statements),
+    };
+    server.remove(revocation).await
 }

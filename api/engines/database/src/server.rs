@@ -1,7 +1,10 @@
 //! The interface of a database driver, and the errors that drivers return.
 
 use async_trait::async_trait;
-use strongroom_kit::{Failure, Secret, elsewhere};
+use strongroom_kit::{Failure, Secret, lease::ELSEWHERE};
+
+/// Starts each statement of [`Server::exact_revocation`]. Leases store it, so it cannot change.
+pub(crate) const GENERATED: &str = "/* generated */ ";
 
 /// A user as it shall be.
 pub(crate) struct User<'u> {
@@ -11,14 +14,67 @@ pub(crate) struct User<'u> {
     pub(crate) expiration: &'u str,
 }
 
+/// A user to remove.
+#[derive(Clone, Copy)]
+pub(crate) struct Revocation<'r> {
+    pub(crate) name: &'r str,
+    /// None: the default ones.
+    pub(crate) statements: &'r [String],
+    /// Those of its role, if that still exists.
+    pub(crate) creation_statements: &'r [String],
+}
+
+/// Why a user was not created.
+pub(crate) struct CreateError {
+    pub(crate) failure: Failure,
+    /// Whether the attempt may have left something in the database.
+    pub(crate) may_have_created: bool,
+}
+
+impl CreateError {
+    /// For a failure before anything was sent.
+    pub(crate) fn not_started(failure: Failure) -> Self {
+        Self {
+            failure,
+            may_have_created: false,
+        }
+    }
+
+    /// For a change that has no effect if the database rejects it.
+    pub(crate) fn atomic(failure: Failure) -> Self {
+        Self {
+            may_have_created: !matches!(failure, Failure::Refused(_)),
+            failure,
+        }
+    }
+}
+
 /// A database that answers. Statements are those of the operator; none: the usual ones.
 #[async_trait]
 pub(crate) trait Server: Send + Sync {
     /// Connects.
     async fn check(&self) -> Result<(), Failure>;
 
+    /// Connects with a configuration that is about to be stored.
+    async fn verify(&self) -> Result<(), Failure> {
+        self.check().await
+    }
+
+    /// Checks a configuration that is about to be stored, and returns warnings. One that is stored already is used without this.
+    fn review(&self, _feature_level: u32) -> Result<Vec<String>, Failure> {
+        Ok(Vec::new())
+    }
+
+    /// Whether a user of this name exists. `None`: the connection's user may not find out.
+    async fn exists(&self, name: &str) -> Result<Option<bool>, Failure>;
+
     /// Makes a user.
-    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), Failure>;
+    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError>;
+
+    /// Statements that remove only what `creation_statements` create, where the default revocation could remove more or less.
+    fn exact_revocation(&self, _creation_statements: &[String]) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Gives a user another password.
     async fn set_password(
@@ -37,14 +93,23 @@ pub(crate) trait Server: Send + Sync {
     ) -> Result<(), Failure>;
 
     /// Removes a user. Succeeds if there is none.
-    async fn remove(&self, statements: &[String], name: &str) -> Result<(), Failure>;
+    async fn remove(&self, revocation: Revocation<'_>) -> Result<(), Failure>;
 }
 
 /// Something done in a database, within the time that is given to it.
 pub(crate) async fn done<T>(
     work: impl Future<Output = Result<T, Failure>> + Send,
 ) -> Result<T, Failure> {
-    elsewhere(work).await
+    let outcome = tokio::time::timeout(ELSEWHERE, work).await;
+    outcome.map_err(|_| away("the database did not respond in time"))?
+}
+
+/// `None` if the database rejects a query.
+pub(crate) fn unless_refused<T>(outcome: Result<T, Failure>) -> Result<Option<T>, Failure> {
+    match outcome {
+        Err(Failure::Refused(_)) => Ok(None),
+        outcome => outcome.map(Some),
+    }
 }
 
 /// For a URL that names something on the server's machine where it may not.

@@ -5,6 +5,7 @@
 //! - A value that stands between quotes cannot leave them.
 
 use serde::{Deserialize, Deserializer};
+use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 /// What can be put into a statement: name and value. The last may be a secret.
@@ -30,21 +31,37 @@ pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Stri
     }
     Ok(match Sent::deserialize(from)? {
         Sent::One(text) if text.trim().is_empty() => Vec::new(),
-        Sent::One(text) => vec![text],
-        Sent::Many(texts) => texts,
+        Sent::One(text) => vec![text.trim().to_owned()],
+        Sent::Many(texts) => texts.iter().map(|text| text.trim().to_owned()).collect(),
         Sent::Null => Vec::new(),
     })
 }
 
+/// The SQL in `texts`. As in Vault, each may be base64, a JSON array of strings, or base64 of such an array.
+pub(crate) fn expand(texts: &[String]) -> Vec<String> {
+    let from_base64 = |text: &str| {
+        let plain = String::from_utf8(encoding::base64(text).ok()?.to_vec()).ok()?;
+        // A single keyword can be valid base64 too.
+        let is_binary = plain.contains(|one: char| one.is_control() && !one.is_whitespace());
+        (!is_binary).then_some(plain)
+    };
+    let items = |text: &String| {
+        let text = from_base64(text).unwrap_or_else(|| text.clone());
+        serde_json::from_str::<Vec<String>>(&text).unwrap_or_else(|_| vec![text])
+    };
+    texts.iter().flat_map(items).collect()
+}
+
 /// The statements in `texts`, one by one. `whole` says of a text that it is one statement, whatever is in it.
-pub(crate) fn split(texts: &[String], whole: fn(&str) -> bool) -> Vec<&str> {
+pub(crate) fn split(texts: &[String], whole: fn(&str) -> bool) -> Vec<String> {
     let mut all = Vec::new();
-    for text in texts {
-        if whole(text) {
-            all.push(text.trim());
+    for text in expand(texts) {
+        let pieces = if whole(&text) {
+            vec![text.as_str()]
         } else {
-            all.extend(pieces(text).into_iter().map(str::trim));
-        }
+            pieces(&text)
+        };
+        all.extend(pieces.into_iter().map(|one| one.trim().to_owned()));
     }
     all.retain(|one| !one.is_empty());
     all
@@ -138,6 +155,9 @@ mod tests {
             (&["it''s; b"], &["it''s", "b"]),
             (&["DO $$ a; b; END $$"], &["DO $$ a; b; END $$"]),
             (&[""], &[]),
+            (&["YTsg\nYg==\n", "ROLLBACK"], &["a", "b", "ROLLBACK"]),
+            (&[r#" ["a \"x\"", "b; c"]"#, "[]"], &["a \"x\"", "b", "c"]),
+            (&["WyJhIiwiYiJd"], &["a", "b"]),
         ] {
             assert_eq!(split(&texts(text), |text| text.contains("END")), want);
         }

@@ -1,30 +1,24 @@
-//! Static roles: rotates the passwords of existing users.
-//!
-//! A new password is stored before it is set, and set again until the database has taken it. Which of them are to be changed is found by time:
-//! `turn/<moment>/<name>`.
+//! Static roles: existing users whose passwords are rotated, after a period or on a schedule.
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{
-    Change, Cx, Data, Failure, Name, Seconds, Secret, fields::Texts, store::nothing,
-};
+use strongroom_kit::{Change, Cx, Data, Failure, Feature, Name, Seconds, Secret, fields::Texts};
 
 use crate::{
     connections::named,
-    drivers,
     records::{
         role::Role,
-        static_role::{Account, StaticRole},
+        static_role::{Account, StaticRole, is_zero},
     },
-    roles::{check_credential, must_allow, must_be_password, new_password},
-    server::{done, explained, refused},
+    roles::{check_credential, must_allow, must_be_password},
+    rotation,
+    server::explained,
 };
 
 /// The shortest time between two passwords, seconds: Vault's.
 const SHORTEST: u64 = 5;
-/// Seconds after which it is tried again.
-const AGAIN: u64 = 10;
-const TURNS: &str = "turn";
+/// The shortest `rotation_window`, seconds: Vault's.
+const MIN_WINDOW: u64 = 3600;
 
 fn time(ms: u64) -> String {
     let ms = i64::try_from(ms).unwrap_or_default();
@@ -35,12 +29,19 @@ fn time(ms: u64) -> String {
 pub(crate) struct Shown {
     db_name: String,
     username: String,
+    #[serde(skip_serializing_if = "is_zero")]
     rotation_period: Seconds,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    rotation_schedule: String,
+    #[serde(skip_serializing_if = "is_zero")]
+    rotation_window: Seconds,
     rotation_statements: Vec<String>,
     credential_type: String,
     #[serde(skip_serializing_if = "Texts::is_empty")]
     credential_config: Texts,
     last_vault_rotation: String,
+    /// Always false.
+    skip_import_rotation: bool,
 }
 
 pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
@@ -49,10 +50,13 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>,
         db_name: role.db_name,
         username: role.username,
         rotation_period: role.rotation_period,
+        rotation_schedule: role.rotation_schedule,
+        rotation_window: role.rotation_window,
         rotation_statements: role.rotation_statements,
         credential_type: role.credential_type,
         credential_config: role.credential_config,
         last_vault_rotation: time(role.account.changed_ms),
+        skip_import_rotation: false,
     }))
 }
 
@@ -62,7 +66,12 @@ pub(crate) struct Credentials {
     password: Secret,
     /// Seconds until it is changed.
     ttl: u64,
+    #[serde(skip_serializing_if = "is_zero")]
     rotation_period: Seconds,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    rotation_schedule: String,
+    #[serde(skip_serializing_if = "is_zero")]
+    rotation_window: Seconds,
     last_vault_rotation: String,
 }
 
@@ -71,28 +80,19 @@ pub(crate) async fn creds(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Creden
     let role = role.ok_or_else(|| Failure::BadRequest(format!("unknown role: {name}")))?;
     let connection = named(cx, &role.db_name).await?;
     must_allow(&connection, &name)?;
-    let ends = role.account.changed_ms / 1000 + role.rotation_period.0;
+    let ends = match role.rotation_schedule.is_empty() {
+        true => role.next_rotation(role.account.changed_ms / 1000)?,
+        false => role.account.due,
+    };
     Ok(Data(Credentials {
         username: role.username,
         password: role.account.password,
         ttl: ends.saturating_sub(cx.now()),
         rotation_period: role.rotation_period,
+        rotation_schedule: role.rotation_schedule,
+        rotation_window: role.rotation_window,
         last_vault_rotation: time(role.account.changed_ms),
     }))
-}
-
-fn turn(due: u64, name: &str) -> String {
-    format!("{TURNS}/{due:012}/{name}")
-}
-
-/// Stores a role, and when its turn is.
-fn put(cx: Cx<'_>, name: &str, mut role: StaticRole, due: u64) -> Result<(), Failure> {
-    if role.account.due != due {
-        cx.store.write(turn(role.account.due, name), None, false);
-        role.account.due = due;
-    }
-    cx.store.write(turn(due, name), Some(nothing()), false);
-    cx.store.put(name, &role)
 }
 
 pub(crate) async fn change(cx: Cx<'_>, change: Change<StaticRole>) -> Result<(), Failure> {
@@ -119,38 +119,70 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<StaticRole>) -> Result<(),
     {
         return Err(Failure::bad("cannot update static account username"));
     }
-    if role.rotation_period.0 == 0 {
-        return Err(Failure::bad(
-            "rotation_period is required to create static accounts",
-        ));
-    }
-    if role.rotation_period.0 < SHORTEST {
-        return Err(Failure::BadRequest(format!(
-            "rotation_period must be {SHORTEST} seconds or more"
-        )));
-    }
+    check_timing(&change, &mut role)?;
+    let is_scheduled = !role.rotation_schedule.is_empty();
+    Feature::VaultSettings.require_for(
+        "rotation_schedule",
+        is_scheduled,
+        cx.store.feature_level(),
+    )?;
     check_credential(&mut role.credential_type)?;
     must_be_password(&role.credential_type)?;
-    if old.is_some() {
-        let due = role.account.changed_ms / 1000 + role.rotation_period.0;
-        return put(cx, name, role, due.max(cx.now()));
+    let Some(old) = old else {
+        // The user must be there, and nobody else shall know its password from now on.
+        return rotation::import(cx, name, role).await;
+    };
+    let mut due = if !is_scheduled {
+        role.next_rotation(role.account.changed_ms / 1000)?
+            .max(cx.now())
+    } else if role.rotation_schedule == old.rotation_schedule {
+        old.account.due
+    } else {
+        role.next_rotation(cx.now())?
+    };
+    if role.account.next.is_some() {
+        due = due.min(old.account.due);
     }
-    // The user must be there, and nobody else shall know its password from now on.
-    set_password(cx, name, role).await
+    rotation::put(cx, name, role, due)
+}
+
+/// Checks period, schedule and window. Setting a period removes the schedule, and the reverse; an empty value sets nothing.
+fn check_timing(change: &Change<StaticRole>, role: &mut StaticRole) -> Result<(), Failure> {
+    let sets_period = change.names("rotation_period") && role.rotation_period.0 > 0;
+    let sets_schedule = change.names("rotation_schedule") && !role.rotation_schedule.is_empty();
+    if sets_period && sets_schedule {
+        return Err(Failure::bad(
+            "mutually exclusive fields rotation_period and rotation_schedule were both specified; only one of them can be provided",
+        ));
+    }
+    if sets_schedule {
+        role.rotation_period = Seconds(0);
+    }
+    if sets_period {
+        role.rotation_schedule.clear();
+        if !change.names("rotation_window") {
+            role.rotation_window = Seconds(0);
+        }
+    }
+    let why = match (role.rotation_schedule.is_empty(), role.rotation_period.0, role.rotation_window.0) {
+        (true, 0, _) => "one of rotation_schedule or rotation_period must be provided to create a static account".to_owned(),
+        (true, 1..SHORTEST, _) => format!("rotation_period must be {SHORTEST} seconds or more"),
+        (true, _, 1..) => "rotation_window is invalid with use of rotation_period".to_owned(),
+        (false, _, 1..MIN_WINDOW) => format!("rotation_window must be {MIN_WINDOW} seconds or more"),
+        _ => return Ok(()),
+    };
+    Err(Failure::BadRequest(why))
 }
 
 pub(crate) async fn forget(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     if let Some(role) = cx.store.get::<StaticRole>(&name).await? {
-        cx.store.write(turn(role.account.due, &name), None, false);
-        cx.store.remove::<StaticRole>(&name);
+        rotation::remove(cx, &name, &role);
     }
     Ok(())
 }
 
 pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    let role = cx.store.get::<StaticRole>(&name).await?;
-    let role = role.ok_or_else(|| Failure::bad("no static role found for role name"))?;
-    let set = set_password(cx, &name, role).await;
+    let set = rotation::rotate_now(cx, &name).await;
     set.map_err(|error| {
         explained(error, |why| {
             Failure::Refused(format!(
@@ -158,121 +190,4 @@ pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
             ))
         })
     })
-}
-
-/// Gives the user a new password: the one that is on its way, if there is one.
-async fn set_password(cx: Cx<'_>, name: &str, mut role: StaticRole) -> Result<(), Failure> {
-    let connection = named(cx, &role.db_name).await?;
-    must_allow(&connection, name)?;
-    let server = drivers::of(cx, &role.db_name, &connection)?;
-    let is_new = role.account.changed_ms == 0;
-    if is_new {
-        // Nothing is stored of a role that cannot work.
-        done(server.check()).await?;
-    }
-    let password = match &role.account.next {
-        Some(password) => password.clone(),
-        None => new_password(cx, &role.credential_config, &connection).await?,
-    };
-    if !is_new {
-        role.account.next = Some(password.clone());
-        let due = role.account.due;
-        put(cx, name, role.clone(), due)?;
-        cx.store.save().await?;
-    }
-    let set = done(server.set_password(&role.rotation_statements, &role.username, &password));
-    set.await.map_err(|error| {
-        explained(error, |why| {
-            refused(format!("error setting credentials: {why}"))
-        })
-    })?;
-    if !is_new {
-        // Somebody may have changed or removed it meanwhile.
-        let Some(now) = cx.store.get::<StaticRole>(name).await? else {
-            return Ok(());
-        };
-        role = now;
-    }
-    role.account.password = password;
-    role.account.next = None;
-    role.account.changed_ms = cx.request.now_ms;
-    let due = cx.now() + role.rotation_period.0;
-    put(cx, name, role, due)
-}
-
-/// Changes the passwords whose time has come.
-pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
-    let now = cx.now();
-    // Databases that have just answered nobody: the others there have time.
-    let mut away = Vec::new();
-    for folder in cx.store.list(TURNS).await? {
-        let folder = folder.trim_end_matches('/');
-        if folder.parse::<u64>().is_ok_and(|due| due > now) {
-            break;
-        }
-        for name in cx.store.list(&format!("{TURNS}/{folder}")).await? {
-            let role = match cx.store.get::<StaticRole>(&name).await {
-                Err(Failure::Internal(error)) => {
-                    tracing::warn!(error, "the rotation of a static role is skipped");
-                    continue;
-                }
-                role => role?,
-            };
-            let Some(role) = role.filter(|role| format!("{:012}", role.account.due) == folder)
-            else {
-                cx.store
-                    .write(format!("{TURNS}/{folder}/{name}"), None, false);
-                cx.store.save().await?;
-                continue;
-            };
-            let database = role.db_name.clone();
-            if !away.contains(&database) {
-                match set_password(cx, &name, role).await {
-                    Ok(()) => {
-                        cx.store.save().await?;
-                        continue;
-                    }
-                    Err(Failure::Away(_)) => away.push(database),
-                    Err(Failure::Refused(_) | Failure::BadRequest(_)) => {}
-                    Err(Failure::Internal(error)) => tracing::warn!(error, "a rotation failed"),
-                    Err(error) => return Err(error),
-                }
-                tracing::warn!("a password could not be changed; it will be tried again");
-            }
-            if let Some(role) = cx.store.get::<StaticRole>(&name).await? {
-                put(cx, &name, role, now + AGAIN)?;
-            }
-            cx.store.save().await?;
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use strongroom_kit::{Fields, testing::TestMount};
-
-    use super::*;
-    use crate::TABLE;
-
-    #[tokio::test]
-    async fn records_of_a_newer_version_are_kept_and_stop_no_other_rotation() {
-        let (mount, no_fields) = (TestMount::new(&TABLE), Fields::default());
-        let prepare = async |cx: Cx<'_>| {
-            let newer = || Some(br#"{"since_ms":0,"newer":1}"#.to_vec().into());
-            cx.store.write("rotation/a".to_owned(), newer(), false);
-            cx.store.write("static-role/a".to_owned(), newer(), true);
-            // The role `b` no longer exists, so its turn is only removed.
-            for name in ["a", "b"] {
-                cx.store.write(turn(1, name), Some(nothing()), false);
-            }
-            Ok(())
-        };
-        mount.within(&no_fields, prepare).await.unwrap();
-        let mut expected = mount.data.all();
-        expected.retain(|(path, _)| *path != turn(1, "b"));
-        let work = mount.within(&no_fields, async |cx| TABLE.work(cx).await);
-        assert_eq!(work.await, Ok(()));
-        assert_eq!(mount.data.all(), expected);
-    }
 }

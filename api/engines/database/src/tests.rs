@@ -1,5 +1,10 @@
 //! Against real servers.
 
+mod revocation;
+mod settings;
+mod static_roles;
+mod urls;
+
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -23,6 +28,21 @@ fn json_of(answer: &Answer) -> Value {
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap()
+}
+
+fn merged(base: &Value, more: Value) -> Value {
+    let mut fields = base.as_object().unwrap().clone();
+    fields.extend(serde_json::from_value::<serde_json::Map<_, _>>(more).unwrap());
+    fields.into()
+}
+
+#[track_caller]
+fn assert_fails<T>(outcome: Result<T, Failure>, part: &str) {
+    let error = outcome.err().map(|error| error.to_string());
+    assert!(
+        error.as_ref().is_some_and(|error| error.contains(part)),
+        "expected {part:?}, got {error:?}"
+    );
 }
 
 /// What the lease of an answer keeps.
@@ -65,6 +85,13 @@ fn mariadb(database: &Database) -> Value {
     json!({
         "plugin_name": "mysql-database-plugin", "allowed_roles": "*", "username": "admin", "password": PASSWORD,
         "connection_url": format!("{{{{username}}}}:{{{{password}}}}@tcp(127.0.0.1:{})/", database.port),
+    })
+}
+
+fn redis(database: &Database) -> Value {
+    json!({
+        "plugin_name": "redis-database-plugin", "allowed_roles": "*", "username": "admin", "password": PASSWORD,
+        "host": "127.0.0.1", "port": database.port,
     })
 }
 
@@ -202,10 +229,7 @@ async fn mariadb_users_live_as_long_as_their_leases() {
 async fn redis_users_live_as_long_as_their_leases() {
     let mut database = Database::redis();
     let mount = mount("redis");
-    let config = json!({
-        "plugin_name": "redis-database-plugin", "allowed_roles": "*", "username": "admin", "password": PASSWORD,
-        "host": "127.0.0.1", "port": database.port,
-    });
+    let config = redis(&database);
     mount.run(Write, "config/db", config).await.unwrap();
     mount
         .run(Write, "roles/app", r#"{"db_name":"db"}"#)

@@ -1,12 +1,12 @@
 //! Redis, and Valkey: users are lines of its access control list, made by rules such as `["~app:*", "+@read"]`.
 //!
-//! What is asked is a list of texts, and what is answered a line, a number or a text; that is all of the protocol that is needed here.
+//! What is asked is a list of texts, and what is answered only told apart by its type; that is all of the protocol that is needed here.
 
 use std::{sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use rustls_pki_types::ServerName;
-use strongroom_kit::{Failure, Secret};
+use strongroom_kit::{Failure, Secret, tls::Verification};
 use tokio::{
     io::{
         AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _,
@@ -19,24 +19,31 @@ use zeroize::Zeroizing;
 
 use super::{
     pool::{Limits, Pool, Used},
-    tls::{self, Trust},
+    tls::{self, Pem},
 };
 use crate::{
     records::connection::Connection,
-    server::{Server, User, away, refused},
+    server::{CreateError, Revocation, Server, User, away, clean, refused, unless_refused},
 };
 
 const CONNECT: Duration = Duration::from_secs(10);
 /// Rules of users if the role has none: Vault's.
 const USUAL: &str = r#"["~*", "+@read"]"#;
 /// Longest answer that is read, bytes.
-const MAX_ANSWER: u64 = 64 << 10;
+const MAX_ANSWER: u64 = 1 << 20;
 
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 type Link = BufStream<Box<dyn Stream>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reply {
+    Nil,
+    Array,
+    Other,
+}
 
 /// A server.
 pub(crate) struct Redis {
@@ -54,12 +61,12 @@ impl Redis {
         let missing = |what: &str| Failure::BadRequest(format!("{what} cannot be empty"));
         let text = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         let tls = if connection.tls == Some(true) {
-            let trust = match connection.insecure_tls {
-                Some(true) => Trust::Anybody,
-                _ => Trust::Name,
+            let verification = match connection.insecure_tls {
+                Some(true) => Verification::None,
+                _ => Verification::Full,
             };
-            let authorities = text(&connection.ca_cert);
-            let config = tls::client(trust, authorities.as_deref().map(str::as_bytes), None)?;
+            let ca = Pem::field("ca_cert", connection.ca_cert.as_deref());
+            let config = tls::client(verification, ca, None)?;
             Some(TlsConnector::from(Arc::new(config)))
         } else {
             None
@@ -112,7 +119,7 @@ impl Redis {
         Err(last.unwrap_or_else(|| away("no password")))
     }
 
-    async fn run(&self, words: &[&str]) -> Result<String, Failure> {
+    async fn run(&self, words: &[&str]) -> Result<Reply, Failure> {
         let mut used: Used<Link> = self.pool.get(|_| true, self.connect()).await?;
         let mut answer = ask(&mut used.link, words).await;
         if matches!(answer, Err(Failure::Away(_))) && !used.is_new() {
@@ -128,7 +135,7 @@ impl Redis {
 }
 
 /// One question and its answer.
-async fn ask(link: &mut Link, words: &[&str]) -> Result<String, Failure> {
+async fn ask(link: &mut Link, words: &[&str]) -> Result<Reply, Failure> {
     let mut question = Zeroizing::new(format!("*{}\r\n", words.len()));
     for word in words {
         for part in ["$", &word.len().to_string(), "\r\n", word, "\r\n"] {
@@ -137,25 +144,39 @@ async fn ask(link: &mut Link, words: &[&str]) -> Result<String, Failure> {
     }
     link.write_all(question.as_bytes()).await.map_err(away)?;
     link.flush().await.map_err(away)?;
-    let mut line = String::new();
-    let read = (&mut *link).take(MAX_ANSWER).read_line(&mut line).await;
-    read.map_err(away)?;
-    let Some(answer) = line.strip_suffix("\r\n") else {
-        return Err(away("the connection was closed"));
-    };
-    match answer.split_at_checked(1) {
-        Some(("+" | ":", answer)) => Ok(answer.to_owned()),
-        Some(("$", length)) => {
-            let length = length
-                .parse::<u16>()
-                .map_err(|_| away("its answer is too long"))?;
-            let mut text = vec![0; usize::from(length) + "\r\n".len()];
-            link.read_exact(&mut text).await.map_err(away)?;
-            Ok(String::from_utf8_lossy(&text).trim_end().to_owned())
-        }
-        Some(("-", why)) => Err(refused(why)),
-        _ => Err(away("it answers in another language")),
+    let mut input = (&mut *link).take(MAX_ANSWER);
+    let (mut reply, mut values_left) = (None, 1_u64);
+    while values_left > 0 {
+        let mut line = String::new();
+        input.read_line(&mut line).await.map_err(away)?;
+        let Some(line) = line.strip_suffix("\r\n") else {
+            return Err(away("the connection was closed, or the reply is too long"));
+        };
+        let malformed = || away("the reply is not in the Redis protocol");
+        let length = |text: &str| text.parse::<u32>().map(u64::from).map_err(|_| malformed());
+        let kind = match line.split_at_checked(1) {
+            Some(("+" | ":", _)) => Reply::Other,
+            Some(("$" | "*", "-1")) => Reply::Nil,
+            Some(("$", bytes)) => {
+                let bytes = length(bytes)? + 2;
+                let skipped =
+                    tokio::io::copy(&mut (&mut input).take(bytes), &mut tokio::io::sink()).await;
+                if skipped.map_err(away)? != bytes {
+                    return Err(malformed());
+                }
+                Reply::Other
+            }
+            Some(("*", items)) => {
+                values_left += length(items)?;
+                Reply::Array
+            }
+            Some(("-", why)) if reply.is_none() => return Err(refused(why)),
+            _ => return Err(malformed()),
+        };
+        reply.get_or_insert(kind);
+        values_left -= 1;
     }
+    Ok(reply.unwrap_or(Reply::Other))
 }
 
 /// The rules of a role.
@@ -172,12 +193,23 @@ impl Server for Redis {
         self.run(&["PING"]).await.map(drop)
     }
 
-    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), Failure> {
-        let rules = rules(statements)?;
+    async fn exists(&self, name: &str) -> Result<Option<bool>, Failure> {
+        Ok(
+            match unless_refused(self.run(&["ACL", "GETUSER", name]).await)? {
+                Some(Reply::Array) => Some(true),
+                Some(Reply::Nil) => Some(false),
+                Some(Reply::Other) | None => None,
+            },
+        )
+    }
+
+    async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError> {
+        let rules = rules(statements).map_err(CreateError::not_started)?;
         let password = Zeroizing::new(format!(">{}", user.password.reveal()));
         let mut words = vec!["ACL", "SETUSER", user.name, "ON", &password];
         words.extend(rules.iter().map(String::as_str));
-        self.run(&words).await.map(drop)
+        let made = self.run(&words).await.map(drop);
+        made.map_err(|error| CreateError::atomic(clean(error, user.password)))
     }
 
     async fn set_password(
@@ -187,11 +219,15 @@ impl Server for Redis {
         password: &Secret,
     ) -> Result<(), Failure> {
         // It would make one that is not there.
-        let trial = self.run(&["ACL", "DRYRUN", name, "PING"]).await;
-        if let Err(Failure::Refused(why)) = &trial
-            && why.contains("not found")
-        {
-            return trial.map(drop);
+        let is_missing = match self.exists(name).await? {
+            Some(exists) => !exists,
+            None => {
+                let trial = self.run(&["ACL", "DRYRUN", name, "PING"]).await;
+                matches!(trial, Err(Failure::Refused(why)) if why.contains("not found"))
+            }
+        };
+        if is_missing {
+            return Err(refused(format!("user {name:?} not found")));
         }
         let password = Zeroizing::new(format!(">{}", password.reveal()));
         let words = ["ACL", "SETUSER", name, "RESETPASS", &password];
@@ -203,8 +239,10 @@ impl Server for Redis {
         Ok(())
     }
 
-    async fn remove(&self, _: &[String], name: &str) -> Result<(), Failure> {
+    async fn remove(&self, revocation: Revocation<'_>) -> Result<(), Failure> {
         // It cuts off who is logged in, and counts how many there were: none is as good.
-        self.run(&["ACL", "DELUSER", name]).await.map(drop)
+        self.run(&["ACL", "DELUSER", revocation.name])
+            .await
+            .map(drop)
     }
 }

@@ -2,7 +2,9 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Seconds, Secret, made, template::Template};
+use strongroom_kit::{
+    Failure, Kept, Seconds, Secret, fields::Texts, glob, made, template::Template,
+};
 
 use super::kind::Kind;
 
@@ -17,7 +19,7 @@ pub(crate) struct Connection {
     pub(crate) plugin_name: String,
     /// Means nothing here: there is one version.
     pub(crate) plugin_version: String,
-    /// Whether to connect before this is stored; true if nothing is said.
+    /// Connects to the database before the settings are stored. The default is true.
     pub(crate) verify_connection: Option<bool>,
     /// Roles that may use it; a `*` stands for anything.
     pub(crate) allowed_roles: Vec<String>,
@@ -66,6 +68,13 @@ pub(crate) struct Connection {
     pub(crate) insecure_tls: Option<bool>,
     /// Redis: PEM of the authorities that its certificate may be from.
     pub(crate) ca_cert: Option<String>,
+    /// Stored and returned. Root credentials are never rotated automatically.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) disable_automated_rotation: bool,
+    /// The JSON of each connection detail that the client wrote in another form than it would be returned in, such as `"1h"`.
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
+    #[schemars(skip)]
+    pub(crate) spellings: Texts,
     /// Names what is stored here: another one for each change.
     #[schemars(skip)]
     pub(crate) form: String,
@@ -91,8 +100,7 @@ impl Connection {
 
     /// Whether users of this role may be made.
     pub(crate) fn allows(&self, role: &str) -> bool {
-        let mut allowed = self.allowed_roles.iter();
-        allowed.any(|pattern| matches(pattern, role))
+        glob::any_matches(&self.allowed_roles, role)
     }
 
     pub(crate) fn template(&self) -> Result<Template, Failure> {
@@ -116,37 +124,5 @@ impl Connection {
     pub(crate) fn renamed(&mut self) -> Result<(), Failure> {
         self.form = made::uuid()?;
         Ok(())
-    }
-}
-
-/// Whether `text` is as `pattern` says, in which `*` stands for anything at its begin, its end, or both.
-fn matches(pattern: &str, text: &str) -> bool {
-    match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
-        _ if pattern == "*" => true,
-        (Some(end), Some(_)) => text.contains(end.trim_end_matches('*')),
-        (Some(end), None) => text.ends_with(end),
-        (None, Some(start)) => text.starts_with(start),
-        (None, None) => text == pattern,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn roles_are_allowed_by_name_or_pattern() {
-        for (pattern, role, want) in [
-            ("*", "app", true),
-            ("app", "app", true),
-            ("app", "apple", false),
-            ("app*", "apple", true),
-            ("*le", "apple", true),
-            ("*ppl*", "apple", true),
-            ("*x*", "apple", false),
-            ("", "app", false),
-        ] {
-            assert_eq!(matches(pattern, role), want, "{pattern} {role}");
-        }
     }
 }

@@ -13,10 +13,10 @@ pub(crate) enum Kind {
 impl Kind {
     /// By Vault's names.
     pub(crate) const ALL: [(&'static str, Self); 7] = [
-        ("mysql-aurora-database-plugin", Self::MySql),
+        ("mysql-aurora-database-plugin", Self::OldMySql),
         ("mysql-database-plugin", Self::MySql),
         ("mysql-legacy-database-plugin", Self::OldMySql),
-        ("mysql-rds-database-plugin", Self::MySql),
+        ("mysql-rds-database-plugin", Self::OldMySql),
         ("postgresql-database-plugin", Self::Postgresql),
         ("redis-database-plugin", Self::Redis),
         ("valkey-database-plugin", Self::Redis),

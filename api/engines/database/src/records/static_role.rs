@@ -2,7 +2,9 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Kept, Seconds, Secret, fields::Texts};
+use strongroom_kit::{Failure, Kept, Seconds, Secret, fields::Texts};
+
+use crate::schedule::Schedule;
 
 /// A user whose password is changed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -14,6 +16,12 @@ pub(crate) struct StaticRole {
     pub(crate) username: String,
     /// Time after which it gets another password.
     pub(crate) rotation_period: Seconds,
+    /// Cron schedule of rotations, with five fields, in UTC. Mutually exclusive with `rotation_period`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) rotation_schedule: String,
+    /// Time after each scheduled rotation in which it may still happen; at least one hour. 0: no limit.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub(crate) rotation_window: Seconds,
     /// Statements that set it; none: the usual ones.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) rotation_statements: Vec<String>,
@@ -40,4 +48,24 @@ pub(crate) struct Account {
 impl Kept for StaticRole {
     const FOLDER: &str = "static-role";
     const WRAPPED: bool = true;
+}
+
+pub(crate) fn is_zero(seconds: &Seconds) -> bool {
+    seconds.0 == 0
+}
+
+impl StaticRole {
+    /// When the rotation after one at `time` is due. Times are seconds since the Unix epoch.
+    pub(crate) fn next_rotation(&self, time: u64) -> Result<u64, Failure> {
+        match self.rotation_schedule.as_str() {
+            "" => Ok(time.saturating_add(self.rotation_period.0)),
+            schedule => Schedule::parse(schedule)?.next(time),
+        }
+    }
+
+    /// Whether `rotation_window` allows an automatic rotation at `time`.
+    pub(crate) fn is_in_window(&self, time: u64) -> Result<bool, Failure> {
+        let window = self.rotation_window.0;
+        Ok(window == 0 || self.next_rotation(time.saturating_sub(window))? <= time)
+    }
 }

@@ -1,0 +1,66 @@
+//! Finds the hosts for which a role's creation statements create a user: a MySQL account is `'user'@'host'`.
+
+use std::collections::BTreeSet;
+
+use crate::statements::{Dialect, expand, fill};
+
+/// Stands for the username while statements are searched.
+const NAME: &str = "\0";
+const QUOTES: [char; 3] = ['\'', '"', '`'];
+
+pub(super) fn hosts(creation_statements: &[String]) -> BTreeSet<String> {
+    let mut hosts = BTreeSet::new();
+    for text in expand(creation_statements) {
+        let text = fill(
+            &text,
+            &[("name", NAME), ("username", NAME)],
+            Dialect::Backslashes,
+        );
+        let parts = || text.split(NAME);
+        hosts.extend(
+            parts()
+                .zip(parts().skip(1))
+                .filter_map(|(before, after)| host(before, after)),
+        );
+    }
+    hosts
+}
+
+/// The host, if the username between `before` and `after` is that of an account.
+fn host(before: &str, after: &str) -> Option<String> {
+    let after = after.strip_prefix(QUOTES).unwrap_or(after).trim_start();
+    let Some(host) = after.strip_prefix('@').map(str::trim_start) else {
+        let keyword = before
+            .trim_end_matches(QUOTES)
+            .split_whitespace()
+            .next_back()?;
+        let mut keywords = ["USER", "EXISTS", "TO"].into_iter();
+        let is_account = keywords.any(|known| known.eq_ignore_ascii_case(keyword));
+        return is_account.then(|| "%".to_owned());
+    };
+    let host = match host.strip_prefix(QUOTES) {
+        Some(quoted) => quoted.split(QUOTES).next(),
+        None => host
+            .split(|one: char| one.is_whitespace() || ";,".contains(one))
+            .next(),
+    };
+    host.map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[rustfmt::skip]
+    fn hosts_are_found_in_every_spelling() {
+        for (statements, want) in [
+            ("CREATE USER '{{name}}'@'10.%' IDENTIFIED BY '{{password}}'; GRANT ALL ON `{{name}}`.* TO '{{name}}'@'10.%'", &["10.%"][..]),
+            ("create user {{ username }}@localhost, `{{name}}` @ \"::1\"", &["::1", "localhost"]),
+            ("create user if not exists '{{name}}' identified by 'x'", &["%"]),
+            ("CALL add_user('{{name}}')", &[]),
+        ] {
+            assert_eq!(Vec::from_iter(hosts(&[statements.to_owned()])), want, "{statements}");
+        }
+    }
+}

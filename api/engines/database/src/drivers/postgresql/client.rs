@@ -1,0 +1,50 @@
+//! Queries and errors of a PostgreSQL session. Only the simple query protocol is used, which works through connection poolers.
+
+use strongroom_kit::Failure;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+use crate::server::{away, refused};
+
+/// The first column of every row that `query` returns.
+pub(super) async fn column(
+    client: &Client,
+    query: &str,
+) -> Result<Vec<String>, tokio_postgres::Error> {
+    let mut values = Vec::new();
+    for message in client.simple_query(query).await? {
+        if let SimpleQueryMessage::Row(row) = message {
+            values.extend(row.try_get(0)?.map(str::to_owned));
+        }
+    }
+    Ok(values)
+}
+
+/// What the database says, as other programs show it.
+pub(super) fn text(error: &tokio_postgres::Error) -> String {
+    match error.as_db_error() {
+        Some(said) => format!(
+            "{}: {} (SQLSTATE {})",
+            said.severity(),
+            said.message(),
+            said.code().code()
+        ),
+        None => {
+            let source = std::error::Error::source(error);
+            source.map_or_else(|| error.to_string(), ToString::to_string)
+        }
+    }
+}
+
+pub(super) fn failure(error: tokio_postgres::Error) -> Failure {
+    let why = format!("failed to execute query: {}", text(&error));
+    let answers_nobody = match error.code() {
+        // It shuts down, starts, or takes nobody else.
+        Some(code) => code.code().starts_with("57P") || code.code().starts_with("53"),
+        None => true,
+    };
+    if answers_nobody {
+        away(why)
+    } else {
+        refused(why)
+    }
+}

@@ -1,0 +1,392 @@
+//! Opens connections to PostgreSQL: chooses a host, logs in, and applies the session settings of the connection string.
+
+use std::{
+    fmt::Write as _,
+    hash::{BuildHasher as _, RandomState},
+    net::IpAddr,
+    time::Duration,
+};
+
+use postgres_protocol::escape::escape_literal;
+use strongroom_kit::{Failure, Feature, Secret};
+use tokio_postgres::{
+    Client, Config,
+    config::{SslMode, SslNegotiation},
+    error::SqlState,
+};
+use zeroize::Zeroizing;
+
+use super::{
+    client::{column, text},
+    ssl::Ssl,
+    url::{Parameters, invalid, keyword_value, unescape},
+};
+use crate::{
+    records::connection::Connection,
+    server::{away, only_in_root},
+};
+
+/// The longest that one host may take.
+const CONNECT: Duration = Duration::from_secs(10);
+/// Session settings unless the connection string has them: a statement ends before its request times out.
+const TIMEOUTS: [(&str, &str); 2] = [("statement_timeout", "25s"), ("lock_timeout", "20s")];
+/// Parameters that the driver implements.
+#[rustfmt::skip]
+const DRIVER: [&str; 12] = [
+    "user", "dbname", "options", "application_name", "sslnegotiation", "channel_binding", "connect_timeout", "tcp_user_timeout",
+    "keepalives", "keepalives_idle", "keepalives_interval", "keepalives_retries",
+];
+/// Parameters of Vault's driver and of libpq that have no effect here: statements are never prepared, and always UTF-8.
+#[rustfmt::skip]
+const IGNORED: [&str; 9] = [
+    "default_query_exec_mode", "statement_cache_capacity", "description_cache_capacity", "statement_cache_mode", "prefer_simple_protocol",
+    "client_encoding", "krbsrvname", "krbspn", "fallback_application_name",
+];
+/// Parameters that would restrict the connection or read a file.
+#[rustfmt::skip]
+const UNSUPPORTED: [&str; 12] = [
+    "passfile", "service", "servicefile", "sslcrl", "sslcrldir", "sslcertmode", "requiressl", "requirepeer", "require_auth", "gssencmode",
+    "ssl_min_protocol_version", "ssl_max_protocol_version",
+];
+
+/// `target_session_attrs`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    Any,
+    ReadWrite,
+    ReadOnly,
+    Primary,
+    Standby,
+    PreferStandby,
+}
+
+impl Target {
+    fn parse(text: &str) -> Result<Self, Failure> {
+        Ok(match text {
+            "" | "any" => Self::Any,
+            "read-write" => Self::ReadWrite,
+            "read-only" => Self::ReadOnly,
+            "primary" => Self::Primary,
+            "standby" => Self::Standby,
+            "prefer-standby" => Self::PreferStandby,
+            _ => return Err(invalid("unknown target_session_attrs")),
+        })
+    }
+
+    async fn accepts(self, client: &Client) -> Result<bool, String> {
+        let (query, wanted) = match self {
+            Self::Any => return Ok(true),
+            Self::ReadWrite => ("SHOW transaction_read_only", "off"),
+            Self::ReadOnly => ("SHOW transaction_read_only", "on"),
+            Self::Primary => ("SELECT pg_catalog.pg_is_in_recovery()", "f"),
+            Self::Standby | Self::PreferStandby => ("SELECT pg_catalog.pg_is_in_recovery()", "t"),
+        };
+        let values = column(client, query).await.map_err(|error| text(&error))?;
+        Ok(values == [wanted])
+    }
+}
+
+pub(super) struct Connector {
+    /// One for each host, without the password.
+    hosts: Vec<Config>,
+    /// In the order in which they are tried; `None`: the connection string has none.
+    passwords: Vec<Option<Secret>>,
+    ssl: Ssl,
+    target: Target,
+    is_shuffled: bool,
+    /// The first statements of every session.
+    setup: String,
+    /// The connection string has a parameter that version 0.1.0 rejects.
+    is_extended: bool,
+}
+
+impl Connector {
+    pub(super) fn new(connection: &Connection, may_use_host: bool) -> Result<Self, Failure> {
+        let url = connection.connection_url.as_deref().unwrap_or_default();
+        if url.is_empty() {
+            return Err(Failure::bad("connection_url cannot be empty"));
+        }
+        let mut parameters = Parameters::parse(url)?;
+        let is_escaped = parameters.is_url && connection.disable_escaping == Some(true);
+        let username = connection.username.as_deref().unwrap_or_default();
+        parameters.insert_username(&as_meant(username, is_escaped));
+        let passwords = passwords(&mut parameters, connection, is_escaped);
+        let database = parameters.take("database");
+        let mut base = driver_config(&mut parameters)?;
+        if let Some(database) = &database {
+            base.dbname(database.as_str());
+        }
+        let is_direct = base.get_ssl_negotiation() == SslNegotiation::Direct;
+        let ssl = Ssl::take(&mut parameters, connection, is_direct, may_use_host)?;
+        base.ssl_mode(ssl.mode);
+        let hosts = hosts(&mut parameters, &base, may_use_host)?;
+        let target = Target::parse(&parameters.take("target_session_attrs").unwrap_or_default())?;
+        let is_shuffled = match parameters
+            .take("load_balance_hosts")
+            .unwrap_or_default()
+            .as_str()
+        {
+            "" | "disable" => false,
+            "random" => true,
+            _ => return Err(invalid("load_balance_hosts must be disable or random")),
+        };
+        // An encrypted key is rejected when it is read.
+        parameters.take("sslpassword");
+        let settings: Vec<_> = parameters.into_rest().collect();
+        Ok(Self {
+            hosts,
+            passwords,
+            ssl,
+            target,
+            is_shuffled,
+            setup: setup(&settings, base.get_options().unwrap_or_default())?,
+            is_extended: database.is_some()
+                || !settings.is_empty()
+                || matches!(
+                    target,
+                    Target::Primary | Target::Standby | Target::PreferStandby
+                ),
+        })
+    }
+
+    /// See [`Server::review`](crate::server::Server::review).
+    pub(super) fn review(&self, feature_level: u32) -> Result<Vec<String>, Failure> {
+        Feature::VaultSettings.require_for(
+            "a parameter of connection_url",
+            self.is_extended,
+            feature_level,
+        )?;
+        Ok(self.ssl.warnings.clone())
+    }
+
+    pub(super) async fn connect(&self) -> Result<Client, Failure> {
+        let mut hosts: Vec<_> = self.hosts.iter().enumerate().collect();
+        if self.is_shuffled {
+            let random = RandomState::new();
+            hosts.sort_by_key(|(index, _)| random.hash_one(index));
+        }
+        let (mut errors, mut second_choice) = (Vec::new(), None);
+        for (_, host) in hosts {
+            match tokio::time::timeout(CONNECT, self.open(host)).await {
+                Ok(Ok((client, true))) => return Ok(client),
+                Ok(Ok((client, false))) if self.target == Target::PreferStandby => {
+                    second_choice.get_or_insert(client);
+                }
+                Ok(Ok(_)) => {
+                    errors.push("the server does not match target_session_attrs".to_owned())
+                }
+                Ok(Err(error)) => errors.push(error),
+                Err(_) => errors.push("timed out".to_owned()),
+            }
+        }
+        if self.hosts.is_empty() {
+            errors.push("connection_url has no host".to_owned());
+        }
+        let failed = || {
+            away(format!(
+                "failed to connect to the database: {}",
+                errors.join("; ")
+            ))
+        };
+        second_choice.ok_or_else(failed)
+    }
+
+    /// A session, and whether its server matches `target_session_attrs`.
+    async fn open(&self, host: &Config) -> Result<(Client, bool), String> {
+        let mut outcome = self.log_in(host.clone()).await;
+        let has_no_hba_entry = Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
+        if self.ssl.allows_fallback
+            && outcome
+                .as_ref()
+                .is_err_and(|error| error.code() == has_no_hba_entry)
+        {
+            let mut plain = host.clone();
+            plain.ssl_mode(SslMode::Disable);
+            outcome = self.log_in(plain).await.or(outcome);
+        }
+        let client = outcome.map_err(|error| text(&error))?;
+        client
+            .batch_execute(&self.setup)
+            .await
+            .map_err(|error| text(&error))?;
+        let is_accepted = self.target.accepts(&client).await?;
+        Ok((client, is_accepted))
+    }
+
+    async fn log_in(&self, mut config: Config) -> Result<Client, tokio_postgres::Error> {
+        let mut passwords = self.passwords.iter().peekable();
+        loop {
+            if let Some(Some(password)) = passwords.next() {
+                config.password(password.reveal());
+            }
+            match Box::pin(config.connect(self.ssl.connector.clone())).await {
+                Ok((client, connection)) => {
+                    // Ends with the client.
+                    tokio::spawn(connection);
+                    return Ok(client);
+                }
+                Err(error)
+                    if error.code() == Some(&SqlState::INVALID_PASSWORD)
+                        && passwords.peek().is_some() => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}
+
+/// A username or password, which with `disable_escaping` is a part of the URL and so already percent-encoded.
+fn as_meant(text: &str, is_escaped: bool) -> Zeroizing<String> {
+    let unescaped = is_escaped.then(|| unescape(text).ok()).flatten();
+    unescaped.unwrap_or_else(|| text.to_owned().into())
+}
+
+fn passwords(
+    parameters: &mut Parameters,
+    connection: &Connection,
+    is_escaped: bool,
+) -> Vec<Option<Secret>> {
+    let Some(template) = parameters.take("password") else {
+        return vec![None];
+    };
+    let mut passwords = Vec::new();
+    for password in connection.passwords() {
+        let password = password.reveal();
+        // Version 0.1.0 pasted it between keywords, so a stored one may be quoted for that.
+        let unquoted =
+            keyword_value(password).filter(|(_, rest)| !parameters.is_url && rest.is_empty());
+        let forms = [
+            Some(as_meant(password, is_escaped)),
+            unquoted.map(|(value, _)| value),
+        ];
+        let filled = forms
+            .into_iter()
+            .flatten()
+            .map(|form| template.replace("{{password}}", &form));
+        passwords.extend(filled.map(|password| Some(Secret::from(password))));
+    }
+    passwords.dedup();
+    passwords
+}
+
+fn driver_config(parameters: &mut Parameters) -> Result<Config, Failure> {
+    let mut pairs = "application_name=strongroom".to_owned();
+    for name in DRIVER {
+        if let Some(value) = parameters.take(name) {
+            let value = value.replace('\\', r"\\").replace('\'', r"\'");
+            let _ = write!(pairs, " {name}='{value}'");
+        }
+    }
+    pairs.parse().map_err(|error| invalid(&text(&error)))
+}
+
+fn hosts(
+    parameters: &mut Parameters,
+    base: &Config,
+    may_use_host: bool,
+) -> Result<Vec<Config>, Failure> {
+    let [names, addresses, ports] = ["host", "hostaddr", "port"].map(|name| {
+        let list = parameters.take(name);
+        let items = list.iter().flat_map(|list| list.split(','));
+        items.map(str::to_owned).collect::<Vec<_>>()
+    });
+    let names = if names.is_empty() { &addresses } else { &names };
+    if ![0, names.len()].contains(&addresses.len()) || ![0, 1, names.len()].contains(&ports.len()) {
+        return Err(invalid("the numbers of hosts, hostaddrs and ports differ"));
+    }
+    let config = |(index, name): (usize, &String)| {
+        let mut config = base.clone();
+        config.host(name);
+        if let Some(port) = ports
+            .get(index)
+            .or(ports.first())
+            .filter(|port| !port.is_empty())
+        {
+            config.port(port.parse().map_err(|_| invalid("invalid port"))?);
+        }
+        let is_socket = name.starts_with('/');
+        if is_socket && !may_use_host {
+            return Err(only_in_root());
+        }
+        if let Some(address) = addresses.get(index) {
+            config.hostaddr(
+                address
+                    .parse::<IpAddr>()
+                    .map_err(|_| invalid("invalid hostaddr"))?,
+            );
+        } else if is_socket {
+            // As in libpq: there is no TLS on a Unix socket.
+            config.ssl_mode(SslMode::Disable);
+        }
+        Ok(config)
+    };
+    names.iter().enumerate().map(config).collect()
+}
+
+/// The statements that apply `settings`. Unlike startup parameters, they pass through a connection pooler.
+fn setup(settings: &[(String, String)], options: &str) -> Result<String, Failure> {
+    let defaults = TIMEOUTS.iter().filter(|(name, _)| !options.contains(name));
+    let mut statements: Vec<_> = defaults
+        .map(|(name, value)| format!("SET {name} = '{value}'"))
+        .collect();
+    for (name, value) in settings {
+        if IGNORED.contains(&name.as_str()) || (name == "gssencmode" && value == "disable") {
+            continue;
+        }
+        if UNSUPPORTED.contains(&name.as_str()) {
+            return Err(invalid(&format!("{name} is not supported")));
+        }
+        let (name, value) = (escape_literal(name), escape_literal(value));
+        statements.push(format!(
+            "SELECT pg_catalog.set_config({name}, {value}, false)"
+        ));
+    }
+    Ok(statements.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn connection(url: &str, password: &str) -> Connection {
+        Connection {
+            connection_url: Some(url.to_owned()),
+            username: Some("a@b".to_owned()),
+            password: Some(password.to_owned().into()),
+            ..Connection::default()
+        }
+    }
+
+    #[test]
+    #[rustfmt::skip]
+    fn passwords_with_any_characters_arrive() {
+        let (url, keywords) = ("postgresql://{{username}}:{{password}}@h:5/db", "host=h user={{username}} password={{password}}");
+        for (url, disable_escaping, password, want) in [
+            (url, false, "p/w:?#%41@ä", &["p/w:?#%41@ä"][..]),
+            (url, true, "p%40w", &["p@w"]),
+            (keywords, false, "p sslmode=disable", &["p sslmode=disable"]),
+            (keywords, false, "'p w'", &["'p w'", "p w"]),
+        ] {
+            let connection = Connection { disable_escaping: Some(disable_escaping), ..connection(url, password) };
+            let connector = Connector::new(&connection, false).unwrap();
+            assert_eq!(connector.hosts[0].get_user(), Some("a@b"));
+            let passwords: Vec<_> = connector.passwords.iter().flatten().map(Secret::reveal).collect();
+            assert_eq!(passwords, want);
+        }
+    }
+
+    #[test]
+    #[rustfmt::skip]
+    fn files_and_sockets_are_for_the_root_namespace() {
+        for url in [
+            "host=/s", "host=h,/s", "host=h\nhost = '/s'", "host=/s hostaddr=127.0.0.1", "postgres://%2Fs", "postgres://h?host=%2Fs",
+            "host=h\nsslrootcert=/f", "host=h\tsslcert = /f", "postgres://h?ssl%6bey=/f", "host=h sslkey={{username}}",
+        ] {
+            assert_eq!(Connector::new(&connection(url, ""), false).err(), Some(only_in_root()), "{url}");
+        }
+        assert!(Connector::new(&connection("host=h sslrootcert=system", ""), false).is_ok());
+        for url in ["host=h passfile=/f", "host=h servicefile=/f", "host=h sslcrl=/f", "host=h gssencmode=require"] {
+            let error = Connector::new(&connection(url, ""), true).err().unwrap();
+            assert!(error.to_string().contains("not supported"), "{url}");
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Parses a PostgreSQL connection string, a URL or `keyword=value` pairs, into its parameters.
+//!
+//! Invariants
+//! - This is the only parser of the string, so no parameter is seen by one reader and missed by another.
+//! - The username is inserted after parsing, so it cannot add a parameter. `{{password}}` is left as it is.
+//! - No error repeats any of the string.
+
+use std::collections::BTreeMap;
+
+use percent_encoding::percent_decode_str;
+use strongroom_kit::Failure;
+use zeroize::Zeroizing;
+
+/// From the weakest to the strictest.
+const SSL_MODES: [&str; 6] = [
+    "disable",
+    "allow",
+    "prefer",
+    "require",
+    "verify-ca",
+    "verify-full",
+];
+/// Parameters in which a `+` of the query is not a space.
+#[rustfmt::skip]
+const LITERAL_PLUS: [&str; 7] = ["user", "password", "dbname", "host", "sslrootcert", "sslcert", "sslkey"];
+
+/// The parameters by name. `host`, `hostaddr` and `port` are lists with commas.
+#[derive(Default)]
+pub(super) struct Parameters {
+    values: BTreeMap<String, Zeroizing<String>>,
+    pub(super) is_url: bool,
+}
+
+pub(super) fn invalid(why: &str) -> Failure {
+    Failure::BadRequest(format!("connection_url: {why}"))
+}
+
+impl Parameters {
+    pub(super) fn parse(text: &str) -> Result<Self, Failure> {
+        let text = text.trim_start();
+        let mut schemes = ["postgres://", "postgresql://"].into_iter();
+        match schemes.find_map(|scheme| text.strip_prefix(scheme)) {
+            Some(rest) => Self::from_url(rest.trim_end()),
+            None => Self::from_keywords(text),
+        }
+    }
+
+    pub(super) fn insert_username(&mut self, username: &str) {
+        for value in self.values.values_mut() {
+            *value = value.replace("{{username}}", username).into();
+        }
+    }
+
+    /// Removes a parameter. An empty one counts as absent.
+    pub(super) fn take(&mut self, name: &str) -> Option<Zeroizing<String>> {
+        self.values.remove(name).filter(|value| !value.is_empty())
+    }
+
+    /// Those that were not taken.
+    pub(super) fn into_rest(self) -> impl Iterator<Item = (String, String)> {
+        let values = self.values.into_iter();
+        values.map(|(name, value)| (name, value.to_string()))
+    }
+
+    /// A repeated parameter extends a list, and replaces any other value.
+    fn add(&mut self, name: &str, value: Zeroizing<String>) {
+        let rank = |mode: &str| SSL_MODES.iter().position(|known| *known == mode);
+        match (name, self.values.get_mut(name)) {
+            ("host" | "hostaddr" | "port", Some(list)) => {
+                list.push(',');
+                list.push_str(&value);
+            }
+            // Vault takes the first of a URL, and libpq the last.
+            ("sslmode", Some(mode)) if self.is_url && rank(mode) > rank(&value) => {}
+            _ => {
+                self.values.insert(name.to_owned(), value);
+            }
+        }
+    }
+
+    fn from_keywords(text: &str) -> Result<Self, Failure> {
+        let (mut parameters, mut rest) = (Self::default(), text);
+        while !rest.is_empty() {
+            let pair = rest
+                .split_once('=')
+                .map(|(name, after)| (name.trim_end(), after));
+            let pair = pair.filter(|(name, _)| is_name(name));
+            let (name, after) = pair
+                .ok_or_else(|| invalid("expected a postgresql:// URL, or keyword=value pairs"))?;
+            let value = keyword_value(after.trim_start());
+            let (value, after) = value.ok_or_else(|| invalid("a quoted value is unterminated"))?;
+            parameters.add(name, value);
+            rest = after.trim_start();
+        }
+        Ok(parameters)
+    }
+
+    fn from_url(text: &str) -> Result<Self, Failure> {
+        let new = || Self {
+            is_url: true,
+            ..Self::default()
+        };
+        let (mut parameters, mut overrides) = (new(), new());
+        let (user_info, rest) = split_user_info(text);
+        let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
+        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (hosts, dbname) = rest.split_once('/').unwrap_or((rest, ""));
+        for (name, value) in [("user", user), ("password", password), ("dbname", dbname)] {
+            parameters.add(name, unescape(value)?);
+        }
+        for address in hosts.split(',') {
+            let (host, port) = match address.rsplit_once(':') {
+                Some((host, port)) if !port.contains(']') => (host, port),
+                _ => (address, ""),
+            };
+            parameters.add("host", unescape(host.trim_matches(['[', ']']))?);
+            parameters.add("port", unescape(port)?);
+        }
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or_default();
+            let name = unescape(name)?;
+            if !is_name(&name) {
+                return Err(invalid("the query must consist of name=value pairs"));
+            }
+            let value = if name.starts_with("ssl") {
+                value.trim_matches('\'')
+            } else {
+                value
+            };
+            let value = match LITERAL_PLUS.contains(&name.as_str()) {
+                true => unescape(value)?,
+                false => unescape(&value.replace('+', " "))?,
+            };
+            overrides.add(&name, value);
+        }
+        parameters.values.extend(overrides.values);
+        Ok(parameters)
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    let is_part = |one: char| one.is_ascii_alphanumeric() || "_.".contains(one);
+    !text.is_empty() && text.chars().all(is_part)
+}
+
+/// Splits what follows the scheme at the `@`. A password may have an unescaped `/` or `@`, and so may a value in the query.
+fn split_user_info(text: &str) -> (&str, &str) {
+    let is_in_query = |before: &str| {
+        before
+            .split_once('?')
+            .is_some_and(|(_, query)| query.contains('='))
+    };
+    let Some((before, after)) = text
+        .split_once('@')
+        .filter(|(before, _)| !is_in_query(before))
+    else {
+        return ("", text);
+    };
+    let end = before.len() + 1 + after.find(['/', '?']).unwrap_or(after.len());
+    let at = text.get(..end).and_then(|authority| authority.rfind('@'));
+    let parts = at.and_then(|at| text.get(..at).zip(text.get(at + 1..)));
+    parts.unwrap_or((before, after))
+}
+
+/// Percent-decodes.
+pub(super) fn unescape(text: &str) -> Result<Zeroizing<String>, Failure> {
+    let text = percent_decode_str(text).decode_utf8();
+    let text = text.map_err(|_| invalid("a percent-encoded value is not UTF-8"))?;
+    Ok(text.into_owned().into())
+}
+
+/// The value at the start of `text`, without its quotes and backslashes, and what follows it.
+pub(super) fn keyword_value(text: &str) -> Option<(Zeroizing<String>, &str)> {
+    let quoted = text.strip_prefix('\'');
+    let mut characters = quoted.unwrap_or(text).chars();
+    let mut value = Zeroizing::new(String::with_capacity(text.len()));
+    loop {
+        match (characters.next(), quoted.is_some()) {
+            (None, true) => return None,
+            (None, false) | (Some('\''), true) => break,
+            (Some(one), false) if one.is_whitespace() => break,
+            (Some('\\'), _) => value.extend(characters.next()),
+            (Some(one), _) => value.push(one),
+        }
+    }
+    Some((value, characters.as_str()))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    #[rustfmt::skip]
+    fn both_forms_are_parsed() {
+        for (text, want) in [
+            ("host=h\nsslmode=require", "host=h;sslmode=require"),
+            ("\thost = h\tsslmode\n=\n'require'\n", "host=h;sslmode=require"),
+            (r"password='a sslmode=disable \' ://' user=a\ b", "password=a sslmode=disable ' ://;user=a b"),
+            ("user={{username}} host=a host=b", "host=a,b;user=u sslmode=disable"),
+            ("postgres://a%40:p/w@x@h:1,[::1]/d%20b\n", "dbname=d b;host=h,::1;password=p/w@x;port=1,;user=a@"),
+            ("postgres://h/d?user=a@b&password=c+d&options=-c+a%3Db", "dbname=d;host=h;options=-c a=b;password=c+d;user=a@b"),
+            ("postgresql://u@:5/?host=/run&ssl%6dode=require", "host=/run;port=5;sslmode=require;user=u"),
+            ("postgresql://?sslmode=require&sslmode=disable", "sslmode=require"),
+            ("postgresql://?sslmode=disable&sslmode=require", "sslmode=require"),
+        ] {
+            let mut parameters = Parameters::parse(text).unwrap();
+            parameters.insert_username("u sslmode=disable");
+            let set = parameters.into_rest().filter(|(_, value)| !value.is_empty());
+            let set: Vec<_> = set.map(|(name, value)| format!("{name}={value}")).collect();
+            assert_eq!(set.join(";"), want, "{text}");
+        }
+        for text in ["h", "host=h x", "host=h =x sslmode=require", "password='a", "mysql://h?a=b", "postgres://h?sslmode"] {
+            assert!(Parameters::parse(text).is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn no_input_panics(text in "(postgres://)?[a-cä@:/?=&%,'\\\\ \\[\\]]{0,20}") {
+            let _ = Parameters::parse(&text);
+        }
+    }
+}

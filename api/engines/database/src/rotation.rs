@@ -1,0 +1,298 @@
+//! Rotates the passwords of static roles, on request and when they are due.
+//!
+//! Invariants
+//! - A new password is stored before it is set, and set again until the database has accepted it.
+//! - Each role has one entry `turn/<time>/<name>`, by which those that are due are found.
+//! - Only calls to databases run concurrently. Storage is used by one task, because a request has one transaction.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use strongroom_kit::{Cx, Failure, Secret, lease::ANNOUNCED, store::nothing};
+
+use crate::{
+    connections::named,
+    drivers,
+    locks::{self, Guard},
+    records::static_role::StaticRole,
+    roles::{must_allow, new_password},
+    server::{Server, done, explained, refused},
+};
+
+/// Seconds after which a failed rotation is retried.
+const AGAIN: u64 = 10;
+const TURNS: &str = "turn";
+/// Concurrent rotations in one database: the default of `max_open_connections`.
+const MAX_PER_DATABASE: usize = 4;
+/// Concurrent rotations of one mount.
+const MAX_PER_MOUNT: usize = 128;
+
+fn turn(due: u64, name: &str) -> String {
+    format!("{TURNS}/{due:012}/{name}")
+}
+
+/// Stores a role, and when its turn is.
+pub(crate) fn put(cx: Cx<'_>, name: &str, mut role: StaticRole, due: u64) -> Result<(), Failure> {
+    if role.account.due != due {
+        cx.store.write(turn(role.account.due, name), None, false);
+        role.account.due = due;
+    }
+    cx.store.write(turn(due, name), Some(nothing()), false);
+    cx.store.put(name, &role)
+}
+
+/// Removes a role, and its turn.
+pub(crate) fn remove(cx: Cx<'_>, name: &str, role: &StaticRole) {
+    cx.store.write(turn(role.account.due, name), None, false);
+    cx.store.remove::<StaticRole>(name);
+}
+
+/// A new password for one role.
+struct Attempt {
+    name: String,
+    role: StaticRole,
+    password: Secret,
+    server: Arc<dyn Server>,
+    _guard: Guard,
+}
+
+impl Attempt {
+    /// Takes the pending password, or generates one.
+    async fn new(cx: Cx<'_>, name: &str, role: StaticRole, guard: Guard) -> Result<Self, Failure> {
+        // A password that could not be recorded must not be set.
+        role.next_rotation(cx.now())?;
+        let connection = named(cx, &role.db_name).await?;
+        must_allow(&connection, name)?;
+        let server = drivers::of(cx, &role.db_name, &connection)?;
+        let password = match &role.account.next {
+            Some(password) => password.clone(),
+            None => new_password(cx, &role.credential_config, &connection).await?,
+        };
+        Ok(Self {
+            name: name.to_owned(),
+            role,
+            password,
+            server,
+            _guard: guard,
+        })
+    }
+
+    /// Commits the password as pending, and that the leader retries it soon.
+    async fn save(&self, cx: Cx<'_>) -> Result<(), Failure> {
+        let mut role = self.role.clone();
+        role.account.next = Some(self.password.clone());
+        let due = role.account.due.min(cx.now() + ANNOUNCED.as_secs());
+        put(cx, &self.name, role, due)?;
+        cx.store.save().await
+    }
+
+    async fn set_password(&self) -> Result<(), Failure> {
+        let role = &self.role;
+        let set =
+            self.server
+                .set_password(&role.rotation_statements, &role.username, &self.password);
+        let explain = |why: &str| refused(format!("error setting credentials: {why}"));
+        done(set).await.map_err(|error| explained(error, explain))
+    }
+
+    /// Stores that the database has the password.
+    fn record(&self, cx: Cx<'_>, mut role: StaticRole) -> Result<(), Failure> {
+        role.account.password = self.password.clone();
+        role.account.next = None;
+        role.account.changed_ms = cx.request.now_ms;
+        let due = role.next_rotation(cx.now())?;
+        put(cx, &self.name, role, due)
+    }
+
+    /// As [`Attempt::record`], for a saved role, which may have been changed or deleted since.
+    async fn finish(&self, cx: Cx<'_>) -> Result<(), Failure> {
+        match cx.store.get::<StaticRole>(&self.name).await? {
+            Some(role) => self.record(cx, role),
+            None => Ok(()),
+        }
+    }
+}
+
+async fn lock(cx: Cx<'_>, name: &str) -> Result<Guard, Failure> {
+    let lock = locks::static_role(cx, name);
+    done(async { Ok(lock.lock_owned().await) }).await
+}
+
+/// Sets the first password of a new role. The role is stored only if that succeeds.
+pub(crate) async fn import(cx: Cx<'_>, name: &str, role: StaticRole) -> Result<(), Failure> {
+    let attempt = Attempt::new(cx, name, role, lock(cx, name).await?).await?;
+    attempt.set_password().await?;
+    attempt.record(cx, attempt.role.clone())
+}
+
+/// Rotates a role's password, whatever its schedule and window are.
+pub(crate) async fn rotate_now(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
+    let guard = lock(cx, name).await?;
+    let role = cx.store.get::<StaticRole>(name).await?;
+    let role = role.ok_or_else(|| Failure::bad("no static role found for role name"))?;
+    let attempt = Attempt::new(cx, name, role, guard).await?;
+    attempt.save(cx).await?;
+    attempt.set_password().await?;
+    attempt.finish(cx).await
+}
+
+/// The due roles of one database.
+#[derive(Default)]
+struct Queue {
+    names: VecDeque<String>,
+    in_flight: usize,
+    /// It has just been unavailable, so its other roles are postponed without an attempt.
+    is_unavailable: bool,
+}
+
+/// Rotates the passwords that are due.
+pub(crate) async fn rotate_due(cx: Cx<'_>) -> Result<(), Failure> {
+    let mut queues = due_roles(cx).await?;
+    let mut running = FuturesUnordered::new();
+    // A conflict must not cancel the rotations in flight. The caller repeats the round.
+    let mut result = Ok(());
+    let mut note = |outcome: Result<(), Failure>| match outcome {
+        Err(Failure::Overtaken) => {
+            result = outcome;
+            Ok(())
+        }
+        outcome => outcome,
+    };
+    loop {
+        for (index, queue) in queues.iter_mut().enumerate() {
+            while queue.in_flight < MAX_PER_DATABASE
+                && running.len() < MAX_PER_MOUNT
+                && let Some(name) = queue.names.pop_front()
+            {
+                match begin(cx, &name, queue.is_unavailable).await {
+                    Ok(Some(attempt)) => {
+                        queue.in_flight += 1;
+                        running.push(async move { (index, attempt.set_password().await, attempt) });
+                    }
+                    Ok(None) => {}
+                    Err(failure) => note(retry_later(cx, &name, failure).await)?,
+                }
+            }
+        }
+        let Some((index, outcome, attempt)) = running.next().await else {
+            return result;
+        };
+        if let Some(queue) = queues.get_mut(index) {
+            queue.in_flight -= 1;
+            queue.is_unavailable |= matches!(outcome, Err(Failure::Away(_)));
+        }
+        let recorded = async {
+            outcome?;
+            attempt.finish(cx).await?;
+            cx.store.save().await
+        };
+        if let Err(failure) = recorded.await {
+            note(retry_later(cx, &attempt.name, failure).await)?;
+        }
+    }
+}
+
+/// The roles that are due, by database. Removes turns that belong to no role.
+async fn due_roles(cx: Cx<'_>) -> Result<Vec<Queue>, Failure> {
+    let mut queues = BTreeMap::<String, Queue>::new();
+    for folder in cx.store.list(TURNS).await? {
+        let folder = folder.trim_end_matches('/');
+        if folder.parse::<u64>().is_ok_and(|due| due > cx.now()) {
+            break;
+        }
+        for name in cx.store.list(&format!("{TURNS}/{folder}")).await? {
+            let role = match cx.store.get::<StaticRole>(&name).await {
+                Err(Failure::Internal(error)) => {
+                    tracing::warn!(error, "the rotation of a static role is skipped");
+                    continue;
+                }
+                role => role?,
+            };
+            match role.filter(|role| format!("{:012}", role.account.due) == folder) {
+                Some(role) => queues
+                    .entry(role.db_name)
+                    .or_default()
+                    .names
+                    .push_back(name),
+                None => cx
+                    .store
+                    .write(format!("{TURNS}/{folder}/{name}"), None, false),
+            }
+            cx.store.save().await?;
+        }
+    }
+    Ok(queues.into_values().collect())
+}
+
+/// Saves a new password for a due role. `None`: it is not rotated now.
+async fn begin(cx: Cx<'_>, name: &str, is_unavailable: bool) -> Result<Option<Attempt>, Failure> {
+    let now = cx.now();
+    let Ok(guard) = locks::static_role(cx, name).try_lock_owned() else {
+        return Ok(None);
+    };
+    let role = cx.store.get::<StaticRole>(name).await?;
+    let Some(role) = role.filter(|role| role.account.due <= now) else {
+        return Ok(None);
+    };
+    let due = if !role.is_in_window(now)? {
+        tracing::warn!("a static role has missed its rotation window; it waits for the next one");
+        role.next_rotation(now)?
+    } else if is_unavailable {
+        now + AGAIN
+    } else {
+        let attempt = Attempt::new(cx, name, role, guard).await?;
+        attempt.save(cx).await?;
+        return Ok(Some(attempt));
+    };
+    put(cx, name, role, due)?;
+    cx.store.save().await.map(|()| None)
+}
+
+/// Postpones a role whose rotation has failed. Returns a failure that is not the role's or its database's.
+async fn retry_later(cx: Cx<'_>, name: &str, failure: Failure) -> Result<(), Failure> {
+    if let Failure::Internal(error) = &failure {
+        tracing::warn!(error, "a rotation failed");
+    } else if !matches!(
+        failure,
+        Failure::Away(_) | Failure::Refused(_) | Failure::BadRequest(_)
+    ) {
+        return Err(failure);
+    }
+    tracing::warn!("a password could not be changed; it will be tried again");
+    if let Some(role) = cx.store.get::<StaticRole>(name).await? {
+        put(cx, name, role, cx.now() + AGAIN)?;
+    }
+    cx.store.save().await
+}
+
+#[cfg(test)]
+mod tests {
+    use strongroom_kit::{Fields, testing::TestMount};
+
+    use super::*;
+    use crate::TABLE;
+
+    #[tokio::test]
+    async fn records_of_a_newer_version_are_kept_and_stop_no_other_rotation() {
+        let (mount, no_fields) = (TestMount::new(&TABLE), Fields::default());
+        let prepare = async |cx: Cx<'_>| {
+            let newer = || Some(br#"{"since_ms":0,"newer":1}"#.to_vec().into());
+            cx.store.write("rotation/a".to_owned(), newer(), false);
+            cx.store.write("static-role/a".to_owned(), newer(), true);
+            // The role `b` no longer exists, so its turn is only removed.
+            for name in ["a", "b"] {
+                cx.store.write(turn(1, name), Some(nothing()), false);
+            }
+            Ok(())
+        };
+        mount.within(&no_fields, prepare).await.unwrap();
+        let mut expected = mount.data.all();
+        expected.retain(|(path, _)| *path != turn(1, "b"));
+        let work = mount.within(&no_fields, async |cx| TABLE.work(cx).await);
+        assert_eq!(work.await, Ok(()));
+        assert_eq!(mount.data.all(), expected);
+    }
+}

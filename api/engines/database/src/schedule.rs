@@ -1,0 +1,205 @@
+//! Cron schedules, as in Vault's `rotation_schedule`: minute, hour, day of month, month and day of week.
+//!
+//! Times are in UTC, unless the schedule starts with `CRON_TZ=ZONE` or `TZ=ZONE`.
+
+use jiff::{Timestamp, civil::Date, tz::TimeZone};
+use strongroom_kit::Failure;
+
+const MONTHS: [&str; 12] = [
+    "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+];
+const WEEKDAYS: [&str; 7] = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"];
+/// Leap days are up to eight years apart.
+const MAX_SEARCH_DAYS: usize = 9 * 366;
+
+pub(crate) struct Schedule {
+    zone: TimeZone,
+    minutes: Field,
+    hours: Field,
+    days: Field,
+    months: Field,
+    weekdays: Field,
+}
+
+#[derive(Default)]
+struct Field {
+    /// A bit for each value.
+    values: u64,
+    /// It has a `*` or `?` without a step.
+    is_wildcard: bool,
+}
+
+fn invalid(why: &str) -> Failure {
+    Failure::BadRequest(format!("could not parse rotation_schedule: {why}"))
+}
+
+impl Schedule {
+    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
+        let mut words = text.split_whitespace().peekable();
+        let zone = words.next_if(|word| word.starts_with("TZ=") || word.starts_with("CRON_TZ="));
+        let zone = match zone.and_then(|word| word.split_once('=')) {
+            None | Some((_, "UTC")) => TimeZone::UTC,
+            Some((_, name)) => TimeZone::get(name)
+                .map_err(|_| invalid("the time zone is not in this node's time zone database"))?,
+        };
+        let words: Vec<_> = words.collect();
+        let [minutes, hours, days, months, weekdays] = words.as_slice() else {
+            let found = words.len();
+            return Err(invalid(&format!(
+                "expected exactly 5 fields, found {found}"
+            )));
+        };
+        Ok(Self {
+            zone,
+            minutes: Field::parse(minutes, "minute", (0, 59), &[])?,
+            hours: Field::parse(hours, "hour", (0, 23), &[])?,
+            days: Field::parse(days, "day of month", (1, 31), &[])?,
+            months: Field::parse(months, "month", (1, 12), &MONTHS)?,
+            weekdays: Field::parse(weekdays, "day of week", (0, 6), &WEEKDAYS)?,
+        })
+    }
+
+    /// The first scheduled time later than `after`; both are seconds since the Unix epoch.
+    pub(crate) fn next(&self, after: u64) -> Result<u64, Failure> {
+        let never = || Failure::bad("rotation_schedule matches no date");
+        let start = i64::try_from(after).ok();
+        let start = start.and_then(|start| Timestamp::from_second(start).ok());
+        let today = self.zone.to_datetime(start.ok_or_else(never)?).date();
+        std::iter::successors(Some(today), |date| date.tomorrow().ok())
+            .take(MAX_SEARCH_DAYS)
+            .filter(|date| self.includes(*date))
+            .find_map(|date| self.times(date).filter(|time| *time > after).min())
+            .ok_or_else(never)
+    }
+
+    fn includes(&self, date: Date) -> bool {
+        let is_day = self.days.has(date.day());
+        let is_weekday = self.weekdays.has(date.weekday().to_sunday_zero_offset());
+        // As in cron: if both are restricted, either is enough.
+        let matches = match self.days.is_wildcard || self.weekdays.is_wildcard {
+            true => is_day && is_weekday,
+            false => is_day || is_weekday,
+        };
+        matches && self.months.has(date.month())
+    }
+
+    /// A local time that daylight saving time skips is moved forward; one that it repeats counts once.
+    fn times(&self, date: Date) -> impl Iterator<Item = u64> {
+        let hours = (0..24).filter(|hour| self.hours.has(*hour));
+        hours.flat_map(move |hour| {
+            let minutes = (0..60).filter(|minute| self.minutes.has(*minute));
+            minutes.filter_map(move |minute| {
+                let time = self.zone.to_timestamp(date.at(hour, minute, 0, 0)).ok()?;
+                u64::try_from(time.as_second()).ok()
+            })
+        })
+    }
+}
+
+impl Field {
+    /// `names` stand for the values from `min` on.
+    fn parse(
+        text: &str,
+        what: &str,
+        (min, max): (u8, u8),
+        names: &[&str],
+    ) -> Result<Self, Failure> {
+        let wrong = || {
+            invalid(&format!(
+                "the {what} must be *, or a list of values and ascending ranges from {min} to {max}, each with an optional /step"
+            ))
+        };
+        let value = |text: &str| {
+            let mut named = (min..=max).zip(names);
+            let named = named.find(|(_, name)| name.eq_ignore_ascii_case(text));
+            let value = named.map(|(value, _)| value).or_else(|| text.parse().ok());
+            value
+                .filter(|value| (min..=max).contains(value))
+                .ok_or_else(wrong)
+        };
+        let mut field = Self::default();
+        for item in text.split(',').filter(|item| !item.is_empty()) {
+            let (range, step) = item.split_once('/').unwrap_or((item, "1"));
+            let step: usize = step.parse().map_err(|_| wrong())?;
+            let is_wildcard = matches!(range, "*" | "?");
+            let (first, last) = match range.split_once('-') {
+                Some((first, last)) => (value(first)?, value(last)?),
+                None if is_wildcard => (min, max),
+                None if item.contains('/') => (value(range)?, max),
+                None => (value(range)?, value(range)?),
+            };
+            if step == 0 || first > last {
+                return Err(wrong());
+            }
+            field.is_wildcard |= is_wildcard && step == 1;
+            for value in (first..=last).step_by(step) {
+                field.values |= 1 << value;
+            }
+        }
+        if field.values == 0 {
+            return Err(wrong());
+        }
+        Ok(field)
+    }
+
+    fn has(&self, value: i8) -> bool {
+        (self.values >> value) & 1 == 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    /// Monday, 2026-12-28 07:50:04 UTC.
+    const NOW: u64 = 1_798_444_204;
+
+    fn wait(schedule: &str) -> Result<u64, Failure> {
+        Ok(Schedule::parse(schedule)?.next(NOW)? - NOW)
+    }
+
+    /// The results are those of Vault 2.0.1.
+    #[test]
+    fn the_next_time_is_vaults() {
+        for (schedule, want) in [
+            ("0 0 * * SAT", 403_796),
+            ("CRON_TZ=UTC 0 3 * * *", 68_996),
+            ("0 0 ? * ?", 58_196),
+            ("5/20 1-3,5 * jan-MAR mon", 580_496),
+            ("0 0 15 * 3", 144_596),
+            ("0 0 */2 * 3", 58_196),
+            ("0 0 */1 * 3", 144_596),
+            ("0 0 1-31 * 3", 58_196),
+            (" 0,,5  0 * * * ", 58_196),
+            ("0 0 29 2 *", 36_950_996),
+        ] {
+            assert_eq!(wait(schedule), Ok(want), "{schedule}");
+        }
+    }
+
+    #[test]
+    fn a_time_zone_is_honored_or_rejected() {
+        let want = TimeZone::get("Europe/Berlin").ok().map(|_| 68_996 - 3600);
+        assert_eq!(wait("TZ=Europe/Berlin 0 3 * * *").ok(), want);
+    }
+
+    #[test]
+    #[rustfmt::skip]
+    fn invalid_schedules_are_rejected() {
+        for schedule in [
+            "", "@daily", "* * * * * *", "0 0 * *", "0 0 * * 7", "0 0 L * *", "*/0 * * * *", "5-1 * * * *", "60 * * * *", ", * * * *",
+            "0 0 30 2 *", "TZ=No/Where * * * * *",
+        ] {
+            assert!(wait(schedule).is_err(), "{schedule}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_next_time_is_later(schedule in "([*?0-9]{1,2}([-/,][0-9]{1,2})? ){5}") {
+            prop_assert_ne!(wait(&schedule), Ok(0));
+        }
+    }
+}
