@@ -75,3 +75,28 @@ fn no_user_is_left_behind_whoever_dies() {
         database.users().is_empty().then_some(())
     });
 }
+
+#[test]
+fn a_request_that_has_created_nothing_revokes_nothing() {
+    let database = Database::postgresql();
+    database.sql("CREATE TABLE revoked (name text)");
+    let cluster = Cluster::initialized(1, BINARY);
+    let client = cluster.client(cluster.leader());
+    configure(&client, &database);
+    let issue = |statement: &str| {
+        let role = json!({
+            "creation_statements": statement,
+            "revocation_statements": "INSERT INTO revoked VALUES ('{{name}}')",
+        });
+        assert_eq!(client.put("database/roles/app", &role).status, 204);
+        client.get("database/creds/app")
+    };
+    assert_eq!(issue("GARBAGE").status, 500);
+    let issued = issue(r#"CREATE ROLE "{{name}}""#).expect(200).json();
+    let all = "sys/leases/revoke-prefix/database/creds/app";
+    assert_eq!(client.put(all, &json!({ "sync": true })).status, 204);
+    assert_eq!(
+        issued["data"]["username"],
+        database.sql("SELECT DISTINCT name FROM revoked")
+    );
+}
