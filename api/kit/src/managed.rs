@@ -19,6 +19,12 @@ pub trait ManagedKeys: Send + Sync {
         &self,
         reference: Reference<'_>,
     ) -> Result<Option<Box<dyn Cipher>>, Failure>;
+
+    /// The name of the key with this ID, for display; `None` if the mount cannot use the key now.
+    async fn name_of(&self, id: &str) -> Option<String> {
+        let _ = id;
+        None
+    }
 }
 
 /// Where there are none.

@@ -214,6 +214,10 @@ impl ManagedKeys for OfMount<'_> {
         }
         Ok(Some(Box::new(key)))
     }
+
+    async fn name_of(&self, id: &str) -> Option<String> {
+        Some(self.allowed(Reference::Id(id)).await.ok()?.name)
+    }
 }
 
 impl OfMount<'_> {
@@ -252,6 +256,7 @@ impl OfMount<'_> {
         }
         Ok(InHsm {
             id,
+            name,
             kms: Arc::clone(self.core.kms()?),
             key: settings.key()?,
             public,
@@ -261,6 +266,7 @@ impl OfMount<'_> {
 
 struct InHsm {
     id: String,
+    name: String,
     kms: Arc<dyn Kms>,
     key: KmsKey,
     public: KmsPublicKey,

@@ -229,7 +229,11 @@ fn check_revocation_and_requests(at: At<'_>) {
         text(&at.put("P256-pki/intermediate/generate/kms", &ask)["csr"]),
     );
     at.run("openssl req -verify -noout -in next.csr");
-    assert_eq!(at.put("P256-pki/keys/generate/kms", &ask)["key_type"], "ec");
+    let key = at.put("P256-pki/keys/generate/kms", &ask);
+    assert_eq!(key["key_type"], "ec");
+    let read = format!("P256-pki/key/{}", text(&key["key_id"]));
+    let key = at.0.client(at.1).get(&read).json()["data"].take();
+    assert_eq!(key["managed_key_name"], "P256");
     at.refuses(
         "P256-pki/root/generate/exported",
         &ask,
