@@ -20,6 +20,7 @@ pub(crate) const STREET: Known = &[2, 5, 4, 9];
 pub(crate) const ORGANIZATION: Known = &[2, 5, 4, 10];
 pub(crate) const UNIT: Known = &[2, 5, 4, 11];
 pub(crate) const POSTAL_CODE: Known = &[2, 5, 4, 17];
+pub(crate) const EMAIL_ADDRESS: Known = &[1, 2, 840, 113_549, 1, 9, 1];
 pub(crate) const USER_ID: Known = &[0, 9, 2342, 19200300, 100, 1, 1];
 
 pub(crate) const SUBJECT_KEY_ID: Known = &[2, 5, 29, 14];
@@ -67,6 +68,33 @@ pub(crate) fn sequence(write: impl FnOnce(&mut DERWriterSeq<'_>)) -> Vec<u8> {
 pub(crate) struct Subject(pub(crate) Vec<(Known, Vec<String>)>);
 
 impl Subject {
+    /// Whether it has no attribute.
+    pub(crate) fn is_empty(&self) -> bool {
+        let mut values = self.0.iter().flat_map(|(_, values)| values);
+        values.all(String::is_empty)
+    }
+
+    /// The same attributes in the order in which version 0.1.0 wrote them.
+    pub(crate) fn in_legacy_order(&self) -> Self {
+        let order = [
+            COUNTRY,
+            ORGANIZATION,
+            UNIT,
+            LOCALITY,
+            PROVINCE,
+            STREET,
+            POSTAL_CODE,
+        ];
+        let mut parts = self.0.clone();
+        parts.sort_by_key(|(kind, _)| {
+            order
+                .iter()
+                .position(|known| known == kind)
+                .unwrap_or(order.len())
+        });
+        Self(parts)
+    }
+
     /// A name. Values of one kind share a set, as in certificates that Vault makes.
     pub(crate) fn der(&self) -> Vec<u8> {
         sequence(|name| {
@@ -308,21 +336,6 @@ pub(crate) fn crl_points(id: Known, urls: &[String]) -> Extension {
         }
     });
     Extension::new(id, false, value)
-}
-
-/// Domains that an authority may sign for.
-pub(crate) fn permitted_domains(domains: &[String]) -> Extension {
-    let value = sequence(|der| {
-        der.next().write_tagged_implicit(Tag::context(0), |der| {
-            der.write_sequence(|der| {
-                for domain in domains {
-                    der.next()
-                        .write_sequence(|der| bytes(der.next(), 2, domain.as_bytes()));
-                }
-            });
-        });
-    });
-    Extension::new(NAME_CONSTRAINTS, true, value)
 }
 
 /// A policy that a certificate was issued under.

@@ -17,7 +17,9 @@ use zeroize::Zeroizing;
 
 use crate::{
     config::Urls,
+    expiry,
     keys::{self, PrivateKey, Scheme},
+    revocation::Revocation,
     x509,
 };
 
@@ -133,6 +135,9 @@ pub(crate) enum NotAfter {
     Truncate,
     /// It is made.
     Permit,
+    /// It is refused, also if it is a CA's or comes from ACME. Needs feature level 2.
+    #[serde(rename = "always_enforce_err")]
+    AlwaysEnforceErr,
 }
 
 /// An authority: a certificate, and mostly the key to it.
@@ -175,7 +180,15 @@ impl Issuer {
     }
 
     pub(crate) fn may(&self, usage: &str) -> bool {
-        self.usage.iter().any(|may| may == usage)
+        self.usages().contains(&usage)
+    }
+
+    /// The usages in effect. Version 0.1.0 could store `issuing-certificates` for a revoked issuer.
+    pub(crate) fn usages(&self) -> Vec<&str> {
+        let stored = self.usage.iter().map(String::as_str);
+        stored
+            .filter(|usage| self.revoked_at == 0 || *usage != "issuing-certificates")
+            .collect()
     }
 }
 
@@ -315,7 +328,7 @@ impl Signer {
         if !issuer.may(usage) {
             return Err(Failure::listed(&format!(
                 "error fetching CA certificate: issuer {id} may not be used for {usage}, only for {}",
-                issuer.usage.join(",")
+                issuer.usages().join(",")
             )));
         }
         if issuer.key_id.is_empty() {
@@ -393,15 +406,59 @@ pub(crate) async fn keep_issuer(
     }
     check_name(&register.issuers, name, "", "issuer")?;
     let id = made::uuid()?;
-    let issuer = Issuer {
+    let mut issuer = Issuer {
         certificate,
         crl: crl_of(&parsed),
         usage: USAGES.map(str::to_owned).to_vec(),
+        revoked_at: revoked_at(cx, register, &parsed).await?,
         ..Issuer::default()
     };
+    issuer.usage.retain(|usage| match usage.as_str() {
+        "crl-signing" => x509::may_sign_crls(&parsed),
+        "issuing-certificates" => issuer.revoked_at == 0,
+        _ => true,
+    });
+    if register.issuers.is_empty() {
+        expiry::initialize(cx).await?;
+    }
     cx.store.put(&id, &issuer)?;
     register.issuers.insert(id.clone(), name.to_owned());
     Ok((id, true))
+}
+
+/// When an issuer of this mount revoked `certificate`, or 0: importing a revoked CA must not let it issue again.
+async fn revoked_at(
+    cx: Cx<'_>,
+    register: &Register,
+    certificate: &X509Certificate<'_>,
+) -> Result<u64, Failure> {
+    let Some(revocation) = cx
+        .store
+        .get::<Revocation>(&x509::serial_of(certificate))
+        .await?
+    else {
+        return Ok(0);
+    };
+    let Some((_, parent)) = issuer_of_crl(cx, register, &revocation.crl).await? else {
+        return Ok(0);
+    };
+    let is_its_own = x509::is_signed_by(certificate, &x509::certificate(&parent.der()?)?);
+    Ok(if is_its_own { revocation.at } else { 0 })
+}
+
+/// The first of the issuers that share `crl`, and its ID.
+pub(crate) async fn issuer_of_crl(
+    cx: Cx<'_>,
+    register: &Register,
+    crl: &str,
+) -> Result<Option<(String, Issuer)>, Failure> {
+    for id in register.issuers.keys() {
+        let issuer = cx.store.get::<Issuer>(id).await?;
+        if let Some(issuer) = issuer.filter(|issuer| issuer.crl == crl) {
+            return Ok(Some((id.clone(), issuer)));
+        }
+    }
+    Ok(None)
 }
 
 /// Name and key of an authority, as one word.

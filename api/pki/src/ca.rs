@@ -13,11 +13,12 @@ use crate::{
     },
     certs,
     config::{Urls, urls_of},
+    constraints,
     issue::{self, Made, with_names},
     keys::{Kind, PrivateKey},
-    revocation,
+    renewal, revocation,
     role::{self, Role},
-    template::{self, Template},
+    template::{self, Template, Wanted},
     x509::{self, Csr},
 };
 
@@ -73,7 +74,71 @@ macro_rules! with_subject {
     };
 }
 
-with_subject! {
+/// Adds the fields that limit what a new CA certificate can be used for.
+macro_rules! with_ca_extensions {
+    ($(#[$about:meta])* $name:ident { $($(#[$field_about:meta])* $field:ident: $kind:ty,)* }) => {
+        with_subject! {
+            $(#[$about])*
+            $name {
+                $($(#[$field_about])* $field: $kind,)*
+                /// Authorities that may follow it; -1: any number.
+                #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
+                max_path_length: Option<i64>,
+                /// DNS domains that the CA may issue for.
+                permitted_dns_domains: Vec<String>,
+                /// IP ranges that the CA may issue for, in CIDR notation.
+                permitted_ip_ranges: Vec<String>,
+                /// Email addresses or domains that the CA may issue for.
+                permitted_email_addresses: Vec<String>,
+                /// Domains of URIs that the CA may issue for.
+                permitted_uri_domains: Vec<String>,
+                /// DNS domains that the CA may not issue for.
+                excluded_dns_domains: Vec<String>,
+                /// IP ranges that the CA may not issue for, in CIDR notation.
+                excluded_ip_ranges: Vec<String>,
+                /// Email addresses or domains that the CA may not issue for.
+                excluded_email_addresses: Vec<String>,
+                /// Domains of URIs that the CA may not issue for.
+                excluded_uri_domains: Vec<String>,
+                /// What its key may be used for besides signing certificates and lists of revoked ones.
+                key_usage: Vec<String>,
+                /// Other uses, by name.
+                ext_key_usage: Vec<String>,
+                /// The same by identifier.
+                ext_key_usage_oids: Vec<String>,
+            }
+        }
+
+        impl $name {
+            /// The extensions that make a certificate a CA's. `usage` is added to the requested key usage.
+            fn ca_extensions(&self, path_length: Option<u32>, usage: u16) -> Result<Vec<Extension>, Failure> {
+                let permitted = constraints::Subtrees {
+                    dns_domains: &self.permitted_dns_domains,
+                    ip_ranges: &self.permitted_ip_ranges,
+                    email_addresses: &self.permitted_email_addresses,
+                    uri_domains: &self.permitted_uri_domains,
+                };
+                let excluded = constraints::Subtrees {
+                    dns_domains: &self.excluded_dns_domains,
+                    ip_ranges: &self.excluded_ip_ranges,
+                    email_addresses: &self.excluded_email_addresses,
+                    uri_domains: &self.excluded_uri_domains,
+                };
+                let mut all = vec![
+                    asn1::key_usage(CA_USAGE | usage | role::key_usage(&self.key_usage)),
+                    asn1::basic_constraints(Some(path_length)),
+                ];
+                all.extend(constraints::extension(permitted, excluded)?);
+                Ok(all)
+            }
+        }
+    };
+}
+
+/// `keyCertSign` and `cRLSign`.
+const CA_USAGE: u16 = 0x0600;
+
+with_ca_extensions! {
     /// `root/generate`.
     Root {
         /// `internal`, `exported`, `existing` or `kms`, in the path.
@@ -92,17 +157,6 @@ with_subject! {
         key_type: String,
         /// 0: as is usual.
         key_bits: u32,
-        /// Authorities that may follow it; -1: any number.
-        #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
-        max_path_length: Option<i64>,
-        /// Domains that it may sign for.
-        permitted_dns_domains: Vec<String>,
-        /// What its key may be used for besides signing certificates and lists of revoked ones.
-        key_usage: Vec<String>,
-        /// Other uses, by name.
-        ext_key_usage: Vec<String>,
-        /// The same by identifier.
-        ext_key_usage_oids: Vec<String>,
     }
 }
 
@@ -125,10 +179,12 @@ with_subject! {
         key_bits: u32,
         /// Asks in the request to be an authority: some want it there.
         add_basic_constraints: bool,
+        /// Key usages to request in the CSR.
+        key_usage: Vec<String>,
     }
 }
 
-with_subject! {
+with_ca_extensions! {
     /// `root/sign-intermediate`.
     SignIntermediate {
         /// Request for the certificate, in PEM.
@@ -137,17 +193,8 @@ with_subject! {
         issuer_ref: String,
         /// Takes subject and extensions from the request.
         use_csr_values: bool,
-        /// Authorities that may follow it; -1: any number.
-        #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
-        max_path_length: Option<i64>,
-        /// Domains that it may sign for.
-        permitted_dns_domains: Vec<String>,
-        /// What its key may be used for besides signing certificates and lists of revoked ones.
-        key_usage: Vec<String>,
-        /// Other uses, by name.
-        ext_key_usage: Vec<String>,
-        /// The same by identifier.
-        ext_key_usage_oids: Vec<String>,
+        /// Applies the issuer's `leaf_not_after_behavior`, instead of truncating the validity to the issuer's.
+        enforce_leaf_not_after_behavior: bool,
         /// Name of the key, in hexadecimal, where it is not what everybody computes.
         skid: String,
     }
@@ -185,27 +232,6 @@ async fn key_for(
     }
 }
 
-/// What makes a certificate an authority's.
-fn of_authority(
-    path_length: Option<u32>,
-    usage: &[String],
-    domains: &[String],
-) -> Result<Vec<Extension>, Failure> {
-    // Certificates, and lists of revoked ones.
-    let usage = role::key_usage(usage) | 0x0600;
-    let mut all = vec![
-        asn1::key_usage(usage),
-        asn1::basic_constraints(Some(path_length)),
-    ];
-    if domains.iter().any(|domain| !domain.is_ascii()) {
-        return Err(Failure::bad("permitted_dns_domains must be in ASCII"));
-    }
-    if !domains.is_empty() {
-        all.push(asn1::permitted_domains(domains));
-    }
-    Ok(all)
-}
-
 /// -1 means any number.
 fn path_length(said: Option<i64>) -> Option<u32> {
     said.and_then(|length| u32::try_from(length).ok())
@@ -235,6 +261,8 @@ pub(crate) struct RootMade {
 
 const NO_ADDRESSES: &str = "This mount hasn't configured any authority information access (AIA) fields; this may make it harder for systems to find missing certificates in the chain or to validate revocation status of certificates. Consider updating /config/urls or the newly generated issuer with this information.";
 
+const NO_SUBJECT: &str = "This issuer certificate was generated without a Subject; this makes it likely that issuing leaf certs with this certificate will cause TLS validation libraries to reject this certificate.";
+
 /// Makes a root.
 pub(crate) async fn root(cx: Cx<'_>, ask: Root) -> Result<Answer, Failure> {
     make_root(cx, ask, None).await
@@ -249,7 +277,7 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
     let form = ask.form()?;
     let mut register = Register::load(cx).await?;
     let issuer_name = match (ask.issuer_name.as_str(), named) {
-        ("", Some(name)) => name,
+        ("", Some(name)) if register.issuer(name).is_err() => name,
         (name, _) => name,
     };
     check_name(&register.issuers, issuer_name, "", "issuer")?;
@@ -260,7 +288,7 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
     };
     let mut template = Template::of(cx, &role, &ask.wanted(), None, None, NotAfter::Err)?;
     let length = path_length(ask.max_path_length);
-    let mut extensions = of_authority(length, &ask.key_usage, &ask.permitted_dns_domains)?;
+    let mut extensions = ask.ca_extensions(length, 0)?;
     let source = (
         ask.exported.as_str(),
         ask.key_ref.as_str(),
@@ -285,7 +313,7 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
     }
     extensions.extend(template.alt_names()?);
     let serial = x509::serial()?;
-    let subject = template.subject.der();
+    let subject = renewal::subject_for(cx, &template.subject, &public).await?;
     let certificate = x509::Certificate {
         serial: &serial,
         issuer: &subject,
@@ -295,15 +323,24 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
         public: &public,
         extensions: &extensions,
     };
-    let der = certificate
-        .signed(&key, key.scheme(role.signature_bits, role.use_pss))
-        .await?;
+    let scheme = key.scheme(role.signature_bits, role.use_pss);
+    let der = certificate.signed(&key, scheme).await?;
     let serial_number = x509::colons(&serial);
-    certs::keep(cx, &serial_number, &der);
+    certs::keep(cx, &serial_number, &der, template.not_after);
     let (issuer_id, _) = keep_issuer(cx, &mut register, &der, issuer_name).await?;
+    let mut issuer = cx.store.need::<Issuer>(&issuer_id).await?;
+    issuer.revocation_signature_algorithm = scheme.name();
+    cx.store.put(&issuer_id, &issuer)?;
     connect(cx, &mut register, Some(&issuer_id)).await?;
     register.save(cx)?;
-    revocation::renew(cx, &authorities::crl_of(&x509::certificate(&der)?)).await?;
+    revocation::renew(cx, &issuer.crl).await?;
+    if named.is_some() && issuer_name.is_empty() {
+        let why = "Another issuer is named \"next\", so the new one has no name. Pass its ID to root/replace as \"default\".";
+        template.warnings.push(why.to_owned());
+    }
+    if template.subject.is_empty() {
+        template.warnings.push(NO_SUBJECT.to_owned());
+    }
     if urls.are_empty() {
         template.warnings.push(NO_ADDRESSES.to_owned());
     }
@@ -374,12 +411,17 @@ async fn request(
     if ask.add_basic_constraints {
         extensions.push(asn1::basic_constraints(Some(None)));
     }
+    let usage = role::key_usage(&ask.key_usage);
+    if usage > 0 {
+        extensions.push(asn1::key_usage(usage));
+    }
     extensions.extend(template.alt_names()?);
     let scheme = key.scheme(role.signature_bits, role.use_pss);
-    let der = x509::request(&template.subject.der(), &extensions, &key, scheme).await?;
+    let subject = renewal::subject_for(cx, &template.subject, &key.public()?).await?;
+    let der = x509::request(&subject, &extensions, &key, scheme).await?;
     let private_key = is_shown.then(|| form.key(&key)).transpose()?;
     Ok(Data(Requested {
-        csr: form.request(&der).into(),
+        csr: form.request(private_key.as_ref(), &der),
         key_id,
         private_key_type: is_shown.then(|| key.kind().name()),
         private_key,
@@ -420,17 +462,21 @@ pub(crate) async fn sign_intermediate(
     let signer = Signer::find(cx, reference, "issuing-certificates").await?;
     let issuer = x509::certificate(&signer.der)?;
     let length = allowed_length(&issuer, path_length(ask.max_path_length))?;
-    // As in Vault: an authority may outlive the one that signs it, which can be signed anew.
-    let behavior = NotAfter::Permit;
-    let template = Template::of(
-        cx,
-        &role,
-        &ask.wanted(),
-        Some(&csr),
-        Some(&issuer),
-        behavior,
-    )?;
-    let mut extra = of_authority(length, &ask.key_usage, &ask.permitted_dns_domains)?;
+    let mut template = intermediate_template(cx, &ask, &role, &csr, &signer)?;
+    let subject = if ask.use_csr_values {
+        csr.subject().as_raw().to_vec()
+    } else {
+        renewal::subject_for_csr(cx, &template.subject, &csr, &mut template.warnings).await?
+    };
+    if subject == asn1::Subject::default().der() {
+        template.warnings.push(NO_SUBJECT.to_owned());
+    }
+    let usage = if ask.use_csr_values {
+        csr.key_usage()
+    } else {
+        0
+    };
+    let mut extra = ask.ca_extensions(length, usage)?;
     if !ask.skid.is_empty() {
         let hex: String = ask.skid.chars().filter(|c| !":- ".contains(*c)).collect();
         let id = hex::decode(hex)
@@ -450,10 +496,10 @@ pub(crate) async fn sign_intermediate(
         template,
         public: csr.public().raw,
         extra,
-        subject: ask.use_csr_values.then(|| csr.subject().as_raw()),
+        subject: Some(&subject),
     };
-    let (serial_number, der) = made.sign(cx).await?;
     let chain = signer.chain(cx).await?;
+    let (serial_number, der) = made.sign_below(cx, &chain).await?;
     let above: Vec<_> = chain.iter().map(|der| form.certificate(der)).collect();
     let ca_chain = [vec![form.certificate(&der)], above.clone()].concat();
     let mut answer = Answer::of(&Intermediated {
@@ -465,6 +511,39 @@ pub(crate) async fn sign_intermediate(
     })?;
     answer.warnings = warnings;
     Ok(answer)
+}
+
+fn intermediate_template(
+    cx: Cx<'_>,
+    ask: &SignIntermediate,
+    role: &Role,
+    csr: &Csr<'_>,
+    signer: &Signer,
+) -> Result<Template, Failure> {
+    let issuer = x509::certificate(&signer.der)?;
+    let behavior = match signer.issuer.leaf_not_after {
+        own if own == NotAfter::AlwaysEnforceErr || ask.enforce_leaf_not_after_behavior => own,
+        NotAfter::Err | NotAfter::Truncate | NotAfter::Permit | NotAfter::AlwaysEnforceErr => {
+            NotAfter::Truncate
+        }
+    };
+    let common_name = match ask.common_name.as_str() {
+        "" => x509::part(csr.subject(), asn1::COMMON_NAME).unwrap_or_default(),
+        name => name.to_owned(),
+    };
+    let wanted = Wanted {
+        common_name,
+        ..ask.wanted()
+    };
+    let mut template = Template::of(cx, role, &wanted, Some(csr), Some(&issuer), behavior)?;
+    if template.is_truncated {
+        let why = "the signed intermediary CA certificate's notAfter was truncated to the issuer's notAfter";
+        template.warnings.push(why.to_owned());
+    } else if template.not_after > issuer.validity().not_after.timestamp() {
+        let why = "The expiration time for the signed certificate is after the CA's expiration time. Validation paths with the certificate past the issuing CA's expiration time will fail.";
+        template.warnings.push(why.to_owned());
+    }
+    Ok(template)
 }
 
 /// Authorities that may follow one which `issuer` signs.

@@ -9,15 +9,19 @@ use zeroize::Zeroizing;
 use crate::{
     asn1,
     authorities::{self, Issuer, Register},
+    crl::{self, Which},
+    expiry,
     keys::Kind,
-    revocation::{self, Revocation, Which},
+    page::Page,
+    revocation::Revocation,
     time, x509,
 };
 
 const FOLDER: &str = "certs";
 
-/// Stores a certificate.
-pub(crate) fn keep(cx: Cx<'_>, serial: &str, der: &[u8]) {
+/// Stores a certificate that expires at `not_after`.
+pub(crate) fn keep(cx: Cx<'_>, serial: &str, der: &[u8], not_after: i64) {
+    expiry::add(cx, serial, not_after);
     let path = format!("{FOLDER}/{serial}");
     cx.store
         .write(path, Some(Zeroizing::new(der.to_vec())), false);
@@ -53,11 +57,17 @@ pub(crate) fn normal(serial: &str) -> String {
 /// A certificate that is looked at.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Shown {
+    /// Key ID of its issuer.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    authority_key_id: String,
     /// The whole chain of an issuer, in PEM.
     #[serde(skip_serializing_if = "String::is_empty")]
     ca_chain: String,
     /// PEM.
     certificate: String,
+    /// The issuer on whose CRL it is, if it is revoked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    issuer_id: Option<String>,
     /// Seconds since the Unix epoch; 0: it is not revoked.
     revocation_time: i64,
     /// The same as a time.
@@ -88,41 +98,47 @@ async fn default_chain(cx: Cx<'_>) -> Result<String, Failure> {
 
 /// A certificate by its serial number, or what the words `ca`, `ca_chain`, `crl` and `delta-crl` mean.
 pub(crate) async fn show(cx: Cx<'_>, Serial { serial }: Serial) -> Result<Data<Shown>, Failure> {
-    let list = |which| async move {
-        let der = revocation::list(cx, "", which).await?;
-        Ok::<_, Failure>(short(x509::pem("X509 CRL", &der)))
-    };
-    let certificate = match serial.as_str() {
-        "ca" => short(default_issuer(cx).await?.pem()?),
+    let which = match serial.as_str() {
+        "ca" => return Shown::of(&default_issuer(cx).await?.der()?).map(Data),
         "ca_chain" => {
             let ca_chain = default_chain(cx).await?;
-            let certificate = ca_chain.clone();
             return Ok(Data(Shown {
+                certificate: ca_chain.clone(),
                 ca_chain,
-                certificate,
-                ..Shown::default()
+                ..Shown::of(&default_issuer(cx).await?.der()?)?
             }));
         }
-        "crl" => list(Which::Complete).await?,
-        "delta-crl" => list(Which::Delta).await?,
+        "crl" => Which::Complete,
+        "delta-crl" => Which::Delta,
         serial => return stored(cx, &normal(serial)).await,
     };
+    let crl = crl::current(cx, "", which).await?;
     Ok(Data(Shown {
-        certificate,
+        certificate: short(x509::pem("X509 CRL", &crl.der)),
         ..Shown::default()
     }))
 }
 
+impl Shown {
+    fn of(der: &[u8]) -> Result<Self, Failure> {
+        Ok(Self {
+            authority_key_id: x509::authority_key_id(der)?,
+            certificate: short(x509::pem("CERTIFICATE", der)),
+            ..Self::default()
+        })
+    }
+}
+
 async fn stored(cx: Cx<'_>, serial: &str) -> Result<Data<Shown>, Failure> {
-    let der = find(cx, serial).await?.ok_or(Failure::NotFound)?;
-    let revoked = cx.store.get::<Revocation>(serial).await?;
-    let at = revoked.map_or(0, |revoked| revoked.at);
-    Ok(Data(Shown {
-        certificate: short(x509::pem("CERTIFICATE", &der)),
-        revocation_time: time::seconds(at),
-        revocation_time_rfc3339: time::of_ms(at),
-        ..Shown::default()
-    }))
+    let mut shown = Shown::of(&find(cx, serial).await?.ok_or(Failure::NotFound)?)?;
+    if let Some(revocation) = cx.store.get::<Revocation>(serial).await? {
+        let register = Register::load(cx).await?;
+        let issuer = authorities::issuer_of_crl(cx, &register, &revocation.crl).await?;
+        shown.issuer_id = issuer.map(|(id, _)| id);
+        shown.revocation_time = time::seconds(revocation.at);
+        shown.revocation_time_rfc3339 = time::of_ms(revocation.at);
+    }
+    Ok(Data(shown))
 }
 
 async fn raw(cx: Cx<'_>, serial: &str) -> Result<Vec<u8>, Failure> {
@@ -182,27 +198,32 @@ pub(crate) async fn ca_chain(cx: Cx<'_>, (): ()) -> Result<Raw, Failure> {
 }
 
 /// Serial numbers of what has been issued.
-pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(serials(cx).await?)
+pub(crate) async fn list(cx: Cx<'_>, page: Page) -> Result<Data<Keys>, Failure> {
+    Keys::of(page_of(page, serials(cx).await?))
 }
 
 /// Serial numbers of what is revoked.
-pub(crate) async fn revoked(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.list(Revocation::FOLDER).await?)
+pub(crate) async fn revoked(cx: Cx<'_>, page: Page) -> Result<Data<Keys>, Failure> {
+    Keys::of(page_of(page, cx.store.list(Revocation::FOLDER).await?))
+}
+
+fn page_of(mut page: Page, serials: Vec<String>) -> Vec<String> {
+    page.after = normal(&page.after);
+    page.of(serials)
 }
 
 /// Most certificates that are shown with their details.
 const DETAILED: usize = 10_000;
 
 /// The same with what they are about.
-pub(crate) async fn detailed(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let keys = serials(cx).await?;
+pub(crate) async fn detailed(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> {
+    let keys = page_of(page, serials(cx).await?);
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }
     if keys.len() > DETAILED {
         return Err(Failure::BadRequest(format!(
-            "there are {} certificates: list them without details, and read those you want",
+            "there are {} certificates, and one response holds the details of {DETAILED}: page through them with limit and after",
             keys.len()
         )));
     }

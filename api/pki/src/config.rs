@@ -2,10 +2,11 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, duration};
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature, Kept, duration};
 
 use crate::{
     authorities::{DEFAULT, Issuer, Register},
+    names::is_scheme,
     revocation,
 };
 
@@ -67,13 +68,6 @@ impl Urls {
 
 /// `scheme://…` in ASCII.
 pub(crate) fn is_url(text: &str) -> bool {
-    let is_scheme = |scheme: &str| {
-        let mut bytes = scheme.bytes();
-        bytes
-            .next()
-            .is_some_and(|first| first.is_ascii_alphabetic())
-            && bytes.all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
-    };
     text.split_once("://")
         .is_some_and(|(scheme, rest)| is_scheme(scheme) && !rest.is_empty())
         && text.bytes().all(|byte| byte.is_ascii_graphic())
@@ -116,7 +110,16 @@ pub(crate) async fn set_urls(cx: Cx<'_>, change: Change<Urls>) -> Result<Data<Ur
     let mut urls = change.onto(cx.store.get("").await?)?;
     urls.check()?;
     cx.store.put("", &urls)?;
+    renew_crls_with_urls(cx).await?;
     Ok(Data(urls))
+}
+
+/// A complete CRL names the URLs of its deltas.
+async fn renew_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
+    if CrlSettings::load(cx).await?.enable_delta {
+        revocation::renew_all(cx).await?;
+    }
+    Ok(())
 }
 
 /// Where this mount is reached from outside.
@@ -150,6 +153,7 @@ pub(crate) async fn set_cluster(
         }
     }
     cx.store.put("", &cluster)?;
+    renew_crls_with_urls(cx).await?;
     Ok(Data(cluster))
 }
 
@@ -175,6 +179,9 @@ pub(crate) struct CrlSettings {
     pub(crate) delta_rebuild_interval: String,
     /// Whether certificates that have ended can be revoked.
     pub(crate) allow_expired_cert_revocation: bool,
+    /// A CRL with more entries is not built, and fetching it fails. -1, the default, is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_crl_entries: Option<i64>,
     /// Only for several clusters: must be false.
     cross_cluster_revocation: bool,
     /// The same.
@@ -199,6 +206,7 @@ impl Default for CrlSettings {
             enable_delta: false,
             delta_rebuild_interval: "15m".to_owned(),
             allow_expired_cert_revocation: false,
+            max_crl_entries: None,
             cross_cluster_revocation: false,
             unified_crl: false,
             unified_crl_on_existing_paths: false,
@@ -214,6 +222,27 @@ pub(crate) fn seconds(text: &str) -> u64 {
 impl CrlSettings {
     pub(crate) async fn load(cx: Cx<'_>) -> Result<Self, Failure> {
         Ok(cx.store.get("").await?.unwrap_or_default())
+    }
+
+    /// `max_crl_entries`, if it is a limit.
+    pub(crate) fn size_limit(&self) -> Option<usize> {
+        usize::try_from(self.max_crl_entries?).ok()
+    }
+
+    /// Fails if a CRL may not have this many entries.
+    pub(crate) fn check_size(&self, entries: usize) -> Result<(), Failure> {
+        match self.size_limit().filter(|limit| entries > *limit) {
+            Some(limit) => Err(Failure::Refused(format!(
+                "revocation list size ({entries}) exceeds configured maximum ({limit}); raise max_crl_entries in config/crl, or run tidy"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The settings with the defaults that are not stored.
+    fn response(mut self) -> Self {
+        self.max_crl_entries.get_or_insert(-1);
+        self
     }
 
     /// Finds what cannot be, in Vault's words.
@@ -253,16 +282,41 @@ impl CrlSettings {
     }
 }
 
+/// Reads the CRL settings.
+pub(crate) async fn crl(cx: Cx<'_>, (): ()) -> Result<Data<CrlSettings>, Failure> {
+    Ok(Data(CrlSettings::load(cx).await?.response()))
+}
+
+/// Vault's default for `max_crl_entries`, which clients send without the operator having chosen it.
+const VAULT_MAX_CRL_ENTRIES: i64 = 100_000;
+
 /// Changes it, and has lists made anew.
-pub(crate) async fn set_crl(
-    cx: Cx<'_>,
-    change: Change<CrlSettings>,
-) -> Result<Data<CrlSettings>, Failure> {
-    let settings = change.onto(cx.store.get("").await?)?;
+pub(crate) async fn set_crl(cx: Cx<'_>, change: Change<CrlSettings>) -> Result<Answer, Failure> {
+    let old = CrlSettings::load(cx).await?;
+    let mut settings = change.onto(Some(old.clone()))?;
+    let (feature, level) = (Feature::VaultSettings, cx.store.feature_level());
+    let mut warnings = Vec::new();
+    settings.max_crl_entries = match settings.max_crl_entries {
+        Some(-1) | None => None,
+        // As in Vault, a value that is neither a limit nor -1 changes nothing.
+        Some(..=0) => old.max_crl_entries,
+        Some(VAULT_MAX_CRL_ENTRIES) if level < feature.level() => {
+            warnings.push(format!(
+                "max_crl_entries is ignored: it needs feature level {}",
+                feature.level()
+            ));
+            None
+        }
+        limit => limit,
+    };
+    feature.require_for("max_crl_entries", settings.max_crl_entries.is_some(), level)?;
     settings.check()?;
     cx.store.put("", &settings)?;
     revocation::renew_all(cx).await?;
-    Ok(Data(settings))
+    Ok(Answer {
+        warnings,
+        ..Answer::of(&settings.response())?
+    })
 }
 
 /// The issuer that signs if nothing else is said.
@@ -292,7 +346,7 @@ pub(crate) async fn set_issuers(cx: Cx<'_>, change: Change<Issuers>) -> Result<A
     let mut register = Register::load(cx).await?;
     let wanted = change.onto(Some(issuers_of(&register)))?;
     if change.names("default") {
-        choose(&mut register, &wanted.default)?;
+        choose(cx, &mut register, &wanted.default).await?;
     }
     register.default_follows_latest_issuer = wanted.default_follows_latest_issuer;
     register.save(cx)?;
@@ -305,7 +359,7 @@ pub(crate) async fn set_issuers(cx: Cx<'_>, change: Change<Issuers>) -> Result<A
     Ok(answer)
 }
 
-fn choose(register: &mut Register, reference: &str) -> Result<(), Failure> {
+async fn choose(cx: Cx<'_>, register: &mut Register, reference: &str) -> Result<(), Failure> {
     if matches!(reference, "" | DEFAULT) {
         return Err(Failure::bad(
             "Invalid issuer specification; must be non-empty and can't be 'default'.",
@@ -314,7 +368,11 @@ fn choose(register: &mut Register, reference: &str) -> Result<(), Failure> {
     let found = register.issuer(reference);
     let id = found
         .map_err(|why| Failure::BadRequest(format!("Error resolving issuer reference: {why}")))?;
-    register.default_issuer = id.to_owned();
+    if id != register.default_issuer {
+        // `crl` now returns another CRL, which must not look older to a conditional request.
+        revocation::renew(cx, &cx.store.need::<Issuer>(id).await?.crl).await?;
+        register.default_issuer = id.to_owned();
+    }
     Ok(())
 }
 
@@ -333,7 +391,7 @@ fn next() -> String {
 /// Puts the issuer that `root/rotate` has made in the default one's place.
 pub(crate) async fn replace(cx: Cx<'_>, with: Replacement) -> Result<Data<Issuers>, Failure> {
     let mut register = Register::load(cx).await?;
-    choose(&mut register, &with.default)?;
+    choose(cx, &mut register, &with.default).await?;
     register.save(cx)?;
     Ok(Data(issuers_of(&register)))
 }

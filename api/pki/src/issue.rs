@@ -2,20 +2,21 @@
 //!
 //! Invariants
 //! - Who signs is said by the role, or by the path: never by a field, which no policy looks at. (`sign-verbatim` without a role has none.)
-//! - A certificate costs one write at most, and its lease if it has one, whatever there is already.
+//! - A certificate costs one write and one index entry at most, and its lease if it has one, whatever there is already.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Answer, Cx, Failure, Secret};
-use x509_parser::{prelude::FromDer as _, x509::SubjectPublicKeyInfo};
+use strongroom_kit::{Answer, Cx, Failure, Secret, pem};
+use x509_parser::{extensions::ParsedExtension, prelude::FromDer as _, x509::SubjectPublicKeyInfo};
 use zeroize::Zeroizing;
 
 use crate::{
     asn1::{self, Extension},
-    authorities::Signer,
+    authorities::{NotAfter, Signer},
     certs,
     config::urls_of,
+    constraints,
     keys::{Kind, PrivateKey},
     revocation,
     role::{self, Role},
@@ -123,8 +124,9 @@ impl Form {
         self.text("CERTIFICATE", der)
     }
 
-    pub(crate) fn request(self, der: &[u8]) -> String {
-        self.text("CERTIFICATE REQUEST", der)
+    /// A CSR; as a bundle with its key, if that is exported.
+    pub(crate) fn request(self, key: Option<&Secret>, der: &[u8]) -> Secret {
+        self.joined(key, self.text("CERTIFICATE REQUEST", der), &[])
     }
 
     /// A private key, wiped.
@@ -137,7 +139,7 @@ impl Form {
         if self.is_der {
             return Ok(Zeroizing::new(BASE64_STANDARD.encode(&*der)).into());
         }
-        let mut text = x509::secret_pem(what, &der);
+        let mut text = pem::encode(what, &der);
         let len = text.trim_end().len();
         text.truncate(len);
         Ok(text.into())
@@ -145,7 +147,10 @@ impl Form {
 
     /// What stands under `certificate`: alone, or with everything else that a server wants to read.
     pub(crate) fn bundle(self, key: Option<&Secret>, der: &[u8], chain: &[String]) -> Secret {
-        let own = self.certificate(der);
+        self.joined(key, self.certificate(der), chain)
+    }
+
+    fn joined(self, key: Option<&Secret>, own: String, chain: &[String]) -> Secret {
         if !self.is_bundle {
             return own.into();
         }
@@ -168,6 +173,8 @@ impl Form {
 /// A certificate that was made.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Issued {
+    /// Key ID of the issuer.
+    authority_key_id: String,
     /// Those that have signed it, from the issuer upwards.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     ca_chain: Vec<String>,
@@ -324,9 +331,13 @@ pub(crate) fn csr_of(text: &str) -> Result<Vec<u8>, Failure> {
     if text.is_empty() {
         return Err(Failure::bad("\"csr\" is empty"));
     }
-    let blocks = x509::blocks(text).unwrap_or_default();
-    match blocks.into_iter().next() {
-        Some((_, der)) => Ok(der.to_vec()),
+    let blocks = pem::blocks(text).map_err(|why| Failure::BadRequest(format!("csr: {why}")))?;
+    // In a bundle it follows its key.
+    let labelled = blocks
+        .iter()
+        .find(|block| block.label.ends_with("CERTIFICATE REQUEST"));
+    match labelled.or(blocks.first()) {
+        Some(block) => Ok(block.der.to_vec()),
         None => Err(Failure::bad("csr contains no data")),
     }
 }
@@ -370,31 +381,13 @@ pub(crate) async fn sign(cx: Cx<'_>, ask: Sign) -> Result<Answer, Failure> {
         ..ask.wanted()
     };
     let mut template = template_of(cx, &role, &wanted, Some(&csr), &signer)?;
-    for (is_in_vain, field, setting) in [
-        (
-            role.use_csr_common_name && !ask.common_name.is_empty(),
-            "common_name",
-            "use_csr_common_name",
-        ),
-        (
-            role.use_csr_sans && !ask.alt_names.is_empty(),
-            "alt_names",
-            "use_csr_sans",
-        ),
-    ] {
-        if is_in_vain {
-            template.warnings.push(format!(
-                "the {field} field was provided but the role is set with \"{setting}\" set to true"
-            ));
-        }
-    }
+    template.warnings.extend(overridden_by_csr(&role, &wanted));
     let says_constraints = csr
         .extensions()
         .iter()
         .any(|one| crate::keys::is(&one.oid, asn1::BASIC_CONSTRAINTS));
     if says_constraints && !role.basic_constraints_valid_for_non_ca {
-        let why = "specified CSR contained a Basic Constraints extension that was ignored during issuance";
-        template.warnings.push(why.to_owned());
+        template.warnings.push(IGNORED_CONSTRAINTS.to_owned());
     }
     let made = Made {
         role: &role,
@@ -410,6 +403,37 @@ pub(crate) async fn sign(cx: Cx<'_>, ask: Sign) -> Result<Answer, Failure> {
         key: None,
     };
     made.answer(cx, how).await
+}
+
+const IGNORED_CONSTRAINTS: &str =
+    "specified CSR contained a Basic Constraints extension that was ignored during issuance";
+
+/// Warnings about the request's fields that the CSR overrides.
+fn overridden_by_csr(role: &Role, wanted: &Wanted) -> Vec<String> {
+    let fields = [
+        (
+            "common_name",
+            &wanted.common_name,
+            "use_csr_common_name",
+            role.use_csr_common_name,
+        ),
+        (
+            "alt_names",
+            &wanted.alt_names,
+            "use_csr_sans",
+            role.use_csr_sans,
+        ),
+    ];
+    let overridden = fields
+        .into_iter()
+        .filter(|(_, value, _, is_set)| *is_set && !value.is_empty());
+    overridden
+        .map(|(field, _, setting, _)| {
+            format!(
+                "the {field} field was provided but the role is set with \"{setting}\" set to true"
+            )
+        })
+        .collect()
 }
 
 /// Signs what a request for a certificate says, for those who may have anything signed.
@@ -441,13 +465,33 @@ pub(crate) async fn sign_verbatim(cx: Cx<'_>, ask: Verbatim) -> Result<Answer, F
     let csr = Csr::read(&der)?;
     check_key(&role, &csr)?;
     let signer = signer_of(cx, &role).await?;
-    let template = template_of(cx, &role, &ask.wanted(), Some(&csr), &signer)?;
+    let wanted = Wanted {
+        exclude_cn_from_sans: true,
+        ..ask.wanted()
+    };
+    let mut template = template_of(cx, &role, &wanted, Some(&csr), &signer)?;
+    template.warnings.extend(overridden_by_csr(&role, &wanted));
+    let mut extra = verbatim(&csr);
+    for extension in csr.extensions() {
+        if let ParsedExtension::BasicConstraints(constraints) = extension.parsed_extension() {
+            if constraints.ca {
+                template.warnings.push(format!(
+                    "{IGNORED_CONSTRAINTS}: only sign-intermediate issues CA certificates"
+                ));
+            } else {
+                extra.push(Extension {
+                    critical: extension.critical,
+                    ..asn1::basic_constraints(None)
+                });
+            }
+        }
+    }
     let made = Made {
         role: &role,
         signer: &signer,
         template,
         public: csr.public().raw,
-        extra: verbatim(&csr),
+        extra,
         subject: Some(csr.subject().as_raw()),
     };
     let how = How {
@@ -522,14 +566,32 @@ impl Made<'_> {
 
     /// Signs it, and stores it unless the role says otherwise. Returns its serial number and DER.
     pub(crate) async fn sign(&self, cx: Cx<'_>) -> Result<(String, Vec<u8>), Failure> {
+        self.sign_below(cx, &self.signer.chain(cx).await?).await
+    }
+
+    /// As [`Made::sign`], for a caller that has loaded the signer's `chain`.
+    pub(crate) async fn sign_below(
+        &self,
+        cx: Cx<'_>,
+        chain: &[Vec<u8>],
+    ) -> Result<(String, Vec<u8>), Failure> {
+        if self.template.is_truncated
+            && self.signer.issuer.leaf_not_after == NotAfter::AlwaysEnforceErr
+        {
+            return Err(Failure::bad(
+                "cannot satisfy request, as TTL would result in a notAfter that is beyond the expiration of the CA certificate",
+            ));
+        }
         let serial = x509::serial()?;
         let extensions = self.extensions(cx).await?;
         let issuer = x509::certificate(&self.signer.der)?;
         let subject = self.template.subject.der();
+        let subject = self.subject.unwrap_or(&subject);
+        constraints::check(chain, subject, &extensions)?;
         let certificate = x509::Certificate {
             serial: &serial,
             issuer: issuer.subject().as_raw(),
-            subject: self.subject.unwrap_or(&subject),
+            subject,
             not_before: self.template.not_before,
             not_after: self.template.not_after,
             public: self.public,
@@ -540,22 +602,23 @@ impl Made<'_> {
         let der = certificate.signed(key, scheme).await?;
         let serial = x509::colons(&serial);
         if !self.role.no_store {
-            certs::keep(cx, &serial, &der);
+            certs::keep(cx, &serial, &der, self.template.not_after);
         }
         Ok((serial, der))
     }
 
     /// The same as an answer.
     pub(crate) async fn answer(self, cx: Cx<'_>, how: How<'_>) -> Result<Answer, Failure> {
-        let (serial_number, der) = self.sign(cx).await?;
         let form = how.form;
         let mut chain = self.signer.chain(cx).await?;
+        let (serial_number, der) = self.sign_below(cx, &chain).await?;
         if how.without_roots {
             chain.retain(|der| !is_root(der));
         }
         let ca_chain: Vec<_> = chain.iter().map(|der| form.certificate(der)).collect();
         let private_key = how.key.map(|key| form.key(key)).transpose()?;
         let issued = Issued {
+            authority_key_id: x509::authority_key_id(&der)?,
             certificate: form.bundle(private_key.as_ref(), &der, &ca_chain),
             ca_chain,
             expiration: self.template.not_after,

@@ -1,22 +1,23 @@
-//! Issuers and keys by name: importing, looking at them, changing, removing.
+//! Issuers by name: importing, looking at them, changing, removing.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Envelope, Failure, Raw, Secret, managed::Reference,
+    Answer, Change, Cx, Data, Envelope, Failure, Feature, Raw, Secret,
+    pem::{self, Block},
 };
 
 use crate::{
     authorities::{
-        Issuer, Key, NotAfter, Register, USAGES, chain, check_name, connect, forget_key,
-        keep_issuer, keep_key,
+        Issuer, NotAfter, Register, USAGES, chain, check_name, connect, keep_issuer, keep_key,
     },
     config::Urls,
-    keys::{Bytes, Kind, PrivateKey, Scheme},
-    revocation, time, x509,
+    keys::{Kind, PrivateKey, Scheme},
+    page::Page,
+    renewal, revocation, time, x509,
 };
 
 /// `{issuer_ref}` of a path.
@@ -47,7 +48,7 @@ pub(crate) struct Shown {
     issuing_certificates: Vec<String>,
     /// Empty: its key is elsewhere.
     key_id: String,
-    /// What becomes of certificates that would outlive it: `err`, `truncate` or `permit`.
+    /// What becomes of certificates that would outlive it: `err`, `truncate`, `permit` or `always_enforce_err`.
     leaf_not_after_behavior: String,
     /// Ids or names, from itself upwards, in the place of what was found out.
     manual_chain: Option<Vec<String>>,
@@ -63,7 +64,25 @@ pub(crate) struct Shown {
     #[serde(skip_serializing_if = "Option::is_none")]
     revocation_time_rfc3339: Option<String>,
     /// With commas: `read-only`, `issuing-certificates`, `crl-signing`, `ocsp-signing`.
+    #[serde(deserialize_with = "list_or_text")]
     usage: String,
+}
+
+/// Clients send `usage` as a list too; it is always returned as text with commas.
+fn list_or_text<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let word = |value: &Value| {
+        value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned)
+    };
+    match Value::deserialize(from)? {
+        Value::Null => Ok(String::new()),
+        Value::String(text) => Ok(text),
+        Value::Array(items) => Ok(items.iter().map(word).collect::<Vec<_>>().join(",")),
+        Value::Bool(_) | Value::Number(_) | Value::Object(_) => {
+            Err(D::Error::custom("expected a list or a string"))
+        }
+    }
 }
 
 async fn find(cx: Cx<'_>, reference: &str) -> Result<(Register, String, Issuer), Failure> {
@@ -95,6 +114,7 @@ async fn shown(
             NotAfter::Err => "err",
             NotAfter::Truncate => "truncate",
             NotAfter::Permit => "permit",
+            NotAfter::AlwaysEnforceErr => "always_enforce_err",
         }
         .to_owned(),
         manual_chain: Some(issuer.manual_chain.clone()).filter(|chain| !chain.is_empty()),
@@ -103,7 +123,7 @@ async fn shown(
         revoked: revoked.is_some(),
         revocation_time: revoked.map(time::seconds),
         revocation_time_rfc3339: revoked.map(time::of_ms),
-        usage: issuer.usage.join(","),
+        usage: issuer.usages().join(","),
     })
 }
 
@@ -156,31 +176,36 @@ pub(crate) async fn pem(cx: Cx<'_>, which: Which) -> Result<Raw, Failure> {
 }
 
 /// Lists them.
-pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+pub(crate) async fn list(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> {
     let register = Register::load(cx).await?;
-    if register.issuers.is_empty() {
+    let keys = page.of(register.issuers.keys().cloned());
+    if keys.is_empty() {
         return Err(Failure::NotFound);
     }
     let mut info = Map::new();
-    for (id, name) in &register.issuers {
+    for id in &keys {
         let issuer = cx.store.need::<Issuer>(id).await?;
         let about = json!({
             "is_default": *id == register.default_issuer,
-            "issuer_name": name,
+            "issuer_name": register.issuers.get(id),
             "key_id": issuer.key_id,
             "serial_number": x509::serial_of(&x509::certificate(&issuer.der()?)?),
         });
         info.insert(id.clone(), about);
     }
-    let keys: Vec<_> = register.issuers.keys().collect();
     Answer::of(&json!({ "keys": keys, "key_info": info }))
 }
 
 /// Puts new settings in the place of all.
 pub(crate) async fn make(cx: Cx<'_>, change: Change<Shown>) -> Result<Data<Shown>, Failure> {
+    let (_, _, issuer) = find(cx, &change.name).await?;
+    let mut usage = USAGES.to_vec();
+    if !can_have_crl_signing(&issuer)? {
+        usage.retain(|usage| *usage != "crl-signing");
+    }
     let usual = Shown {
         leaf_not_after_behavior: "err".to_owned(),
-        usage: USAGES.join(","),
+        usage: usage.join(","),
         ..Shown::default()
     };
     set(cx, &change.name, change.onto(Some(usual))?).await
@@ -201,20 +226,20 @@ async fn set(cx: Cx<'_>, reference: &str, wanted: Shown) -> Result<Data<Shown>, 
         "err" => NotAfter::Err,
         "truncate" => NotAfter::Truncate,
         "permit" => NotAfter::Permit,
+        "always_enforce_err" => {
+            let field = "leaf_not_after_behavior=always_enforce_err";
+            Feature::VaultSettings.require_for(field, true, cx.store.feature_level())?;
+            NotAfter::AlwaysEnforceErr
+        }
         _ => {
             return Err(Failure::bad(
-                "Unknown value for field `leaf_not_after_behavior`. Possible values are `err`, `truncate`, and `permit`.",
+                "Unknown value for field `leaf_not_after_behavior`. Possible values are `err`, `truncate`, `permit`, and `always_enforce_err`.",
             ));
         }
     };
-    issuer.usage = usages(&wanted.usage)?;
-    let algorithm = &wanted.revocation_signature_algorithm;
-    if !algorithm.is_empty() && Scheme::named(algorithm).is_none() {
-        return Err(Failure::BadRequest(format!(
-            "Unknown signature algorithm: {algorithm}"
-        )));
-    }
-    issuer.revocation_signature_algorithm.clone_from(algorithm);
+    issuer.usage = allowed_usages(&issuer, &wanted.usage)?;
+    issuer.revocation_signature_algorithm =
+        signature_algorithm(&issuer, &wanted.revocation_signature_algorithm)?;
     issuer.urls = Urls {
         issuing_certificates: wanted.issuing_certificates,
         crl_distribution_points: wanted.crl_distribution_points,
@@ -247,6 +272,44 @@ async fn set(cx: Cx<'_>, reference: &str, wanted: Shown) -> Result<Data<Shown>, 
     // It may be signed otherwise from now on, or by somebody else.
     revocation::renew(cx, &issuer.crl).await?;
     shown(cx, &register, &id, &issuer).await.map(Data)
+}
+
+/// Version 0.1.0 gave the usage to every issuer. Taking it away would stop a CRL that is being published.
+fn can_have_crl_signing(issuer: &Issuer) -> Result<bool, Failure> {
+    Ok(issuer.may("crl-signing") || x509::may_sign_crls(&x509::certificate(&issuer.der()?)?))
+}
+
+fn allowed_usages(issuer: &Issuer, text: &str) -> Result<Vec<String>, Failure> {
+    let requested = usages(text)?;
+    let has = |usage: &str| requested.iter().any(|one| one == usage);
+    if issuer.revoked_at > 0 && has("issuing-certificates") {
+        return Err(Failure::bad(
+            "This issuer was revoked; unable to modify its usage to include certificate signing again. Use PATCH to change other settings, or a usage without issuing-certificates.",
+        ));
+    }
+    if has("crl-signing") && !can_have_crl_signing(issuer)? {
+        return Err(Failure::bad(
+            "This issuer's underlying certificate lacks the CRLSign KeyUsage value; unable to set CRLSigningUsage on this issuer as a result.",
+        ));
+    }
+    Ok(requested)
+}
+
+/// A `revocation_signature_algorithm` in Vault's spelling.
+fn signature_algorithm(issuer: &Issuer, name: &str) -> Result<String, Failure> {
+    if name.is_empty() || name == issuer.revocation_signature_algorithm {
+        return Ok(name.to_owned());
+    }
+    let scheme = Scheme::named(name)
+        .ok_or_else(|| Failure::BadRequest(format!("Unknown signature algorithm: {name}")))?;
+    let kind = Kind::of_public(x509::certificate(&issuer.der()?)?.public_key());
+    if !kind.is_some_and(|kind| kind.can(scheme)) {
+        return Err(Failure::BadRequest(format!(
+            "the issuer's key cannot sign with {}",
+            scheme.name()
+        )));
+    }
+    Ok(scheme.name())
 }
 
 fn usages(text: &str) -> Result<Vec<String>, Failure> {
@@ -351,14 +414,14 @@ pub(crate) struct Imported {
 }
 
 /// Blocks of PEM. The errors are Vault's.
-fn read(text: &str) -> Result<Vec<(String, Bytes)>, Failure> {
+pub(crate) fn read(text: &str) -> Result<Vec<Block>, Failure> {
     // Vault's bound.
     if text.len() < 75 {
         return Err(Failure::bad(
             "provided data for import was too short; perhaps a path was passed to the API rather than the contents of a PEM file",
         ));
     }
-    let blocks = x509::blocks(text).unwrap_or_default();
+    let blocks = pem::blocks(text).map_err(|why| Failure::BadRequest(why.to_string()))?;
     if blocks.is_empty() {
         return Err(Failure::bad("provided data contained no PEM blocks"));
     }
@@ -380,8 +443,12 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
     let mut register = Register::load(cx).await?;
     let mut made = Imported::default();
     let mut issuers = Vec::new();
-    for (label, der) in read(text)? {
-        if label == "CERTIFICATE" {
+    for Block { label, der } in read(text)? {
+        // Vault skips these in a bundle too.
+        if matches!(label.as_str(), "X509 CRL" | "CRL") {
+            continue;
+        }
+        if matches!(label.as_str(), "CERTIFICATE" | "X509 CERTIFICATE") {
             let (id, is_new) = keep_issuer(cx, &mut register, &der, "").await?;
             let list = if is_new {
                 &mut made.imported_issuers
@@ -409,7 +476,7 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
     }
     connect(cx, &mut register, None).await?;
     // The default is one that can sign.
-    let mut signing = None;
+    let (mut signing, mut warnings) = (None, Vec::new());
     for (id, is_new) in &issuers {
         let issuer = cx.store.need::<Issuer>(id).await?;
         if *is_new && !issuer.key_id.is_empty() && signing.is_none() {
@@ -417,6 +484,7 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
         }
         if *is_new {
             revocation::renew(cx, &issuer.crl).await?;
+            warnings.extend(import_warnings(cx, &register, id, &issuer).await?);
         }
         made.mapping.insert(id.clone(), issuer.key_id);
     }
@@ -425,191 +493,35 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
         register.default_issuer.clone_from(id);
     }
     register.save(cx)?;
-    Answer::of(&made)
-}
-
-/// `{key_ref}` of a path.
-#[derive(Deserialize, JsonSchema)]
-pub(crate) struct WhichKey {
-    /// Id or name, or `default`.
-    key_ref: String,
-}
-
-/// A key as it is shown.
-#[derive(Default, Serialize, JsonSchema)]
-pub(crate) struct ShownKey {
-    /// If it stays in an HSM.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    managed_key_id: Option<String>,
-    key_id: String,
-    /// Empty: it has none.
-    key_name: String,
-    /// `rsa`, `ec` or `ed25519`.
-    key_type: String,
-    /// Names it in certificates.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    subject_key_id: String,
-    /// Shown when it is made, if that was asked for.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    private_key: Option<Secret>,
-}
-
-/// Shows one.
-pub(crate) async fn key(cx: Cx<'_>, which: WhichKey) -> Result<Data<ShownKey>, Failure> {
-    let register = Register::load(cx).await?;
-    let id = register.key(&which.key_ref)?;
-    let key = cx.store.need::<Key>(id).await?;
-    Ok(Data(ShownKey {
-        key_id: id.to_owned(),
-        key_name: register.keys.get(id).cloned().unwrap_or_default(),
-        subject_key_id: key.subject_key_id(),
-        managed_key_id: crate::authorities::managed_id(cx, id).await?,
-        key_type: key.kind,
-        private_key: None,
-    }))
-}
-
-/// Lists them.
-pub(crate) async fn keys(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let register = Register::load(cx).await?;
-    if register.keys.is_empty() {
-        return Err(Failure::NotFound);
-    }
-    let keys: Vec<_> = register.keys.keys().collect();
-    let info = register.keys.iter().map(|(id, name)| {
-        let is_default = *id == register.default_key;
-        let about = json!({ "is_default": is_default, "key_name": name });
-        (id.clone(), about)
-    });
-    let info: Map<String, Value> = info.collect();
-    Answer::of(&json!({ "keys": keys, "key_info": info }))
-}
-
-/// `key/{key_ref}`.
-#[derive(Deserialize, JsonSchema)]
-pub(crate) struct Rename {
-    /// Id or name, or `default`.
-    key_ref: String,
-    /// The new name.
-    #[serde(default)]
-    key_name: String,
-}
-
-/// Gives a key another name.
-pub(crate) async fn rename_key(cx: Cx<'_>, ask: Rename) -> Result<Data<ShownKey>, Failure> {
-    let mut register = Register::load(cx).await?;
-    let id = register.key(&ask.key_ref)?.to_owned();
-    check_name(&register.keys, &ask.key_name, &id, "key")?;
-    register.keys.insert(id.clone(), ask.key_name.clone());
-    register.save(cx)?;
-    let key = cx.store.need::<Key>(&id).await?;
-    Ok(Data(ShownKey {
-        key_id: id,
-        key_name: ask.key_name,
-        key_type: key.kind,
-        ..ShownKey::default()
-    }))
-}
-
-/// Removes a key that no issuer needs, for ever.
-pub(crate) async fn remove_key(cx: Cx<'_>, which: WhichKey) -> Result<Answer, Failure> {
-    let mut register = Register::load(cx).await?;
-    let Ok(id) = register.key(&which.key_ref).map(str::to_owned) else {
-        return Ok(Answer::default());
-    };
-    for issuer_id in register.issuers.keys() {
-        let issuer = cx.store.get::<Issuer>(issuer_id).await?;
-        if issuer.is_some_and(|issuer| issuer.key_id == id) {
-            return Err(Failure::BadRequest(format!(
-                "Failed to Delete Key.  Key in Use by Issuer: {issuer_id}"
-            )));
-        }
-    }
-    let was_default = register.default_key == id;
-    forget_key(cx, &mut register, &id);
-    register.save(cx)?;
-    Ok(if was_default {
-        Answer::default().warn(format!(
-            "Deleted key {id} (via key_ref {}); this was configured as the default key. Operations without an explicit key will not work until a new default is configured.",
-            which.key_ref
-        ))
-    } else {
-        Answer::default()
+    Ok(Answer {
+        warnings,
+        ..Answer::of(&made)?
     })
 }
 
-/// `keys/generate`.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct MakeKey {
-    /// Its name.
-    key_name: String,
-    /// `rsa`, `ec` or `ed25519`.
-    key_type: String,
-    /// 0: as is usual.
-    key_bits: u32,
-    /// For `kms`: name of the key in an HSM.
-    managed_key_name: String,
-    /// The same by its id.
-    managed_key_id: String,
-}
-
-/// Makes a key, and shows it if the path says so.
-pub(crate) async fn make_key(cx: Cx<'_>, ask: MakeKey) -> Result<Data<ShownKey>, Failure> {
-    let kind = Kind::of(&ask.key_type, ask.key_bits)?;
-    let mut register = Register::load(cx).await?;
-    check_name(&register.keys, &ask.key_name, "", "key")?;
-    let is_managed = cx.request.path.ends_with("/kms");
-    let key = match Reference::given_if(is_managed, &ask.managed_key_name, &ask.managed_key_id)? {
-        Some(reference) => PrivateKey::managed(cx, reference).await?,
-        None => PrivateKey::make(kind).await?,
-    };
-    let (key_id, _) = keep_key(cx, &mut register, &key, &ask.key_name).await?;
-    register.save(cx)?;
-    let is_shown = cx.request.path.ends_with("/exported");
-    let private_key = if is_shown {
-        Some(crate::issue::Form::of("", "")?.key(&key)?)
-    } else {
-        None
-    };
-    Ok(Data(ShownKey {
-        key_id,
-        key_name: ask.key_name,
-        key_type: key.kind().name().to_owned(),
-        private_key,
-        ..ShownKey::default()
-    }))
-}
-
-/// `keys/import`.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct ImportKey {
-    /// Its name.
-    key_name: String,
-    /// One key, in PEM.
-    pem_bundle: Secret,
-}
-
-/// Takes over a key.
-pub(crate) async fn import_key(cx: Cx<'_>, ask: ImportKey) -> Result<Data<ShownKey>, Failure> {
-    let blocks = read(ask.pem_bundle.reveal())?;
-    let [(_, der)] = blocks.as_slice() else {
-        return Err(Failure::bad(
-            "only a single key can be present within the pem_bundle for importing",
+async fn import_warnings(
+    cx: Cx<'_>,
+    register: &Register,
+    id: &str,
+    issuer: &Issuer,
+) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
+    if issuer.key_id.is_empty() {
+        return Ok(warnings);
+    }
+    if !issuer.may("crl-signing") {
+        warnings.push(format!(
+            "The certificate of issuer {id} lacks the CRLSign key usage, so it signs no CRL."
         ));
-    };
-    let key = PrivateKey::read(der)
-        .ok_or_else(|| Failure::bad("the key in pem_bundle cannot be read or used"))?;
-    let mut register = Register::load(cx).await?;
-    check_name(&register.keys, &ask.key_name, "", "key")?;
-    let (key_id, _) = keep_key(cx, &mut register, &key, &ask.key_name).await?;
-    connect(cx, &mut register, None).await?;
-    register.save(cx)?;
-    Ok(Data(ShownKey {
-        key_name: register.keys.get(&key_id).cloned().unwrap_or_default(),
-        key_id,
-        key_type: key.kind().name().to_owned(),
-        ..ShownKey::default()
-    }))
+    }
+    let der = issuer.der()?;
+    for other_id in register.issuers.keys() {
+        let other = cx.store.need::<Issuer>(other_id).await?.der()?;
+        if renewal::differ_in_encoding(&x509::certificate(&der)?, &x509::certificate(&other)?) {
+            warnings.push(format!(
+                "Issuer {id} has the key and subject attributes of issuer {other_id}, but in another order or encoding: certificates of one may not verify against the other. To renew a CA, sign its CSR with use_csr_values=true."
+            ));
+        }
+    }
+    Ok(warnings)
 }

@@ -31,6 +31,8 @@ pub(crate) type Bytes = Zeroizing<Vec<u8>>;
 const RSA_KEY: Known = &[1, 2, 840, 113_549, 1, 1, 1];
 const RSA_PSS: Known = &[1, 2, 840, 113_549, 1, 1, 10];
 const MGF1: Known = &[1, 2, 840, 113_549, 1, 1, 8];
+const SHA1_WITH_RSA: Known = &[1, 2, 840, 113_549, 1, 1, 5];
+const SHA1_WITH_ECDSA: Known = &[1, 2, 840, 10045, 4, 1];
 const ED25519: Known = &[1, 3, 101, 112];
 
 /// A hash, with the identifiers of what signs by it.
@@ -125,8 +127,8 @@ static CURVES: [Curve; 3] = [
 
 impl Curve {
     /// ECDSA takes the first bits of a hash, as many as the curve has: so any hash can stand in the place of the curve's own.
-    fn fitted(&self, hash: Hash, message: &[u8]) -> Result<Digest, Failure> {
-        let hash = digest(hash.algorithm(), message);
+    fn fitted(&self, hash: &'static digest::Algorithm, message: &[u8]) -> Result<Digest, Failure> {
+        let hash = digest(hash, message);
         let len = self.hash.algorithm().output_len();
         let used = hash.as_ref().get(..len).unwrap_or(hash.as_ref());
         let mut whole = vec![0; len - used.len()];
@@ -174,6 +176,16 @@ impl Kind {
         match self {
             Self::Rsa(bits) | Self::Ec(bits) => bits,
             Self::Ed25519 => 0,
+        }
+    }
+
+    /// Whether a key of this type can sign with `scheme`.
+    pub(crate) fn can(self, scheme: Scheme) -> bool {
+        match (self, scheme) {
+            (Self::Rsa(_), Scheme::Rsa(_) | Scheme::Pss(_))
+            | (Self::Ec(_), Scheme::Ecdsa(_))
+            | (Self::Ed25519, Scheme::Ed25519) => true,
+            (Self::Rsa(_) | Self::Ec(_) | Self::Ed25519, _) => false,
         }
     }
 
@@ -428,12 +440,7 @@ impl PrivateKey {
 
     /// Whether it can sign so.
     pub(crate) fn can(&self, scheme: Scheme) -> bool {
-        match (self.kind(), scheme) {
-            (Kind::Rsa(_), Scheme::Rsa(_) | Scheme::Pss(_))
-            | (Kind::Ec(_), Scheme::Ecdsa(_))
-            | (Kind::Ed25519, Scheme::Ed25519) => true,
-            (Kind::Rsa(_) | Kind::Ec(_) | Kind::Ed25519, _) => false,
-        }
+        self.kind().can(scheme)
     }
 
     pub(crate) async fn sign(&self, scheme: Scheme, message: &[u8]) -> Result<Vec<u8>, Failure> {
@@ -455,7 +462,7 @@ impl PrivateKey {
                 Ok(signature)
             }
             (Pair::Ec(curve, pair), Scheme::Ecdsa(hash)) => {
-                let signed = pair.sign_digest(&curve.fitted(hash, message)?);
+                let signed = pair.sign_digest(&curve.fitted(hash.algorithm(), message)?);
                 Ok(signed.map_err(failed)?.as_ref().to_vec())
             }
             (Pair::Ed25519(pair), Scheme::Ed25519) => Ok(pair.sign(message).as_ref().to_vec()),
@@ -511,7 +518,7 @@ pub(crate) fn verifies(
     }
     if let Some(curve) = curve_of(&public.algorithm) {
         let hash = Hash::ALL.into_iter().find(|hash| is(id, hash.with_ecdsa()));
-        let hashed = hash.and_then(|hash| curve.fitted(hash, message).ok());
+        let hashed = hash.and_then(|hash| curve.fitted(hash.algorithm(), message).ok());
         return hashed.is_some_and(|hashed| {
             UnparsedPublicKey::new(curve.verifies, key)
                 .verify_digest(&hashed, signature)
@@ -537,6 +544,28 @@ pub(crate) fn verifies(
         Some(Hash::Sha512) => check(&s::RSA_PKCS1_2048_8192_SHA512),
         None => false,
     }
+}
+
+/// As [`verifies`], for the signature of a CSR. That only proves possession of the key, so SHA-1 is accepted too.
+pub(crate) fn proves_possession(
+    public: &SubjectPublicKeyInfo<'_>,
+    algorithm: &AlgorithmIdentifier<'_>,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let key = &public.subject_public_key.data;
+    if is(&algorithm.algorithm, SHA1_WITH_RSA) && is(&public.algorithm.algorithm, RSA_KEY) {
+        let key = UnparsedPublicKey::new(&s::RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, key);
+        return key.verify(message, signature).is_ok();
+    }
+    if is(&algorithm.algorithm, SHA1_WITH_ECDSA)
+        && let Some(curve) = curve_of(&public.algorithm)
+    {
+        let key = UnparsedPublicKey::new(curve.verifies, key);
+        let hashed = curve.fitted(&digest::SHA1_FOR_LEGACY_USE_ONLY, message);
+        return hashed.is_ok_and(|hashed| key.verify_digest(&hashed, signature).is_ok());
+    }
+    verifies(public, algorithm, message, signature)
 }
 
 #[cfg(test)]

@@ -1,38 +1,68 @@
 //! Whether a role allows the names that are asked for. The rules are Vault's, and so are the errors.
 
 use ipnet::IpNet;
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, glob};
 
 use crate::{
     asn1::{self, AltNames},
     role::Role,
 };
 
-/// Whether `text` is like `pattern`, in which `*` stands for anything.
-pub(crate) fn is_like(pattern: &str, text: &str) -> bool {
-    let Some((start, rest)) = pattern.split_once('*') else {
-        return pattern == text;
-    };
-    let Some(mut text) = text.strip_prefix(start) else {
-        return false;
-    };
-    let Some((middle, end)) = rest.rsplit_once('*') else {
-        return text.ends_with(rest);
-    };
-    for part in middle.split('*') {
-        match text.find(part) {
-            Some(at) => text = text.get(at + part.len()..).unwrap_or_default(),
-            None => return false,
-        }
-    }
-    text.ends_with(end)
-}
-
 /// Whether it can be the name of a host, perhaps with `*.` in front.
 pub(crate) fn is_host(name: &str) -> bool {
     let name = name.strip_prefix("*.").unwrap_or(name);
     let name = name.strip_suffix('.').unwrap_or(name);
     name.len() <= 253 && name.split('.').all(is_label)
+}
+
+/// Whether it can be a DNS SAN: a host name, whose first label may contain a wildcard.
+pub(crate) fn is_dns_name(name: &str) -> bool {
+    let parts = name.split_once('.');
+    is_host(name)
+        || parts.is_some_and(|(label, rest)| {
+            is_wildcard_label(label) && !rest.contains('*') && is_host(rest)
+        })
+}
+
+/// The host of a URI reference (RFC 3986), empty if it has none; `None`: the text is malformed.
+pub(crate) fn uri_host(uri: &str) -> Option<&str> {
+    let main = uri.split(['?', '#']).next()?;
+    let is_escape = |rest: &str| {
+        rest.get(..2)
+            .is_some_and(|digits| hex::decode(digits).is_ok())
+    };
+    if uri.bytes().any(|byte| byte.is_ascii_control()) || !main.split('%').skip(1).all(is_escape) {
+        return None;
+    }
+    let rest = match main
+        .split_once(':')
+        .filter(|(scheme, _)| !scheme.contains('/'))
+    {
+        Some((scheme, rest)) => is_scheme(scheme).then_some(rest)?,
+        None => main,
+    };
+    let Some(rest) = rest.strip_prefix("//") else {
+        return Some("");
+    };
+    let address = rest.split('/').next()?.rsplit('@').next()?;
+    let (host, port) = match address.strip_prefix('[') {
+        Some(literal) => literal.split_once(']')?,
+        None => address.split_at(address.rfind(':').unwrap_or(address.len())),
+    };
+    let is_port = port.is_empty()
+        || port
+            .strip_prefix(':')?
+            .bytes()
+            .all(|byte| byte.is_ascii_digit());
+    (is_port && !host.contains([' ', '\\', '^', '`', '{', '|', '}'])).then_some(host)
+}
+
+/// Whether it can be the scheme of a URI.
+pub(crate) fn is_scheme(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_alphabetic())
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte))
 }
 
 fn is_label(label: &str) -> bool {
@@ -122,7 +152,10 @@ impl Rules<'_> {
         }
         if role.enforce_hostnames {
             let is_host = name.host.is_empty() && name.wildcard.is_some() || is_host(name.host);
-            if !is_host || !name.wildcard.is_none_or(is_wildcard_label) {
+            // An underscore is valid in DNS, but not in a host name (RFC 1123 §2.1).
+            let has_underscore =
+                name.host.contains('_') || name.wildcard.is_some_and(|label| label.contains('_'));
+            if !is_host || has_underscore || !name.wildcard.is_none_or(is_wildcard_label) {
                 return false;
             }
         }
@@ -164,7 +197,12 @@ impl Rules<'_> {
             || (name.is_email && name.host.eq_ignore_ascii_case(domain));
         (role.allow_bare_domains && is_bare)
             || (role.allow_subdomains && name.is_below(domain))
-            || (role.allow_glob_domains && domain.contains('*') && is_like(domain, name.whole))
+            || (role.allow_glob_domains
+                && domain.contains('*')
+                && glob::matches(
+                    &domain.to_ascii_lowercase(),
+                    &name.whole.to_ascii_lowercase(),
+                ))
     }
 
     /// The common name.
@@ -221,7 +259,7 @@ impl Rules<'_> {
                     "other SAN OID {id} not allowed by this role"
                 )));
             }
-            if !same.any(|(_, pattern)| is_like(pattern, value)) {
+            if !same.any(|(_, pattern)| glob::matches(pattern, value)) {
                 return Err(Failure::BadRequest(format!(
                     "other SAN {value} not allowed for OID {id} by this role"
                 )));
@@ -266,7 +304,7 @@ impl Rules<'_> {
                 "URI Subject Alternative Names are not allowed in this role, but were provided via {source}"
             )));
         }
-        let is_allowed = |uri: &String| allowed.iter().any(|pattern| is_like(pattern, uri));
+        let is_allowed = |uri: &String| glob::any_matches(allowed, uri);
         if names.uris.iter().all(is_allowed) {
             return Ok(());
         }
@@ -278,7 +316,7 @@ impl Rules<'_> {
     /// A serial number in the subject.
     pub(crate) fn check_serial_number(&self, number: &str) -> Result<(), Failure> {
         let allowed = &self.role.allowed_serial_numbers;
-        if allowed.iter().any(|pattern| is_like(pattern, number)) {
+        if glob::any_matches(allowed, number) {
             return Ok(());
         }
         Err(Failure::BadRequest(format!(
@@ -289,7 +327,7 @@ impl Rules<'_> {
     /// A user id in the subject.
     pub(crate) fn check_user_id(&self, id: &str) -> Result<(), Failure> {
         let is_allowed = |pattern: &String| {
-            !pattern.is_empty() && (pattern.eq_ignore_ascii_case(id) || is_like(pattern, id))
+            !pattern.is_empty() && (pattern.eq_ignore_ascii_case(id) || glob::matches(pattern, id))
         };
         if self.role.allowed_user_ids.iter().any(is_allowed) {
             return Ok(());
@@ -331,21 +369,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stars_stand_for_anything() {
-        for (pattern, text, want) in [
-            ("a", "a", true),
-            ("a", "b", false),
-            ("*", "", true),
-            ("a*", "abc", true),
-            ("*c", "abc", true),
-            ("a*c", "ac", true),
-            ("a*a", "a", false),
-            ("a*b*c", "a1b2c", true),
-            ("a*b*c", "a1c2b", false),
-            ("**", "x", true),
-            ("a*b*b", "ab", false),
+    fn the_host_of_a_uri_is_found_and_a_malformed_uri_has_none() {
+        for (uri, want) in [
+            ("spiffe://a.test/b", Some("a.test")),
+            ("https://u:p@a.test:443/%20?%", Some("a.test")),
+            ("https://a.test#@b.test", Some("a.test")),
+            ("http://[::1]:80", Some("::1")),
+            ("urn:uuid:1", Some("")),
+            ("a/b:c", Some("")),
+            ("%%zz://[", None),
+            ("http://[", None),
+            ("http://a b/", None),
+            ("http://a:b/", None),
+            ("http://a/%z", None),
+            ("://a", None),
         ] {
-            assert_eq!(is_like(pattern, text), want, "{pattern} {text}");
+            assert_eq!(uri_host(uri), want, "{uri}");
         }
     }
 
@@ -402,8 +441,11 @@ mod tests {
             (any, "*", true),
             (any, "a b", false),
             (any, "-a", false),
+            (any, "a_b.example.com", false),
+            (any, "a_b@example.com", true),
             (any, "é.example.com", false),
             (glob, "ftp1.example.com", true),
+            (glob, "FTP1.Example.com", true),
             (glob, "web.example.com", false),
             (local, "localhost", true),
             (local, "a@localdomain", true),

@@ -4,11 +4,12 @@
 //!
 //! Invariant: a client need not have a token, so a request is bounded, and only issuers with the usage `ocsp-signing` answer.
 
-use aws_lc_rs::digest::{Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
-use base64::{Engine as _, prelude::BASE64_STANDARD};
+use aws_lc_rs::digest::{
+    Algorithm, SHA1_FOR_LEGACY_USE_ONLY, SHA224, SHA256, SHA384, SHA512, digest,
+};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Answer, Cx, Failure, Raw, Reply as _};
+use strongroom_kit::{Answer, Cx, Failure, Raw, Reply as _, encoding};
 use yasna::{ASN1Result, BERReaderSeq, DERWriter, Tag, construct_der, models::ObjectIdentifier};
 
 use crate::{
@@ -140,12 +141,13 @@ fn read_id(whole: Vec<u8>) -> ASN1Result<Asked> {
 impl Asked {
     /// Whether this is the issuer that is meant.
     fn is_of(&self, der: &[u8]) -> Result<bool, Failure> {
-        let by: &'static Algorithm = if x509::is(&self.hash, &[1, 3, 14, 3, 2, 26]) {
-            &SHA1_FOR_LEGACY_USE_ONLY
-        } else if x509::is(&self.hash, &[2, 16, 840, 1, 101, 3, 4, 2, 1]) {
-            &SHA256
-        } else {
-            return Ok(false);
+        let by: &'static Algorithm = match self.hash.components().as_slice() {
+            [1, 3, 14, 3, 2, 26] => &SHA1_FOR_LEGACY_USE_ONLY,
+            [2, 16, 840, 1, 101, 3, 4, 2, 1] => &SHA256,
+            [2, 16, 840, 1, 101, 3, 4, 2, 2] => &SHA384,
+            [2, 16, 840, 1, 101, 3, 4, 2, 3] => &SHA512,
+            [2, 16, 840, 1, 101, 3, 4, 2, 4] => &SHA224,
+            _ => return Ok(false),
         };
         let issuer = x509::certificate(der)?;
         let key = &issuer.public_key().subject_public_key.data;
@@ -171,7 +173,7 @@ pub(crate) struct InPath {
 
 /// Asked with GET.
 pub(crate) async fn get(cx: Cx<'_>, InPath { request }: InPath) -> Result<Answer, Failure> {
-    match BASE64_STANDARD.decode(request.trim()) {
+    match encoding::base64(&request) {
         Ok(der) => answer(cx, &der).await,
         Err(_) => Refusal::Malformed.answer(),
     }

@@ -1,28 +1,22 @@
-//! Revokes certificates and builds revocation lists.
+//! Revokes certificates, and keeps the records from which CRLs are built.
 //!
-//! Nothing is made when a certificate is revoked but three small values. A list is made when a client asks for it and then remembered by the
-//! node, under a number that every revocation raises: so it is made once on each node for each number, however often it is read.
+//! A revocation writes a few small values and raises the issuer's CRL number. The CRL itself is built when a client requests it.
 //!
-//! Invariants
-//! - A list follows from what is stored: every node gives the same one, with its own signature at most.
-//! - A complete list holds what was revoked up to its time; the delta beside it holds the rest.
-//! - Times of revocations of one issuer only grow, whatever the clocks of the nodes say.
+//! Invariant: the revocation times of one issuer only grow, whatever the clocks of the nodes say.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::RangeInclusive;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Lease, Raw, store::nothing};
+use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Kept, Lease, pem, store::nothing};
 
 use crate::{
-    asn1,
-    authorities::{Issuer, Register, Signer, private_key},
+    authorities::{Issuer, Register},
     certs,
-    config::{CrlSettings, seconds},
-    issue::issuer_in_path,
+    config::CrlSettings,
     keys::PrivateKey,
     time,
-    x509::{self, Crl, Revoked},
+    x509::{self, Revoked},
 };
 
 /// That a certificate is revoked.
@@ -40,15 +34,15 @@ impl Kept for Revocation {
 
 /// What is known of the lists of an issuer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct List {
+pub(crate) struct List {
     /// Grows with every revocation, and whenever a list is made anew.
-    number: u64,
+    pub(crate) number: u64,
     /// When it last grew, in milliseconds since the Unix epoch.
-    changed_at: u64,
+    pub(crate) changed_at: u64,
     /// Number of the complete list.
-    complete: u64,
+    pub(crate) complete: u64,
     /// What it holds was revoked by then.
-    complete_at: u64,
+    pub(crate) complete_at: u64,
 }
 
 impl Kept for List {
@@ -67,9 +61,17 @@ impl List {
     }
 }
 
-/// So many seconds after a time in milliseconds; an operator may have said very many.
-fn after(ms: u64, seconds: u64) -> u64 {
-    ms.saturating_add(seconds.saturating_mul(1000))
+/// A revocation since the last complete CRL, so that a delta is built without listing all. It is stored under the CRL and its position in
+/// the delta, and the next delta overwrites it.
+#[derive(Serialize, Deserialize)]
+struct DeltaEntry {
+    serial: String,
+    /// Milliseconds since the Unix epoch.
+    at: u64,
+}
+
+impl Kept for DeltaEntry {
+    const FOLDER: &str = "crl-delta";
 }
 
 /// The names of the values here say everything: serial number, comma, time.
@@ -124,149 +126,52 @@ pub(crate) async fn rotate_delta(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> 
     )
 }
 
-/// Which list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Which {
-    Complete,
-    Delta,
-}
-
-/// Lists that this node has made, newest last. They are public.
-static MADE: Mutex<Vec<(String, Arc<Vec<u8>>)>> = Mutex::new(Vec::new());
-/// Lists that are remembered.
-const MOST: usize = 64;
-/// Bytes that they may take together.
-const MOST_BYTES: usize = 64 << 20;
-
-fn remembered(name: &str) -> Option<Arc<Vec<u8>>> {
-    let made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
-    let found = made.iter().find(|(known, _)| known == name);
-    found.map(|(_, der)| Arc::clone(der))
-}
-
-fn remember(name: String, der: &Arc<Vec<u8>>) {
-    let mut made = MADE.lock().unwrap_or_else(PoisonError::into_inner);
-    made.push((name, Arc::clone(der)));
-    while made.len() > MOST
-        || (made.len() > 1 && made.iter().map(|(_, der)| der.len()).sum::<usize>() > MOST_BYTES)
-    {
-        made.remove(0);
-    }
-}
-
-/// The list of the issuer that `reference` means, in DER.
-pub(crate) async fn list(
-    cx: Cx<'_>,
-    reference: &str,
-    which: Which,
-) -> Result<Arc<Vec<u8>>, Failure> {
-    let register = Register::load(cx).await?;
-    let issuer = cx.store.need::<Issuer>(register.issuer(reference)?).await?;
-    let settings = CrlSettings::load(cx).await?;
-    let crl = &issuer.crl.clone();
-    let mut list = cx.store.get::<List>(crl).await?.unwrap_or_default();
-    let expiry = seconds(&settings.expiry);
-    let grace = seconds(&settings.auto_rebuild_grace_period).min(expiry / 2);
-    if cx.request.now_ms >= after(list.complete_at, expiry - grace) {
-        renew(cx, crl).await?;
-        list = cx.store.need::<List>(crl).await?;
-    }
-    let List {
-        number, changed_at, ..
-    } = list;
-    let accessor = cx.request.mount.accessor;
-    let name = format!("{accessor}/{crl}/{number}/{changed_at}/{which:?}");
-    if let Some(der) = remembered(&name) {
-        return Ok(der);
-    }
-    let signer = signing_issuer(cx, &register, issuer).await?;
-    let revoked = match (settings.disable, which) {
-        (true, _) => Vec::new(),
-        (false, Which::Complete) => revoked(cx, crl, |at| at <= list.complete_at).await?,
-        (false, Which::Delta) => revoked(cx, crl, |at| at > list.complete_at).await?,
-    };
-    let der = Arc::new(make(&list, which, expiry, &signer, &revoked).await?);
-    remember(name, &der);
-    Ok(der)
-}
-
-/// Issuers with the same name and key sign the same list: one of them may.
-async fn signing_issuer(
-    cx: Cx<'_>,
-    register: &Register,
-    issuer: Issuer,
-) -> Result<Signer, Failure> {
-    let mut found = Some(issuer.clone()).filter(can_sign);
-    for id in register.issuers.keys() {
-        if found.is_some() {
-            break;
-        }
-        let other = cx.store.get::<Issuer>(id).await?;
-        found = other.filter(|other| other.crl == issuer.crl && can_sign(other));
-    }
-    let issuer = found.ok_or_else(|| {
-        Failure::bad("no issuer with this name and key may sign CRLs, or its key is elsewhere")
-    })?;
-    Ok(Signer {
-        id: String::new(),
-        der: issuer.der()?,
-        key: private_key(cx, &issuer.key_id).await?,
-        issuer,
-    })
-}
-
-fn can_sign(issuer: &Issuer) -> bool {
-    issuer.may("crl-signing") && !issuer.key_id.is_empty()
-}
-
-async fn revoked(
+/// The revocations on `crl` within `times`, in milliseconds since the Unix epoch.
+pub(crate) async fn between(
     cx: Cx<'_>,
     crl: &str,
-    belongs: impl Fn(u64) -> bool,
+    times: RangeInclusive<u64>,
 ) -> Result<Vec<Revoked>, Failure> {
     let names = cx.store.list(&entries(crl)).await?;
-    let mut all: Vec<_> = names
-        .iter()
-        .filter_map(|name| {
-            let (serial, at) = name.split_once(',')?;
-            let at = at.parse().ok().filter(|at| belongs(*at))?;
-            Some(Revoked {
-                serial: hex::decode(serial.replace(':', "")).ok()?,
-                at: time::seconds(at),
-                extensions: Vec::new(),
-            })
-        })
-        .collect();
+    let all = names.iter().filter_map(|name| {
+        let (serial, at) = name.split_once(',')?;
+        crl_entry(serial, at.parse().ok().filter(|at| times.contains(at))?)
+    });
+    let mut all: Vec<_> = all.collect();
     all.sort_unstable_by_key(|one| one.at);
     Ok(all)
 }
 
-async fn make(
+/// The revocations on `crl` since its last complete version.
+pub(crate) async fn since_complete(
+    cx: Cx<'_>,
+    crl: &str,
     list: &List,
-    which: Which,
-    expiry: u64,
-    signer: &Signer,
-    revoked: &[Revoked],
-) -> Result<Vec<u8>, Failure> {
-    let issuer = x509::certificate(&signer.der)?;
-    let mut extensions = vec![asn1::authority_key_id(&x509::subject_key_id(&issuer))];
-    let (number, at) = match which {
-        Which::Complete => (list.complete, list.complete_at),
-        Which::Delta => (list.number, list.changed_at),
-    };
-    extensions.push(x509::number(asn1::CRL_NUMBER, false, number));
-    if which == Which::Delta {
-        extensions.push(x509::number(asn1::DELTA_CRL, true, list.complete));
+) -> Result<Vec<Revoked>, Failure> {
+    let times = list.complete_at.saturating_add(1)..=list.changed_at;
+    let mut all = Vec::new();
+    for position in 1..=list.number.saturating_sub(list.complete) {
+        match cx
+            .store
+            .get::<DeltaEntry>(&format!("{crl}/{position}"))
+            .await?
+        {
+            Some(entry) if times.contains(&entry.at) => {
+                all.extend(crl_entry(&entry.serial, entry.at))
+            }
+            // Revoked at feature level 1.
+            Some(_) | None => return between(cx, crl, times).await,
+        }
     }
-    let crl = Crl {
-        issuer: issuer.subject().as_raw(),
-        this_update: time::seconds(at),
-        // A delta is of no use without its complete list.
-        next_update: time::seconds(after(list.complete_at, expiry)),
-        revoked,
-        extensions: &extensions,
-    };
-    crl.signed(&signer.key, signer.revocation_scheme()).await
+    Ok(all)
+}
+
+fn crl_entry(serial: &str, at: u64) -> Option<Revoked> {
+    Some(Revoked {
+        serial: hex::decode(serial.replace(':', "")).ok()?,
+        at: time::seconds(at),
+        extensions: Vec::new(),
+    })
 }
 
 /// Revokes a certificate that one of the issuers has signed. Doing it again changes nothing.
@@ -308,10 +213,22 @@ pub(crate) async fn add(cx: Cx<'_>, serial: &str, crl: &str) -> Result<Revocatio
     let at = list.changed_at;
     let name = format!("{}/{serial},{at}", entries(crl));
     cx.store.write(name, Some(nothing()), false);
+    if settings.auto_rebuild && cx.store.feature_level() >= Feature::VaultSettings.level() {
+        let position = list.number.saturating_sub(list.complete);
+        let serial = serial.to_owned();
+        cx.store
+            .put(&format!("{crl}/{position}"), &DeltaEntry { serial, at })?;
+    }
     let crl = crl.to_owned();
     let revocation = Revocation { at, crl };
     cx.store.put(serial, &revocation)?;
     Ok(revocation)
+}
+
+/// Whether a certificate is revoked, without making that a condition of the request.
+pub(crate) async fn glance(cx: Cx<'_>, serial: &str) -> Result<bool, Failure> {
+    let path = format!("{}/{serial}", Revocation::FOLDER);
+    Ok(cx.store.glance(&path, false).await?.is_some())
 }
 
 /// Forgets that a certificate was revoked, once it has ended.
@@ -363,8 +280,7 @@ pub(crate) async fn end_lease(cx: Cx<'_>, leased: Leased) -> Result<(), Failure>
 
 /// Or will have before anybody reads a list.
 fn has_expired(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
-    let end = x509::certificate(der)?.validity().not_after.timestamp();
-    Ok(end < time::seconds(cx.request.now_ms) + 2)
+    Ok(x509::not_after(der)? < time::seconds(cx.request.now_ms) + 2)
 }
 
 /// `revoke`.
@@ -426,10 +342,9 @@ async fn meant(cx: Cx<'_>, serial: &str, pem: &str) -> Result<(String, Vec<u8>),
 }
 
 async fn finish(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer, Failure> {
-    if has_expired(cx, &der)?
-        && cx.store.get::<Revocation>(&serial).await?.is_none()
-        && !CrlSettings::load(cx).await?.allow_expired_cert_revocation
-    {
+    let settings = CrlSettings::load(cx).await?;
+    let is_new = !cx.store.contains::<Revocation>(&serial).await?;
+    if is_new && has_expired(cx, &der)? && !settings.allow_expired_cert_revocation {
         return Ok(Answer::default().warn(format!(
             "certificate with serial {serial} already expired; refusing to add to CRL"
         )));
@@ -437,7 +352,18 @@ async fn finish(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer, 
     let revocation = revoke(cx, &serial, &der).await?;
     if certs::find(cx, &serial).await?.is_none() {
         // So that it can be looked at.
-        certs::keep(cx, &serial, &der);
+        certs::keep(cx, &serial, &der, x509::not_after(&der)?);
+    }
+    if settings.size_limit().is_some() && !settings.auto_rebuild && !settings.disable {
+        let size = cx.store.list(&entries(&revocation.crl)).await?.len() + usize::from(is_new);
+        if let Err(why) = settings.check_size(size) {
+            // As in Vault, the revocation is stored, and the client learns that it is not published.
+            let why = format!("the certificate is revoked, but the CRL cannot be published: {why}");
+            return Ok(Answer {
+                refusal: Some(Box::new(Failure::Refused(why))),
+                ..Answer::default()
+            });
+        }
     }
     Answer::of(&Outcome {
         revocation_time: time::seconds(revocation.at),
@@ -460,8 +386,10 @@ pub(crate) async fn with_key(cx: Cx<'_>, ask: RevokeWithKey) -> Result<Answer, F
         ));
     }
     let (serial, der) = meant(cx, &ask.serial_number, &ask.certificate).await?;
-    let blocks = x509::blocks(text).unwrap_or_default();
-    let key = blocks.iter().find_map(|(_, der)| PrivateKey::read(der));
+    let blocks = pem::blocks(text).map_err(|why| {
+        Failure::BadRequest(format!("failed to parse provided private key: {why}"))
+    })?;
+    let key = blocks.iter().find_map(|block| PrivateKey::read(&block.der));
     let key = key.ok_or_else(|| Failure::bad("failed to parse provided private key"))?;
     if key.public()? != x509::certificate(&der)?.public_key().raw {
         return Err(Failure::listed(
@@ -469,58 +397,4 @@ pub(crate) async fn with_key(cx: Cx<'_>, ask: RevokeWithKey) -> Result<Answer, F
         ));
     }
     finish(cx, (serial, der)).await
-}
-
-/// The issuer that a path is about, and whether it wants a delta.
-fn asked(cx: Cx<'_>) -> (&str, Which) {
-    let inside = cx.request.path;
-    let is_delta = inside.contains("crl/delta");
-    (
-        issuer_in_path(cx).unwrap_or_default(),
-        if is_delta {
-            Which::Delta
-        } else {
-            Which::Complete
-        },
-    )
-}
-
-/// The list as anybody can fetch it. Nothing, where there is no issuer yet.
-async fn fetched(cx: Cx<'_>) -> Result<Arc<Vec<u8>>, Failure> {
-    let (reference, which) = asked(cx);
-    if reference.is_empty() && Register::load(cx).await?.default_issuer.is_empty() {
-        return Ok(Arc::default());
-    }
-    list(cx, reference, which).await
-}
-
-/// DER.
-pub(crate) async fn der(cx: Cx<'_>, (): ()) -> Result<Raw, Failure> {
-    Ok(Raw("application/pkix-crl", fetched(cx).await?.to_vec()))
-}
-
-/// PEM.
-pub(crate) async fn pem(cx: Cx<'_>, (): ()) -> Result<Raw, Failure> {
-    let der = fetched(cx).await?;
-    let text = match der.as_slice() {
-        [] => String::new(),
-        der => x509::pem("X509 CRL", der),
-    };
-    Ok(Raw("application/x-pem-file", text.into_bytes()))
-}
-
-/// In JSON.
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Listed {
-    /// PEM.
-    crl: String,
-}
-
-/// The list of one issuer.
-pub(crate) async fn json(cx: Cx<'_>, (): ()) -> Result<Data<Listed>, Failure> {
-    let (reference, which) = asked(cx);
-    let der = list(cx, reference, which).await?;
-    Ok(Data(Listed {
-        crl: x509::pem("X509 CRL", &der),
-    }))
 }

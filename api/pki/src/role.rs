@@ -2,12 +2,14 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds};
+use serde_json::Value;
+use strongroom_kit::{Answer, Change, Cx, Data, Failure, Feature, Kept, Keys, Name, Seconds};
 
 use crate::{
     asn1::{self, Known},
     authorities::{DEFAULT, Register},
     keys::Kind,
+    page::Page,
 };
 
 /// A role. Names and defaults are Vault's.
@@ -221,8 +223,12 @@ impl Role {
         }
         match self.key_type.as_str() {
             "" => return refuse("key_type must not be empty"),
-            "any" => {}
-            name => self.key_bits = Kind::of(name, self.key_bits)?.bits(),
+            // `key_bits` has no effect on these, and reads back as it was written.
+            "any" | "ed25519" => {}
+            name => {
+                let kind = Kind::of(name, self.key_bits)?;
+                (self.key_type, self.key_bits) = (kind.name().to_owned(), kind.bits());
+            }
         }
         if !matches!(self.signature_bits, 0 | 256 | 384 | 512) {
             return refuse("invalid signature_bits: must be 0, 256, 384 or 512");
@@ -236,10 +242,13 @@ impl Role {
             }
         }
         for policy in &self.policy_identifiers {
-            if self::policy(policy).is_none() {
+            let Some(parsed) = self::policy(policy) else {
                 return Err(Failure::BadRequest(format!(
                     "{policy:?} could not be parsed as a valid oid for a policy identifier"
                 )));
+            };
+            if !parsed.cps.is_ascii() {
+                return refuse("the cps of a policy identifier must be a URL in ASCII");
             }
         }
         for network in &self.allowed_ip_sans_cidr {
@@ -254,6 +263,14 @@ impl Role {
             DEFAULT.clone_into(&mut self.issuer_ref);
         }
         Ok(())
+    }
+
+    /// The role with the defaults that are not stored.
+    fn response(mut self) -> Self {
+        if self.serial_number_source.is_empty() {
+            "json-csr".clone_into(&mut self.serial_number_source);
+        }
+        self
     }
 
     fn settle_serial_number_source(&mut self, feature_level: u32) -> Result<(), Failure> {
@@ -293,7 +310,6 @@ impl Role {
         if seen.is_empty() {
             seen = Self::default().cn_validations;
         }
-        seen.sort_unstable();
         self.cn_validations = seen;
         Ok(())
     }
@@ -371,13 +387,18 @@ pub(crate) async fn alter(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Fa
 }
 
 async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure> {
+    if let Some(sent) = cx.request.fields.get("policy_identifiers")
+        && let Some(policies) = policies_in_json(sent)?
+    {
+        role.policy_identifiers = policies;
+    }
     role.settle()?;
     role.settle_serial_number_source(cx.store.feature_level())?;
     // What is not stored cannot be found when its lease ends.
     let is_overruled = role.no_store && std::mem::take(&mut role.generate_lease);
     cx.store.put(name, &role)?;
     let register = Register::load(cx).await?;
-    let mut answer = Answer::of(&role)?;
+    let mut answer = Answer::of(&role.clone().response())?;
     if is_overruled {
         answer = answer.warn("mutually exclusive values no_store=true and generate_lease=true were both specified; no_store=true takes priority");
     }
@@ -400,7 +421,12 @@ async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure>
 
 /// Shows one.
 pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Role>, Failure> {
-    cx.store.need(&name).await.map(Data)
+    Ok(Data(cx.store.need::<Role>(&name).await?.response()))
+}
+
+/// Lists the names of roles.
+pub(crate) async fn list(cx: Cx<'_>, page: Page) -> Result<Data<Keys>, Failure> {
+    Keys::of(page.of(cx.store.names::<Role>("").await?))
 }
 
 /// What a key may be used for, as bits: the first is the highest.
@@ -455,6 +481,39 @@ pub(crate) const CLIENT: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 2];
 pub(crate) const CODE: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 3];
 pub(crate) const EMAIL: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 4];
 pub(crate) const OCSP: Known = &[1, 3, 6, 1, 5, 5, 7, 3, 9];
+
+/// The policies of a `policy_identifiers` that is JSON inside a string, as Terraform sends it, and so must not be split at its commas.
+fn policies_in_json(sent: &Value) -> Result<Option<Vec<String>>, Failure> {
+    let text = match sent.as_array().map(Vec::as_slice) {
+        Some([only]) => only.as_str(),
+        _ => sent.as_str(),
+    };
+    let Some(text) = text
+        .map(str::trim)
+        .filter(|text| text.starts_with(['[', '{']))
+    else {
+        return Ok(None);
+    };
+    let parsed: Value = serde_json::from_str(text)
+        .map_err(|_| Failure::bad("policy_identifiers must be a list of OIDs, or a JSON array of objects with oid, cps and notice"))?;
+    let Some(items) = parsed.as_array() else {
+        return Ok(Some(vec![text.to_owned()]));
+    };
+    // In the form in which Vault returns it.
+    let stored = |item: &Value| {
+        if let Some(id) = item.as_str() {
+            return id.to_owned();
+        }
+        let fields = ["oid", "cps", "notice"].into_iter().filter_map(|name| {
+            let value = item
+                .get(name)
+                .filter(|value| !value.is_null() && *value != "")?;
+            Some(format!("\"{name}\":{value}"))
+        });
+        format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+    };
+    Ok(Some(items.iter().map(stored).collect()))
+}
 
 /// A policy as operators write it: an identifier, or `{"oid":…,"cps":…,"notice":…}`.
 pub(crate) fn policy(text: &str) -> Option<asn1::Policy> {

@@ -13,7 +13,7 @@ use crate::{
     authorities::{NotAfter, Signer},
     config::Urls,
     keys,
-    names::{Rules, is_host, other_names},
+    names::{Rules, is_dns_name, other_names, uri_host},
     role::{self, Role},
     time,
     x509::{self, Csr},
@@ -44,6 +44,8 @@ pub(crate) struct Template {
     /// Seconds since the Unix epoch.
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
+    /// Whether `not_after` was shortened to the issuer's.
+    pub(crate) is_truncated: bool,
     /// For who asked.
     pub(crate) warnings: Vec<String>,
 }
@@ -89,8 +91,21 @@ impl Template {
             rules.check_user_id(id)?;
         }
         let mut warnings = Vec::new();
-        let not_before = begin(cx, role, wanted)?;
-        let not_after = end(cx, role, wanted, signer, behavior, &mut warnings)?;
+        if names.dns.iter().any(|name| name.contains('_')) {
+            warnings.push(
+                "a DNS name in this certificate contains an underscore, which some clients reject"
+                    .to_owned(),
+            );
+        }
+        let not_before = begin(cx, role, wanted, &mut warnings)?;
+        let (not_after, is_truncated) = end(cx, role, wanted, signer, behavior, &mut warnings)?;
+        if not_after < not_before {
+            return Err(Failure::BadRequest(format!(
+                "notAfter before notBefore: the certificate would be valid from {} to {}",
+                time::text(not_before),
+                time::text(not_after)
+            )));
+        }
         Ok(Self {
             subject: subject(
                 role,
@@ -101,17 +116,14 @@ impl Template {
             names,
             not_before,
             not_after,
+            is_truncated,
             warnings,
         })
     }
 
     /// The extension with its names. Critical if nothing else says whose certificate it is.
     pub(crate) fn alt_names(&self) -> Result<Option<Extension>, Failure> {
-        let is_nameless = self.subject.0.iter().all(|(_, values)| {
-            let mut values = values.iter();
-            values.all(String::is_empty)
-        });
-        self.names.extension(is_nameless)
+        self.names.extension(self.subject.is_empty())
     }
 }
 
@@ -130,14 +142,15 @@ fn subject(
         }
         kept
     };
+    // The order is part of the name, and is Vault's.
     let mut parts = vec![
         (asn1::COUNTRY, unique(&role.country)),
-        (asn1::ORGANIZATION, unique(&role.organization)),
-        (asn1::UNIT, unique(&role.ou)),
-        (asn1::LOCALITY, unique(&role.locality)),
         (asn1::PROVINCE, unique(&role.province)),
+        (asn1::LOCALITY, unique(&role.locality)),
         (asn1::STREET, unique(&role.street_address)),
         (asn1::POSTAL_CODE, unique(&role.postal_code)),
+        (asn1::ORGANIZATION, unique(&role.organization)),
+        (asn1::UNIT, unique(&role.ou)),
         (asn1::COMMON_NAME, vec![common_name]),
         (asn1::SERIAL_NUMBER, vec![serial_number]),
     ];
@@ -174,15 +187,19 @@ fn requested_names(
     for name in common.into_iter().chain(sent) {
         let list = if name.contains('@') {
             &mut names.emails
-        } else if is_host(name) {
+        } else if is_dns_name(name) {
             &mut names.dns
-        } else if !name.is_ascii() && name != common_name {
+        } else if name.is_empty() || name == common_name {
+            // As in Vault, a common name that is no DNS name is in the subject only.
+            continue;
+        } else if name.is_ascii() {
+            return Err(Failure::BadRequest(format!(
+                "subject alternate name {name} is not a valid DNS name and cannot be included as a SAN"
+            )));
+        } else {
             return Err(Failure::bad(
                 "names with other characters than those of ASCII must be given in Punycode (xn--…)",
             ));
-        } else {
-            // As in Vault: what is no name of a host stands in the subject only.
-            continue;
         };
         if !list.iter().any(|known| known == name) {
             list.push(name.to_owned());
@@ -199,13 +216,23 @@ fn requested_names(
             })?;
             names.ips.push(ip);
         }
+        if let Some(uri) = wanted.uri_sans.iter().find(|uri| uri_host(uri).is_none()) {
+            return Err(Failure::BadRequest(format!(
+                "the provided URI Subject Alternative Name {uri:?} is not a valid URI"
+            )));
+        }
         names.uris.clone_from(&wanted.uri_sans);
     }
     Ok((common_name, names))
 }
 
 /// When it begins, seconds since the Unix epoch.
-fn begin(cx: Cx<'_>, role: &Role, wanted: &Wanted) -> Result<i64, Failure> {
+fn begin(
+    cx: Cx<'_>,
+    role: &Role,
+    wanted: &Wanted,
+    warnings: &mut Vec<String>,
+) -> Result<i64, Failure> {
     let now = time::seconds(cx.request.now_ms);
     let span = i64::try_from(role.not_before_duration.0).unwrap_or(i64::MAX);
     let earliest = now.saturating_sub(span);
@@ -228,10 +255,13 @@ fn begin(cx: Cx<'_>, role: &Role, wanted: &Wanted) -> Result<i64, Failure> {
             duration::go(Duration::from_secs(role.not_before_duration.0))
         )));
     }
+    if begin < earliest {
+        warnings.push("not_before backdates this certificate by more than not_before_duration, which Vault does not do; a role prevents it with not_before_bound=duration".to_owned());
+    }
     Ok(begin)
 }
 
-/// When it ends, seconds since the Unix epoch.
+/// When it expires, in seconds since the Unix epoch, and whether that was shortened to the issuer's expiry.
 fn end(
     cx: Cx<'_>,
     role: &Role,
@@ -239,7 +269,7 @@ fn end(
     signer: Option<&X509Certificate<'_>>,
     behavior: NotAfter,
     warnings: &mut Vec<String>,
-) -> Result<i64, Failure> {
+) -> Result<(i64, bool), Failure> {
     let now = time::seconds(cx.request.now_ms);
     let bound = role.not_after_bound.as_str();
     if bound == "forbid" && !wanted.not_after.is_empty() && role.not_after.is_empty() {
@@ -270,10 +300,11 @@ fn end(
         let ttl = duration::go(Duration::from_secs(ttl));
         return refuse(end, &format!("the TTL of {ttl}"));
     }
+    let requested = end;
     if let Some(signer) = signer {
         let last = signer.validity().not_after.timestamp();
         match behavior {
-            NotAfter::Err if end > last => {
+            NotAfter::Err | NotAfter::AlwaysEnforceErr if end > last => {
                 return Err(Failure::BadRequest(format!(
                     "cannot satisfy request, as TTL would result in notAfter of {} that is beyond the expiration of the CA certificate at {}",
                     time::text(end),
@@ -281,7 +312,7 @@ fn end(
                 )));
             }
             NotAfter::Truncate => end = end.min(last),
-            NotAfter::Err | NotAfter::Permit => {}
+            NotAfter::Err | NotAfter::AlwaysEnforceErr | NotAfter::Permit => {}
         }
     }
     if let Ok(latest) = time::parse(bound)
@@ -289,7 +320,7 @@ fn end(
     {
         return refuse(end, &format!("the maximum timestamp of {bound}"));
     }
-    Ok(end)
+    Ok((end, end < requested))
 }
 
 /// Seconds.

@@ -1,5 +1,10 @@
 //! The engine as its users see it; OpenSSL checks what comes out.
 
+mod cas;
+mod crls;
+mod leaves;
+mod tidying;
+
 use std::{path::PathBuf, process::Command, time::Duration};
 
 use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
@@ -7,7 +12,7 @@ use serde_json::{Value, json};
 use strongroom_kit::{Fields, Operation, remote::Trust, testing::TestMount};
 use tempfile::TempDir;
 
-use super::endpoints;
+use super::{endpoints, x509};
 
 /// A folder that OpenSSL finds files in.
 struct Files(TempDir);
@@ -21,6 +26,32 @@ impl Files {
         let path = self.0.path().join(name);
         std::fs::write(&path, content).unwrap();
         path
+    }
+
+    fn read(&self, name: &str) -> String {
+        std::fs::read_to_string(self.0.path().join(name)).unwrap()
+    }
+
+    /// The output of `openssl req` with this `string_mask`, for `key.pem` unless the arguments name a key.
+    fn request(&self, string_mask: &str, arguments: &str) -> String {
+        if !self.0.path().join("key.pem").exists() {
+            self.openssl("ecparam -genkey -name prime256v1 -out key.pem");
+        }
+        self.write(
+            "config",
+            format!("[req]\ndistinguished_name=dn\nstring_mask={string_mask}\n[dn]\n"),
+        );
+        self.openssl(&format!("req -new -config config -key key.pem {arguments}"))
+    }
+
+    fn csr(&self, arguments: &str) -> String {
+        self.request("utf8only", arguments)
+    }
+
+    /// The certificate of a response, as OpenSSL prints it.
+    fn describe(&self, response: &Value) -> String {
+        self.write("described.pem", text(response, "certificate"));
+        one_line(&self.openssl("x509 -in described.pem -noout -text -certopt no_sigdump,no_pubkey"))
     }
 
     /// What `openssl` says; its mistakes too.
@@ -76,6 +107,76 @@ fn root(mount: &TestMount<'_>) -> Value {
     )
 }
 
+/// A mount with a root and the permissive role `r`.
+fn issuing_mount(table: &strongroom_kit::Endpoints) -> TestMount<'_> {
+    let mount = mount_of(table);
+    root(&mount);
+    write(
+        &mount,
+        "roles/r",
+        json!({ "allow_any_name": true, "allowed_uri_sans": "*", "key_type": "ec", "ttl": "1h" }),
+    );
+    mount
+}
+
+/// Issues a certificate and revokes it. Returns its serial number.
+fn revoke_new(mount: &TestMount<'_>) -> String {
+    let issued = write(mount, "issue/r", json!({ "common_name": "a" }));
+    write(
+        mount,
+        "revoke",
+        json!({ "serial_number": issued["serial_number"] }),
+    );
+    text(&issued, "serial_number").to_owned()
+}
+
+fn patch(mount: &TestMount<'_>, path: &str, body: Value) -> Value {
+    mount.data(Operation::Patch, path, body).unwrap()
+}
+
+#[track_caller]
+fn refusal(mount: &TestMount<'_>, path: &str, body: Value) -> String {
+    match mount.ask(Operation::Write, path, &body) {
+        Ok(_) => panic!("{path} accepted {body}"),
+        Err(why) => why.to_string(),
+    }
+}
+
+fn warnings(mount: &TestMount<'_>, path: &str, body: Value) -> String {
+    mount
+        .ask(Operation::Write, path, body)
+        .unwrap()
+        .warnings
+        .join("\n")
+}
+
+/// The stored paths that start with `prefix`.
+fn stored(mount: &TestMount<'_>, prefix: &str) -> Vec<String> {
+    let paths = mount.data.all().into_iter().map(|(path, _)| path);
+    paths.filter(|path| path.starts_with(prefix)).collect()
+}
+
+fn overwrite(mount: &TestMount<'_>, path: &str, value: Option<&[u8]>) {
+    let transaction = strongroom_kit::Transaction::new(&mount.data);
+    transaction.write(
+        path.to_owned(),
+        value.map(|value| value.to_vec().into()),
+        false,
+    );
+    assert!(mount.data.commit(transaction.finish()));
+}
+
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "{part} is not in {text}");
+    }
+}
+
 #[test]
 fn a_chain_from_root_to_server_is_what_openssl_wants() {
     let (table, files) = (endpoints(), Files::new());
@@ -128,19 +229,27 @@ fn openssl_and_webpki_accept_and_refuse_what_they_should() {
     let (table, files) = (endpoints(), Files::new());
     let [old, new, below] = [(); 3].map(|()| mount_of(&table));
     let (old_root, new_root) = (root(&old), root(&new));
-    let sign = |by, request: Value| {
-        let ask = json!({ "csr": request["csr"], "common_name": "Intermediate", "ttl": "600h", "permitted_dns_domains": "example.com" });
+    let sign = |by, request: Value, domains: &str| {
+        let ask = json!({ "csr": request["csr"], "common_name": "Intermediate", "ttl": "600h", "permitted_dns_domains": domains });
         write(by, "root/sign-intermediate", ask)
     };
     let ask = json!({ "common_name": "Intermediate", "key_type": "ec" });
-    let first = sign(&old, write(&below, "intermediate/generate/internal", ask));
+    let first = sign(
+        &old,
+        write(&below, "intermediate/generate/internal", ask),
+        "example.com,a.test",
+    );
     write(
         &below,
         "intermediate/set-signed",
         json!({ "certificate": first["certificate"] }),
     );
     let ask = json!({ "common_name": "Intermediate", "key_ref": "default" });
-    let crossed = sign(&new, write(&below, "intermediate/cross-sign", ask));
+    let crossed = sign(
+        &new,
+        write(&below, "intermediate/cross-sign", ask),
+        "example.com",
+    );
     let issue = |name: &str, is_server: bool| {
         write(
             &below,
@@ -162,7 +271,7 @@ fn openssl_and_webpki_accept_and_refuse_what_they_should() {
         ([&leaf, &first, &old_root], name, 2, "has expired"),
         ([&leaf, &first, &old_root], "b.example.com", 0, "mismatch"),
         ([&client, &first, &old_root], name, 0, "purpose"),
-        ([&outside, &first, &old_root], "a.test", 0, "subtree"),
+        ([&outside, &crossed, &new_root], "a.test", 0, "subtree"),
     ] {
         let [leaf, issuer, root] = chain.map(|one| text(one, "certificate"));
         for (file, pem) in [("leaf", leaf), ("issuer", issuer), ("root", root)] {
@@ -589,8 +698,12 @@ fn serial_number_source_json_ignores_the_csrs() {
             .unwrap_err();
         assert!(refused.to_string().contains(why), "{refused}");
     }
-    let stored = write(&mount, "roles/r", role("json-csr"));
-    assert_eq!(stored.get("serial_number_source"), None);
+    let response = write(&mount, "roles/r", role("json-csr"));
+    assert_eq!(response["serial_number_source"], "json-csr");
+    let stored = block_on(mount.within(&Fields::default(), async |cx| {
+        cx.store.need::<crate::Role>("r").await
+    }));
+    assert_eq!(stored.unwrap().serial_number_source, "");
 }
 
 #[test]
@@ -598,7 +711,6 @@ fn trailing_bytes_in_a_subject_or_public_key_are_never_signed() {
     use crate::{
         asn1::{self, Subject},
         keys::{Kind, PrivateKey, Scheme},
-        x509,
     };
 
     let table = endpoints();

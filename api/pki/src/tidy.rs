@@ -2,59 +2,58 @@
 //!
 //! It works in steps, each a command of its own, so that what is done stays done. Nothing that is still valid is ever removed.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Seconds};
+use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Seconds};
 
 use crate::{
     authorities::{Issuer, Register, connect},
-    certs,
+    certs, expiry,
     revocation::{self, Revocation},
     time, x509,
 };
 
 /// Certificates, and orders of ACME, that one request removes at most, so that it is answered in time.
 const MOST: u64 = 2_000;
+/// Certificates from before feature level 2 that one request adds to the expiry index.
+const MAX_BACKFILL: usize = 20_000;
 /// Certificates that one command removes: a revoked one takes about a kilobyte of it.
 const STEP: u64 = 100;
-
-/// How often the leader checks whether automatic tidying is due.
-pub(crate) const POLL: Duration = Duration::from_secs(60);
 
 /// What shall be cleared away.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Tidy {
     /// Certificates that have ended.
-    tidy_cert_store: bool,
+    pub(crate) tidy_cert_store: bool,
     /// Word of revoked certificates that have ended.
-    tidy_revoked_certs: bool,
+    pub(crate) tidy_revoked_certs: bool,
     /// The same, under an older name.
-    tidy_revocation_list: bool,
+    pub(crate) tidy_revocation_list: bool,
     /// Issuers that have ended; their keys stay.
-    tidy_expired_issuers: bool,
+    pub(crate) tidy_expired_issuers: bool,
     /// Certificates that cannot be read: there are none.
-    tidy_invalid_certs: bool,
+    pub(crate) tidy_invalid_certs: bool,
     /// What older versions of Vault have left: there is nothing.
-    tidy_move_legacy_ca_bundle: bool,
+    pub(crate) tidy_move_legacy_ca_bundle: bool,
     /// Which issuer has revoked a certificate: that is always known.
-    tidy_revoked_cert_issuer_associations: bool,
+    pub(crate) tidy_revoked_cert_issuer_associations: bool,
     /// Orders of ACME that have ended, and accounts that have none.
-    tidy_acme: bool,
+    pub(crate) tidy_acme: bool,
     /// How long after its end a certificate is kept.
-    safety_buffer: Seconds,
+    pub(crate) safety_buffer: Seconds,
     /// The same for a revoked one; as `safety_buffer` if it is not said.
-    revoked_safety_buffer: Option<Seconds>,
+    pub(crate) revoked_safety_buffer: Option<Seconds>,
     /// The same for an issuer.
-    issuer_safety_buffer: Seconds,
+    pub(crate) issuer_safety_buffer: Seconds,
     /// The same for an account of ACME.
-    acme_account_safety_buffer: Seconds,
+    pub(crate) acme_account_safety_buffer: Seconds,
     /// Taken for Vault's sake.
-    pause_duration: String,
+    pub(crate) pause_duration: String,
     /// The same.
-    page_size: u64,
+    pub(crate) page_size: u64,
 }
 
 impl Default for Tidy {
@@ -79,7 +78,7 @@ impl Default for Tidy {
 }
 
 impl Tidy {
-    fn wants_something(&self) -> bool {
+    pub(crate) fn wants_something(&self) -> bool {
         self.tidy_cert_store
             || self.tidy_revoked_certs
             || self.tidy_revocation_list
@@ -91,7 +90,7 @@ impl Tidy {
     }
 }
 
-const NOTHING: &str = "no tidy operations were requested. Enable at least one tidy operation to be run (tidy_cert_store / tidy_revoked_certs / tidy_invalid_certs / tidy_expired_issuers / tidy_move_legacy_ca_bundle / tidy_acme).";
+pub(crate) const NOTHING: &str = "no tidy operations were requested. Enable at least one tidy operation to be run (tidy_cert_store / tidy_revoked_certs / tidy_invalid_certs / tidy_expired_issuers / tidy_move_legacy_ca_bundle / tidy_acme).";
 
 /// What came of the last time.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -144,7 +143,7 @@ pub(crate) async fn tidy(cx: Cx<'_>, ask: Tidy) -> Result<Answer, Failure> {
         let why = format!("Manual tidy requested but {NOTHING}");
         return Ok(accepted().warn(why));
     }
-    let status = run(cx, &ask, MOST).await?;
+    let status = run(cx, &ask, Some((MOST, MAX_BACKFILL))).await?;
     let answer = accepted().warn("Tidy operation finished; see tidy-status for what it has done.");
     cx.store.put("", &status)?;
     Ok(match status.message {
@@ -160,55 +159,30 @@ fn accepted() -> Answer {
     }
 }
 
-async fn run(cx: Cx<'_>, ask: &Tidy, most: u64) -> Result<Status, Failure> {
+/// Tidies. `limits`: how many certificates it removes, and how many it indexes, at most.
+pub(crate) async fn run(
+    cx: Cx<'_>,
+    ask: &Tidy,
+    limits: Option<(u64, usize)>,
+) -> Result<Status, Failure> {
+    let (most, max_backfill) = limits.unwrap_or((u64::MAX, usize::MAX));
     let started = time::of_ms(cx.request.now_ms);
-    let is_over = |end: i64, buffer: Seconds| {
+    let cutoff = |buffer: Seconds| {
         let buffer = i64::try_from(buffer.0).unwrap_or(i64::MAX);
-        end.saturating_add(buffer) < time::seconds(cx.request.now_ms)
+        time::seconds(cx.request.now_ms).saturating_sub(buffer)
     };
     let of_revoked = ask.revoked_safety_buffer.unwrap_or(ask.safety_buffer);
-    let (mut removed, mut forgotten, mut left) = (0_u64, 0_u64, 0_u64);
-    let mut lists = BTreeSet::new();
-    let revoked = cx.store.names::<Revocation>("").await?;
-    let serials = certs::serials(cx).await?;
-    for serial in serials {
-        let Some(der) = certs::glance(cx, &serial).await? else {
-            continue;
-        };
-        let end = x509::certificate(&der)?.validity().not_after.timestamp();
-        let is_revoked = revoked.binary_search(&serial).is_ok();
-        let buffer = if is_revoked {
-            of_revoked
-        } else {
-            ask.safety_buffer
-        };
-        let is_wanted = if is_revoked {
-            // Without the certificate, the end of its revocation could not be told any more.
-            ask.tidy_revoked_certs || ask.tidy_revocation_list
-        } else {
-            ask.tidy_cert_store
-        };
-        if !is_wanted || !is_over(end, buffer) {
-            continue;
-        }
-        if removed >= most {
-            left += 1;
-            continue;
-        }
-        if is_revoked && let Some(known) = cx.store.get::<Revocation>(&serial).await? {
-            revocation::forget(cx, &serial, &known);
-            forgotten += 1;
-            lists.insert(known.crl);
-        }
-        certs::forget(cx, &serial);
-        removed += 1;
-        if removed.is_multiple_of(STEP) {
-            commit(cx, &mut lists).await?;
-        }
-    }
-    commit(cx, &mut lists).await?;
+    let mut sweep = Sweep {
+        cutoff: ask.tidy_cert_store.then(|| cutoff(ask.safety_buffer)),
+        revoked_cutoff: (ask.tidy_revoked_certs || ask.tidy_revocation_list)
+            .then(|| cutoff(of_revoked)),
+        limit: most,
+        ..Sweep::default()
+    };
+    let is_complete = sweep.run(cx, max_backfill).await?;
+    sweep.commit(cx).await?;
     if ask.tidy_expired_issuers {
-        expired_issuers(cx, |end| is_over(end, ask.issuer_safety_buffer)).await?;
+        expired_issuers(cx, |end| end < cutoff(ask.issuer_safety_buffer)).await?;
     }
     let (orders, accounts) = if ask.tidy_acme {
         crate::acme::tidy(cx, ask.acme_account_safety_buffer.0, most).await?
@@ -219,10 +193,11 @@ async fn run(cx: Cx<'_>, ask: &Tidy, most: u64) -> Result<Status, Failure> {
         state: "Finished".to_owned(),
         time_finished: Some(started.clone()),
         time_started: Some(started),
-        message: (left > 0)
-            .then(|| format!("{left} more certificates have ended: ask for tidy again")),
-        cert_store_deleted_count: Some(removed),
-        revoked_cert_deleted_count: Some(forgotten),
+        message: (!is_complete).then(|| {
+            "more certificates may have expired than one request removes: run tidy again".to_owned()
+        }),
+        cert_store_deleted_count: Some(sweep.removed),
+        revoked_cert_deleted_count: Some(sweep.removed_revocations),
         missing_issuer_cert_count: Some(0),
         acme_orders_deleted_count: Some(orders),
         acme_account_deleted_count: Some(accounts),
@@ -240,12 +215,103 @@ async fn run(cx: Cx<'_>, ask: &Tidy, most: u64) -> Result<Status, Failure> {
     })
 }
 
-/// Commits a step, together with new numbers for the revocation `lists` that it has changed.
-async fn commit(cx: Cx<'_>, lists: &mut BTreeSet<String>) -> Result<(), Failure> {
-    for crl in std::mem::take(lists) {
-        revocation::renew(cx, &crl).await?;
+/// The removal of expired certificates.
+#[derive(Default)]
+struct Sweep {
+    /// Certificates that expired before this time are removed; `None`: none are.
+    cutoff: Option<i64>,
+    /// As `cutoff`, for revoked certificates. They stay as long as their revocation, whose expiry only they tell.
+    revoked_cutoff: Option<i64>,
+    limit: u64,
+    removed: u64,
+    removed_revocations: u64,
+    /// CRLs that the uncommitted step has changed.
+    crls: BTreeSet<String>,
+}
+
+impl Sweep {
+    /// Returns whether it has removed everything that is due.
+    async fn run(&mut self, cx: Cx<'_>, max_backfill: usize) -> Result<bool, Failure> {
+        let Some(latest) = self.cutoff.max(self.revoked_cutoff) else {
+            return Ok(true);
+        };
+        if !expiry::is_enabled(cx) {
+            for serial in certs::serials(cx).await? {
+                if !self.visit(cx, &serial, None).await? {
+                    return Ok(false);
+                }
+            }
+            return Ok(true);
+        }
+        let is_indexed = expiry::backfill(cx, max_backfill).await?;
+        for hour in expiry::hours_before(cx, latest).await? {
+            for (serial, not_after) in expiry::expired_in(cx, hour, latest).await? {
+                if !self.visit(cx, &serial, Some(not_after)).await? {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(is_indexed)
     }
-    cx.store.save().await
+
+    fn is_due(&self, not_after: i64, is_revoked: bool) -> bool {
+        let cutoff = if is_revoked {
+            self.revoked_cutoff
+        } else {
+            self.cutoff
+        };
+        cutoff.is_some_and(|cutoff| not_after < cutoff)
+    }
+
+    /// Removes a certificate if it is due, with its index entry for the time `indexed`. Returns `false` if the limit prevents that.
+    async fn visit(
+        &mut self,
+        cx: Cx<'_>,
+        serial: &str,
+        indexed: Option<i64>,
+    ) -> Result<bool, Failure> {
+        let stored = certs::glance(cx, serial).await?;
+        let Some(not_after) = stored.map(|der| x509::not_after(&der)).transpose()? else {
+            if let Some(indexed) = indexed {
+                expiry::remove(cx, serial, indexed);
+            }
+            return Ok(true);
+        };
+        let is_candidate = self.is_due(not_after, false) || self.is_due(not_after, true);
+        // Only what is removed becomes a condition of the step.
+        if !is_candidate || !self.is_due(not_after, revocation::glance(cx, serial).await?) {
+            return Ok(true);
+        }
+        if self.removed >= self.limit {
+            return Ok(false);
+        }
+        let revocation = cx.store.get::<Revocation>(serial).await?;
+        if !self.is_due(not_after, revocation.is_some()) {
+            return Ok(true);
+        }
+        if let Some(revocation) = revocation {
+            revocation::forget(cx, serial, &revocation);
+            self.removed_revocations += 1;
+            self.crls.insert(revocation.crl);
+        }
+        certs::forget(cx, serial);
+        if let Some(indexed) = indexed {
+            expiry::remove(cx, serial, indexed);
+        }
+        self.removed += 1;
+        if self.removed.is_multiple_of(STEP) {
+            self.commit(cx).await?;
+        }
+        Ok(true)
+    }
+
+    /// Commits a step, together with new numbers for the CRLs that it has changed.
+    async fn commit(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
+        for crl in std::mem::take(&mut self.crls) {
+            revocation::renew(cx, &crl).await?;
+        }
+        cx.store.save().await
+    }
 }
 
 /// Removes issuers that have ended, but the default one.
@@ -253,9 +319,7 @@ async fn expired_issuers(cx: Cx<'_>, is_over: impl Fn(i64) -> bool) -> Result<()
     let mut register = Register::load(cx).await?;
     for id in register.issuers.clone().into_keys() {
         let issuer = cx.store.need::<Issuer>(&id).await?;
-        let der = issuer.der()?;
-        let end = x509::certificate(&der)?.validity().not_after.timestamp();
-        if is_over(end) && id != register.default_issuer {
+        if is_over(x509::not_after(&issuer.der()?)?) && id != register.default_issuer {
             cx.store.remove::<Issuer>(&id);
             register.issuers.remove(&id);
         }
@@ -268,129 +332,4 @@ async fn expired_issuers(cx: Cx<'_>, is_over: impl Fn(i64) -> bool) -> Result<()
 pub(crate) async fn cancel(_: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let why = "Tidy operation cannot be cancelled as none is currently running.";
     Ok(Answer::default().warn(why))
-}
-
-/// When it shall happen by itself.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(crate) struct Auto {
-    /// Whether it shall.
-    enabled: bool,
-    /// How often.
-    interval_duration: Seconds,
-    /// Taken for Vault's sake.
-    maintain_stored_certificate_counts: bool,
-    /// The same.
-    publish_stored_certificate_count_metrics: bool,
-    /// Certificates that have ended.
-    tidy_cert_store: bool,
-    /// Word of revoked certificates that have ended.
-    tidy_revoked_certs: bool,
-    /// Issuers that have ended; their keys stay.
-    tidy_expired_issuers: bool,
-    /// Certificates that cannot be read: there are none.
-    tidy_invalid_certs: bool,
-    /// What older versions of Vault have left: there is nothing.
-    tidy_move_legacy_ca_bundle: bool,
-    /// Which issuer has revoked a certificate: that is always known.
-    tidy_revoked_cert_issuer_associations: bool,
-    /// Orders of ACME that have ended, and accounts that have none.
-    tidy_acme: bool,
-    /// How long after its end a certificate is kept.
-    safety_buffer: Seconds,
-    /// The same for a revoked one.
-    revoked_safety_buffer: Seconds,
-    /// The same for an issuer.
-    issuer_safety_buffer: Seconds,
-    /// The same for an account of ACME.
-    acme_account_safety_buffer: Seconds,
-    /// Taken for Vault's sake.
-    pause_duration: String,
-    /// The same.
-    page_size: u64,
-}
-
-impl Kept for Auto {
-    const FOLDER: &str = "config/auto-tidy";
-}
-
-impl Default for Auto {
-    fn default() -> Self {
-        Self {
-            enabled: false,
-            interval_duration: Seconds(43_200),
-            maintain_stored_certificate_counts: false,
-            publish_stored_certificate_count_metrics: false,
-            tidy_cert_store: false,
-            tidy_revoked_certs: false,
-            tidy_expired_issuers: false,
-            tidy_invalid_certs: false,
-            tidy_move_legacy_ca_bundle: false,
-            tidy_revoked_cert_issuer_associations: false,
-            tidy_acme: false,
-            safety_buffer: Seconds(259_200),
-            revoked_safety_buffer: Seconds(259_200),
-            issuer_safety_buffer: Seconds(31_536_000),
-            acme_account_safety_buffer: Seconds(2_592_000),
-            pause_duration: "0s".to_owned(),
-            page_size: 1000,
-        }
-    }
-}
-
-impl Auto {
-    /// What it would do.
-    fn tidy(&self) -> Tidy {
-        Tidy {
-            tidy_cert_store: self.tidy_cert_store,
-            tidy_revoked_certs: self.tidy_revoked_certs,
-            tidy_expired_issuers: self.tidy_expired_issuers,
-            tidy_invalid_certs: self.tidy_invalid_certs,
-            tidy_move_legacy_ca_bundle: self.tidy_move_legacy_ca_bundle,
-            tidy_revoked_cert_issuer_associations: self.tidy_revoked_cert_issuer_associations,
-            tidy_acme: self.tidy_acme,
-            safety_buffer: self.safety_buffer,
-            revoked_safety_buffer: Some(self.revoked_safety_buffer),
-            issuer_safety_buffer: self.issuer_safety_buffer,
-            acme_account_safety_buffer: self.acme_account_safety_buffer,
-            ..Tidy::default()
-        }
-    }
-}
-
-/// Changes it.
-pub(crate) async fn set_auto(cx: Cx<'_>, change: Change<Auto>) -> Result<Data<Auto>, Failure> {
-    let auto = change.onto(cx.store.get("").await?)?;
-    if auto.enabled && !auto.tidy().wants_something() {
-        return Err(Failure::BadRequest(format!(
-            "Auto-tidy enabled but {NOTHING}"
-        )));
-    }
-    cx.store.put("", &auto)?;
-    Ok(Data(auto))
-}
-
-/// When automatic tidying last finished, milliseconds since the Unix epoch.
-#[derive(Serialize, Deserialize)]
-struct LastAuto(u64);
-
-impl Kept for LastAuto {
-    const FOLDER: &str = "auto-tidy";
-}
-
-/// Tidies as `config/auto-tidy` says, if it is due. A round that is cut off goes on [`POLL`] later.
-pub(crate) async fn automatically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
-    let auto = cx.store.get::<Auto>("").await?;
-    let Some(auto) = auto.filter(|auto| auto.enabled) else {
-        return Ok(());
-    };
-    let now_ms = cx.request.now_ms;
-    let last = cx.store.get::<LastAuto>("").await?;
-    // In both directions: a clock that was ahead must not stop it for as long.
-    if last.is_some_and(|last| last.0.abs_diff(now_ms) / 1000 < auto.interval_duration.0) {
-        return Ok(());
-    }
-    let status = run(cx, &auto.tidy(), u64::MAX).await?;
-    cx.store.put("", &LastAuto(now_ms))?;
-    cx.store.put("", &status)
 }

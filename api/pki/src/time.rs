@@ -1,6 +1,6 @@
 //! Times as clients write them, and as they read them.
 
-use jiff::Timestamp;
+use jiff::{Timestamp, fmt::rfc2822::DateTimePrinter};
 use strongroom_kit::Failure;
 
 /// What certificates without an end say (RFC 5280 §4.1.2.5); later than the library's last time.
@@ -25,7 +25,15 @@ pub(crate) fn text(seconds: i64) -> String {
     Timestamp::from_second(seconds).map_or_else(|_| NEVER.to_owned(), |time| time.to_string())
 }
 
-/// The same for milliseconds; 0 is no time.
+/// The form of HTTP headers (RFC 9110 §5.6.7).
+pub(crate) fn http(seconds: i64) -> Option<String> {
+    let time = Timestamp::from_second(seconds).ok()?;
+    DateTimePrinter::new()
+        .timestamp_to_rfc9110_string(&time)
+        .ok()
+}
+
+/// RFC 3339 for milliseconds; 0 is no time.
 pub(crate) fn of_ms(ms: u64) -> String {
     let time = i64::try_from(ms).map(Timestamp::from_millisecond);
     match time {

@@ -2,18 +2,16 @@
 //!
 //! Invariant: nothing here decides what may be signed; that was done before ([`names`](mod@crate::names), [`template`](crate::template)).
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
-use strongroom_kit::{Failure, made};
+use strongroom_kit::{Failure, made, pem};
 use x509_parser::{
     certificate::X509Certificate,
     certification_request::X509CertificationRequest,
+    der_parser::ber::Tag as BerTag,
     extensions::{GeneralName, ParsedExtension, X509Extension},
-    pem::Pem,
     prelude::{FromDer as _, X509Name},
-    x509::SubjectPublicKeyInfo,
+    x509::{AttributeTypeAndValue, SubjectPublicKeyInfo},
 };
 use yasna::{Tag, models::ObjectIdentifier};
-use zeroize::Zeroizing;
 
 use crate::{
     asn1::{self, AltNames, Extension, Known, sequence},
@@ -25,41 +23,15 @@ const SERIAL: usize = 20;
 
 /// PEM.
 pub(crate) fn pem(what: &str, der: &[u8]) -> String {
-    secret_pem(what, der).to_string()
+    pem::encode(what, der).to_string()
 }
 
-/// The same, wiped.
-pub(crate) fn secret_pem(what: &str, der: &[u8]) -> Zeroizing<String> {
-    let text = Zeroizing::new(BASE64_STANDARD.encode(der));
-    // As much as it will be: a text that grows leaves copies behind.
-    let mut out = Zeroizing::new(String::with_capacity(text.len() * 66 / 64 + 80));
-    for part in ["-----BEGIN ", what, "-----\n"] {
-        out.push_str(part);
-    }
-    for line in text.as_bytes().chunks(64) {
-        out.extend(line.iter().copied().map(char::from));
-        out.push('\n');
-    }
-    for part in ["-----END ", what, "-----\n"] {
-        out.push_str(part);
-    }
-    out
-}
-
-/// What each block of a PEM text holds, and what it is called. Wiped: there may be keys.
-pub(crate) fn blocks(text: &str) -> Option<Vec<(String, keys::Bytes)>> {
-    let blocks = Pem::iter_from_buffer(text.as_bytes());
-    let blocks =
-        blocks.map(|block| block.map(|block| (block.label, Zeroizing::new(block.contents))));
-    blocks.collect::<Result<Vec<_>, _>>().ok()
-}
-
-/// The one certificate in a PEM text.
+/// The first certificate in a PEM text.
 pub(crate) fn certificate_of(text: &str) -> Option<Vec<u8>> {
-    let mut blocks = blocks(text)?.into_iter();
-    let (label, der) = blocks.next()?;
-    let is_one = label == "CERTIFICATE" && X509Certificate::from_der(&der).is_ok();
-    is_one.then(|| der.to_vec())
+    let der = pem::certificates(text).ok()?.into_iter().next()?;
+    X509Certificate::from_der(&der)
+        .is_ok()
+        .then(|| der.to_vec())
 }
 
 /// A new serial number.
@@ -127,6 +99,29 @@ pub(crate) fn subject_key_id(certificate: &X509Certificate<'_>) -> Vec<u8> {
     keys::key_id(certificate.public_key())
 }
 
+/// The key ID of a certificate's issuer as Vault writes it; empty if it has none.
+pub(crate) fn authority_key_id(der: &[u8]) -> Result<String, Failure> {
+    for extension in certificate(der)?.extensions() {
+        if let ParsedExtension::AuthorityKeyIdentifier(authority) = extension.parsed_extension()
+            && let Some(id) = &authority.key_identifier
+        {
+            return Ok(colons(id.0));
+        }
+    }
+    Ok(String::new())
+}
+
+/// When a certificate expires, in seconds since the Unix epoch.
+pub(crate) fn not_after(der: &[u8]) -> Result<i64, Failure> {
+    Ok(certificate(der)?.validity().not_after.timestamp())
+}
+
+/// Whether a certificate's key usage, if it has one, includes `cRLSign`.
+pub(crate) fn may_sign_crls(certificate: &X509Certificate<'_>) -> bool {
+    let usage = certificate.key_usage().ok().flatten();
+    usage.is_none_or(|usage| usage.value.crl_sign())
+}
+
 /// Whether `issuer` has signed `certificate`.
 pub(crate) fn is_signed_by(
     certificate: &X509Certificate<'_>,
@@ -156,8 +151,31 @@ pub(crate) fn part(name: &X509Name<'_>, kind: Known) -> Option<String> {
 pub(crate) fn parts(name: &X509Name<'_>, kind: Known) -> Vec<String> {
     name.iter_attributes()
         .filter(|attribute| keys::is(attribute.attr_type(), kind))
-        .filter_map(|attribute| attribute.as_str().ok().map(str::to_owned))
+        .filter_map(text_of)
         .collect()
+}
+
+/// The value of an attribute in any string type of X.520; `None`: it is malformed, or no string.
+pub(crate) fn text_of(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let bytes = attribute.as_slice();
+    match attribute.attr_value().tag() {
+        // In practice Latin-1.
+        BerTag::TeletexString => Some(bytes.iter().copied().map(char::from).collect()),
+        BerTag::BmpString => code_points(bytes, 2),
+        BerTag::UniversalString => code_points(bytes, 4),
+        _ => attribute.as_str().ok().map(str::to_owned),
+    }
+}
+
+/// Text of big-endian code points of `width` bytes each.
+fn code_points(bytes: &[u8], width: usize) -> Option<String> {
+    let point = |bytes: &[u8]| {
+        let number = bytes
+            .iter()
+            .fold(0, |number, byte| (number << 8) | u32::from(*byte));
+        char::from_u32(number).filter(|_| bytes.len() == width)
+    };
+    bytes.chunks(width).map(point).collect()
 }
 
 /// Names in an extension of a certificate or a request. What others there are is left out.
@@ -228,14 +246,17 @@ impl<'a> Csr<'a> {
                 "the key in the certificate request is of a type that is not supported",
             ));
         }
-        let is_proved = keys::verifies(
+        let is_proved = keys::proves_possession(
             &info.subject_pki,
             &csr.inside.signature_algorithm,
             info.raw,
             &csr.inside.signature_value.data,
         );
         if !is_proved {
-            return Err(Failure::bad("request signature invalid"));
+            return Err(Failure::bad(match csr.kind() {
+                Some(Kind::Rsa(..2048)) => "RSA keys < 2048 bits are unsafe and not supported",
+                _ => "request signature invalid",
+            }));
         }
         Ok(csr)
     }
@@ -254,6 +275,16 @@ impl<'a> Csr<'a> {
 
     pub(crate) fn names(&self) -> Result<AltNames, Failure> {
         alt_names(self.extensions().iter().map(|one| one.parsed_extension()))
+    }
+
+    /// The requested key usage, the first bit in the highest place.
+    pub(crate) fn key_usage(&self) -> u16 {
+        for extension in self.extensions() {
+            if let ParsedExtension::KeyUsage(usage) = extension.parsed_extension() {
+                return usage.flags.reverse_bits();
+            }
+        }
+        0
     }
 
     /// What it asks for.
