@@ -7,6 +7,7 @@ use strongroom_kit::{Answer, Request, Rights, Transaction};
 use super::{
     Mode,
     audit::Audited,
+    conditional,
     context::{self, Entities},
     route::{Routed, Target},
     token_use::TokenUse,
@@ -137,7 +138,9 @@ impl<'a> Execution<'a> {
         };
         let (answer, made) = match self.target.table {
             Table::Engine(table) => {
-                let answer = table.answer(&(), &transaction, &request).await?;
+                let mut answer = table.answer(&(), &transaction, &request).await?;
+                let passthrough = &mount.config.passthrough_request_headers;
+                conditional::evaluate(&mut answer, &api.headers, passthrough);
                 (answer, Made::default())
             }
             Table::System(table) => {

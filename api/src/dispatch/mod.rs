@@ -19,6 +19,7 @@ mod authenticate;
 mod authorize;
 mod boundary;
 mod commit;
+mod conditional;
 mod context;
 mod handle;
 mod limit;
