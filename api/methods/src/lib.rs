@@ -39,6 +39,7 @@ mod kubernetes;
 mod ldap;
 pub mod lockout;
 mod named;
+mod response;
 #[cfg(test)]
 mod tests;
 mod userpass;
