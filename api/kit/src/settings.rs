@@ -3,7 +3,23 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, Seconds, addresses, fields::Texts};
+use super::{Failure, Seconds, Unsupported, addresses, fields::Texts};
+
+/// Token settings of OpenBao that are not implemented: for every row that writes [`with_token_settings`](crate::with_token_settings).
+pub const UNSUPPORTED: &[Unsupported] = &[Unsupported::refused(
+    "token_strictly_bind_ip",
+    "bind tokens to addresses with token_bound_cidrs",
+)];
+
+/// Converts policy names to lower case, sorts them and removes duplicates, as Vault does for fields named `policies`.
+pub fn normalize_policies(policies: &mut Vec<String>) {
+    for name in policies.iter_mut() {
+        *name = name.to_lowercase();
+    }
+    policies.retain(|name| !name.is_empty());
+    policies.sort();
+    policies.dedup();
+}
 
 /// How a token shall be. Names are Vault's without `token_`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -11,9 +11,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Endpoints, Failure, Kept, Name, Seconds, Secret, addresses, delete,
+    Answer, Change, Cx, Data, Endpoints, Failure, Kept, Name, Seconds, Secret, Unsupported,
+    addresses, delete,
     fields::{from_json, json},
     list, made, names, read,
+    settings::{UNSUPPORTED, normalize_policies},
     store::warning,
     with_token_settings, write,
 };
@@ -26,6 +28,12 @@ mod secret_id;
 #[cfg(test)]
 mod tests;
 
+/// OpenBao declares them for every operation of the path.
+const PAGINATION: &[Unsupported] = &[
+    Unsupported::ignored("after", "it applies to lists only"),
+    Unsupported::ignored("limit", "it applies to lists only"),
+];
+
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     let bound = &[("bound_cidr_list", "secret_id_bound_cidrs")];
@@ -33,16 +41,16 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("login",                                  login::login,                 "Gives a token").for_anybody(),
         list  ("role",                                   names::<Place>,               "Names of all roles"),
         read  ("role/{name}",                            show,                         "Settings of a role"),
-        write ("role/{name}",                            change,                       "Makes or changes a role").creates_unless(exists).also(bound),
+        write ("role/{name}",                            change,                       "Makes or changes a role").creates_unless(exists).also(bound).unsupported(UNSUPPORTED),
         delete("role/{name}",                            remove,                       "Removes a role and its secret ids"),
         read  ("role/{name}/role-id",                    show_role_id,                 "The role id, with which its programs log in"),
         write ("role/{name}/role-id",                    change_role_id,               "Gives the role another role id"),
         read  ("role/{name}/local-secret-ids",           show_setting,                 "Whether secret ids were asked to be local"),
         read  ("role/{name}/{setting}",                  show_setting,                 "One setting of a role: `token-ttl` is its `token_ttl`"),
-        write ("role/{name}/{setting}",                  change_setting,               "Changes one setting of a role").also(bound),
+        write ("role/{name}/{setting}",                  change_setting,               "Changes one setting of a role").also(bound).unsupported(UNSUPPORTED),
         delete("role/{name}/{setting}",                  reset_setting,                "Gives one setting of a role its first value"),
         list  ("role/{name}/secret-id",                  secret_id::accessors,         "Accessors of the role's secret ids"),
-        write ("role/{name}/secret-id",                  secret_id::make,              "Makes a secret id; it is shown this once"),
+        write ("role/{name}/secret-id",                  secret_id::make,              "Makes a secret id; it is shown this once").unsupported(PAGINATION),
         write ("role/{name}/custom-secret-id",           secret_id::take,              "Takes a secret id of your choice"),
         write ("role/{name}/secret-id/lookup",           secret_id::show,              "What a secret id may do"),
         write ("role/{name}/secret-id/destroy",          secret_id::destroy,           "Makes a secret id worthless"),
@@ -137,6 +145,7 @@ impl Settings {
     /// With what `change` says.
     fn changed(&self, change: &Change<Self>) -> Result<Self, Failure> {
         let mut new = change.onto(Some(self.clone()))?;
+        new.policies.iter_mut().for_each(normalize_policies);
         change.renamed(
             ("policies", &mut new.policies),
             ("token_policies", &mut new.token_policies),

@@ -8,7 +8,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Alias, Change, Cx, Data, Endpoints, Failure, Grant, Kept, Name, Seconds, Secret, TokenSettings,
-    addresses, delete, fields::Texts, list, names, read, with_token_settings, write,
+    addresses, delete, encoding,
+    fields::Texts,
+    list, names, read,
+    settings::{UNSUPPORTED, normalize_policies},
+    with_token_settings, write,
 };
 
 use self::password::{Turn, is_bcrypt};
@@ -27,7 +31,7 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("login/{name}",          login,            "Gives a token").for_anybody(),
         list  ("users",                 names::<User>,    "Names of all users"),
         read  ("users/{name}",          show,             "Settings of a user"),
-        write ("users/{name}",          change,           "Makes or changes a user").creates_unless(exists),
+        write ("users/{name}",          change,           "Makes or changes a user").creates_unless(exists).unsupported(UNSUPPORTED),
         delete("users/{name}",          remove,           "Removes a user"),
         write ("users/{name}/password", change_password,  "Gives a user another password"),
         write ("users/{name}/policies", change_policies,  "Gives the tokens of a user other policies"),
@@ -99,6 +103,10 @@ async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
     let is_new = old.is_none();
     let User { mut hash, settings } = old.unwrap_or_default();
     let mut settings = change.onto(Some(settings))?;
+    settings.policies.iter_mut().for_each(normalize_policies);
+    if let Some(blocks) = &mut settings.bound_cidrs {
+        addresses::settle(blocks);
+    }
     change.renamed(("bound_cidrs", &mut settings.bound_cidrs), ("token_bound_cidrs", &mut settings.token_bound_cidrs));
     change.renamed(("max_ttl", &mut settings.max_ttl), ("token_max_ttl", &mut settings.token_max_ttl));
     change.renamed(("policies", &mut settings.policies), ("token_policies", &mut settings.token_policies));
@@ -119,10 +127,10 @@ fn no_password() -> Failure {
 
 /// What to store of a new password, or of a hash of it that was made elsewhere; `None` if neither is given.
 async fn new_hash(password: Secret, ready: Secret) -> Result<Option<Secret>, Failure> {
-    match (password.reveal(), ready.reveal()) {
+    match (password.reveal(), encoding::trimmed(ready.reveal())) {
         ("", "") => Ok(None),
         (_, "") => Turn::wait().await?.hash(password).await.map(Some),
-        ("", hash) if is_bcrypt(hash) => Ok(Some(ready)),
+        ("", hash) if is_bcrypt(hash) => Ok(Some(hash.to_owned().into())),
         ("", _) => Err(Failure::bad("password_hash is not a valid bcrypt hash")),
         _ => Err(Failure::bad(
             "only one of password or password_hash may be provided",
@@ -168,7 +176,8 @@ struct NewPolicies {
 
 async fn change_policies(cx: Cx<'_>, new: NewPolicies) -> Result<(), Failure> {
     let mut user = need(cx, &new.name).await?;
-    let older = new.policies.filter(|_| new.token_policies.is_none());
+    let mut older = new.policies.filter(|_| new.token_policies.is_none());
+    older.iter_mut().for_each(normalize_policies);
     if let Some(policies) = new.token_policies.or_else(|| older.clone()) {
         user.settings.token_policies = policies;
         user.settings.policies = older;
