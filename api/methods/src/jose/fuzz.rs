@@ -14,7 +14,7 @@ use base64::{
 use serde_json::{Value, json};
 
 use super::{
-    Key, Token, key_of_pem, keys_of_set,
+    Key, Token, compact, key_of_pem, keys_of_set,
     validity::{self, Expected},
 };
 use crate::fuzz::Parser;
@@ -63,7 +63,8 @@ fn verify(token: &str, keys: &[Key]) -> Option<Value> {
 /// No token verifies but the one that was signed.
 fn forged_token(input: &[u8]) -> bool {
     let is_verified = str::from_utf8(input).is_ok_and(|text| verify(text, &KEYS).is_some());
-    assert_eq!(is_verified, input == TOKEN.as_bytes());
+    let is_original = str::from_utf8(input).is_ok_and(|text| compact(text) == TOKEN.as_str());
+    assert_eq!(is_verified, is_original);
     is_verified
 }
 

@@ -65,7 +65,8 @@ fn name(url: &str, trust: &Trust) -> String {
 
 /// What is at `url` now; nothing is remembered.
 pub(crate) async fn fetch(url: &str, trust: &Trust) -> Result<strongroom_kit::Text, CallError> {
-    let answer = Call::get(url, trust).send().await;
+    // Kubernetes serves its keys as `application/jwk-set+json`, and responds 406 to a request for `application/json`.
+    let answer = Call::get(url, trust).with("accept", "*/*").send().await;
     let answer = answer.and_then(|answer| match answer.status {
         200 => Ok(answer.body),
         status => Err(CallError::Broken(format!(
@@ -139,31 +140,39 @@ async fn checked(url: &str, trust: &Trust, ages: Ages) -> Result<(), CallError> 
     set(url, trust, ages).await.map(drop)
 }
 
-/// What `token` says, if a key of `source` has signed it.
-///
-/// # Errors
-/// In Vault's words.
-pub(crate) async fn verified(source: &Source<'_>, token: &Token<'_>) -> Result<Value, String> {
-    let unknown = || "no known key successfully validated the token signature".to_owned();
-    let away = |_| "the keys cannot be fetched".to_owned();
-    let sets = match source {
+/// Why a signature was not verified. The messages are Vault's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum VerifyError {
+    /// The client's fault.
+    #[error("no known key successfully validated the token signature")]
+    UnknownKey,
+    /// An outage, which has been logged.
+    #[error("the keys cannot be fetched")]
+    Unavailable,
+}
+
+/// The claims of `token`, if a key of `source` has signed it.
+pub(crate) async fn verify(source: &Source<'_>, token: &Token<'_>) -> Result<Value, VerifyError> {
+    let claims = match source {
         Source::Fixed(keys) => {
             let keys: Vec<_> = keys.iter().filter_map(|pem| key_of_pem(pem)).collect();
-            return token.verified_by(&keys).ok_or_else(unknown);
+            Ok(token.verified_by(&keys))
         }
-        Source::Sets(sets) => sets.clone(),
-        Source::Provider(url, trust) => {
-            let provider = provider(url, trust).await.map_err(away)?;
-            return in_sets(&[(&provider.jwks_uri, trust.clone())], token)
-                .await
-                .map_err(away)?
-                .ok_or_else(unknown);
-        }
+        Source::Sets(sets) => in_sets(sets, token).await,
+        Source::Provider(url, trust) => match provider(url, trust).await {
+            Ok(provider) => in_sets(&[(&provider.jwks_uri, trust.clone())], token).await,
+            Err(error) => Err(error),
+        },
     };
-    in_sets(&sets, token)
+    let claims = claims.map_err(|_| VerifyError::Unavailable)?;
+    claims.ok_or(VerifyError::UnknownKey)
+}
+
+/// As [`verify`], with the error as a message.
+pub(crate) async fn verified(source: &Source<'_>, token: &Token<'_>) -> Result<Value, String> {
+    verify(source, token)
         .await
-        .map_err(away)?
-        .ok_or_else(unknown)
+        .map_err(|error| error.to_string())
 }
 
 async fn in_sets(sets: &[(&str, Trust)], token: &Token<'_>) -> Result<Option<Value>, CallError> {

@@ -5,7 +5,7 @@
 //! - A key verifies with algorithms of its own kind only, and with a single one if it says which.
 //! - What a token says counts only after one of the given keys has verified it, but for [`Token::unverified`], which says so.
 
-use std::{collections::BTreeSet, fmt};
+use std::{borrow::Cow, collections::BTreeSet, fmt};
 
 use aws_lc_rs::signature::{
     self, EcdsaVerificationAlgorithm, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
@@ -16,6 +16,7 @@ use serde::{
     de::{IgnoredAny, MapAccess, Visitor},
 };
 use serde_json::Value;
+use strongroom_kit::{encoding, pem};
 use x509_parser::{
     oid_registry::{OID_EC_P256, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_SIG_ED25519},
     prelude::FromDer as _,
@@ -144,11 +145,7 @@ impl Jwk {
             Some(name) => Some(Algorithm::named(&name)?),
             None => None,
         };
-        let part = |text: Option<String>| {
-            BASE64_URL_SAFE_NO_PAD
-                .decode(text?.trim_end_matches('='))
-                .ok()
-        };
+        let part = |text: Option<String>| Some(encoding::base64_url(&text?).ok()?.to_vec());
         let material = match (self.kty.as_str(), self.crv.as_deref()) {
             ("RSA", _) => Material::Rsa(bare(&part(self.n)?), bare(&part(self.e)?)),
             ("EC", Some(curve)) => {
@@ -198,12 +195,18 @@ pub(crate) fn keys_of_set(json: &[u8]) -> Option<Vec<Key>> {
 
 /// A key in PEM: `PUBLIC KEY`, `RSA PUBLIC KEY`, or a certificate's.
 pub(crate) fn key_of_pem(text: &str) -> Option<Key> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(text.as_bytes()).ok()?;
-    let material = match pem.label.as_str() {
-        "PUBLIC KEY" => of_info(&SubjectPublicKeyInfo::from_der(&pem.contents).ok()?.1)?,
-        "CERTIFICATE" => of_info(pem.parse_x509().ok()?.public_key())?,
+    let block = pem::blocks(text).ok()?.into_iter().next()?;
+    let der = block.der.as_slice();
+    let material = match block.label.as_str() {
+        "PUBLIC KEY" => of_info(&SubjectPublicKeyInfo::from_der(der).ok()?.1)?,
+        "CERTIFICATE" => of_info(
+            x509_parser::parse_x509_certificate(der)
+                .ok()?
+                .1
+                .public_key(),
+        )?,
         "RSA PUBLIC KEY" => {
-            let (_, key) = x509_parser::public_key::RSAPublicKey::from_der(&pem.contents).ok()?;
+            let (_, key) = x509_parser::public_key::RSAPublicKey::from_der(der).ok()?;
             Material::Rsa(bare(key.modulus), bare(key.exponent))
         }
         _ => return None,
@@ -295,14 +298,22 @@ fn is_object_with_unique_names(json: &[u8]) -> bool {
     (&mut json).deserialize_map(Unique).unwrap_or(false)
 }
 
+/// A token without white space: files and YAML blocks add it at the end, and mail and terminals wrap lines.
+pub(crate) fn compact(text: &str) -> Cow<'_, str> {
+    let text = encoding::trimmed(text);
+    if text.contains(char::is_whitespace) {
+        return Cow::Owned(text.split_whitespace().collect());
+    }
+    Cow::Borrowed(text)
+}
+
 /// A token that may be anybody's.
 pub(crate) struct Token<'t> {
     /// How it says to be signed.
     pub(crate) algorithm: Algorithm,
     /// Names the key that is said to have signed it.
     pub(crate) key: Option<String>,
-    signed: &'t str,
-    claims: &'t str,
+    text: Cow<'t, str>,
     signature: Vec<u8>,
 }
 
@@ -319,6 +330,7 @@ impl<'t> Token<'t> {
             crit: Option<Value>,
             b64: Option<bool>,
         }
+        let text = compact(text);
         let (signed, signature) = text.rsplit_once('.').ok_or(NoToken::Parts)?;
         let (header, claims) = signed.split_once('.').ok_or(NoToken::Parts)?;
         if claims.contains('.') {
@@ -338,9 +350,8 @@ impl<'t> Token<'t> {
         Ok(Self {
             algorithm: Algorithm::named(&header.alg).ok_or(NoToken::Algorithm)?,
             key: header.kid,
-            signed,
-            claims,
             signature: signature.map_err(|_| NoToken::Form)?,
+            text,
         })
     }
 
@@ -355,14 +366,16 @@ impl<'t> Token<'t> {
             (Some(named), Some(id)) => named == id,
             (None, _) | (_, None) => true,
         };
-        let signed = self.signed.as_bytes();
+        let (signed, _) = self.text.rsplit_once('.').unwrap_or_default();
         let mut keys = keys.iter().filter(may_be);
-        keys.any(|key| key.verifies(self.algorithm, signed, &self.signature))
+        keys.any(|key| key.verifies(self.algorithm, signed.as_bytes(), &self.signature))
     }
 
     /// What it says, whoever has written it: for who asks somebody else whether it is true.
     pub(crate) fn unverified(&self) -> Option<Value> {
-        let json = BASE64_URL_SAFE_NO_PAD.decode(self.claims).ok()?;
+        let json = BASE64_URL_SAFE_NO_PAD
+            .decode(self.text.split('.').nth(1)?)
+            .ok()?;
         let claims: Value = serde_json::from_slice(&json).ok()?;
         is_object_with_unique_names(&json).then_some(claims)
     }

@@ -218,3 +218,21 @@ fn a_mutated_pem_key_is_parsed_or_rejected() {
         assert!(parsed > 0, "no mutation got past the syntax checks");
     }
 }
+
+#[test]
+fn white_space_in_tokens_and_pem_keys_is_ignored() {
+    let Vector { key, token, .. } = joe();
+    let (start, end) = token.split_at(64);
+    for text in [
+        format!("{token}\n"),
+        format!("\u{feff} {token}\r\n"),
+        format!("{start}\n  {end}"),
+    ] {
+        let claims = Token::parse(&text).unwrap().verified_by(&set(&[&key]));
+        assert_eq!(claims.unwrap()["iss"], "joe", "{text:?}");
+    }
+    let pem = rcgen::KeyPair::generate().unwrap().public_key_pem();
+    for text in [pem.replace('\n', "\n    "), pem.replace('\n', " ")] {
+        assert_eq!(key_of_pem(&text).unwrap(), key_of_pem(&pem).unwrap());
+    }
+}
