@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Kept, Secret, remote::Trust};
 use zeroize::Zeroizing;
 
-use crate::jose::key_of_pem;
+use crate::jose::{compact, key_of_pem};
 
 /// What a pod knows of its own cluster.
 const LOCAL_CA: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
@@ -21,7 +21,8 @@ pub(super) struct Settings {
     disable_local_ca_jwt: bool,
     /// Who must have issued the tokens, with `disable_iss_validation` off.
     pub(super) issuer: String,
-    /// Certificate authorities of the Kubernetes API in PEM; empty: that of the pod that the server runs in.
+    /// Certificate authorities of the Kubernetes API in PEM; empty: that of the pod that the server runs in, or the system's with
+    /// `disable_local_ca_jwt`.
     kubernetes_ca_cert: String,
     /// The Kubernetes API, as `https://host:port`.
     pub(super) kubernetes_host: String,
@@ -65,7 +66,6 @@ pub(super) struct Shown {
     pem_keys: Vec<String>,
     /// Whether there is a `token_reviewer_jwt`.
     token_reviewer_jwt_set: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
     use_annotations_as_alias_metadata: bool,
 }
 
@@ -84,6 +84,8 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
 }
 
 pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Failure> {
+    new.kubernetes_host = new.kubernetes_host.trim().to_owned();
+    new.token_reviewer_jwt = compact(new.token_reviewer_jwt.reveal()).into_owned().into();
     if new.kubernetes_host.is_empty() {
         return Err(Failure::bad("no host provided"));
     }
@@ -92,12 +94,20 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
         new.use_annotations_as_alias_metadata,
         cx.store.feature_level(),
     )?;
+    let has_ca = !new.kubernetes_ca_cert.is_empty();
+    // Version 0.1.0 would trust the pod's CA instead of the system's.
+    Feature::VaultSettings.require_for(
+        "disable_local_ca_jwt without kubernetes_ca_cert",
+        new.disable_local_ca_jwt && !has_ca,
+        cx.store.feature_level(),
+    )?;
     // The pod's token would be sent to a host of a tenant's choice.
-    new.disable_local_ca_jwt |= !cx.request.mounts.may_use_host();
-    if new.disable_local_ca_jwt && new.kubernetes_ca_cert.is_empty() {
-        return Err(Failure::bad(
-            "kubernetes_ca_cert must be given when disable_local_ca_jwt is true",
-        ));
+    if !new.disable_local_ca_jwt && !cx.request.mounts.may_use_host() {
+        crate::require(
+            has_ca,
+            "in a namespace, kubernetes_ca_cert must be given unless disable_local_ca_jwt is true",
+        )?;
+        new.disable_local_ca_jwt = true;
     }
     if new.pem_keys.iter().any(|pem| key_of_pem(pem).is_none()) {
         return Err(Failure::bad("data does not contain any valid public keys"));
@@ -115,7 +125,7 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
 impl Settings {
     /// How the API is known.
     pub(super) async fn trust(&self) -> Result<Trust, String> {
-        if !self.kubernetes_ca_cert.is_empty() {
+        if self.disable_local_ca_jwt || !self.kubernetes_ca_cert.is_empty() {
             return Ok(Trust::in_ca(&self.kubernetes_ca_cert));
         }
         let local = tokio::fs::read_to_string(LOCAL_CA).await;
@@ -125,9 +135,10 @@ impl Settings {
 
     /// The token that the API is asked with, if who logs in has given `own`. A pod's own token changes about once an hour.
     pub(super) async fn bearer(&self, own: &str) -> Zeroizing<String> {
-        let given = self.token_reviewer_jwt.reveal();
+        // Version 0.1.0 stored it with its white space.
+        let given = compact(self.token_reviewer_jwt.reveal());
         if !given.is_empty() {
-            return given.to_owned().into();
+            return given.into_owned().into();
         }
         let local = if self.disable_local_ca_jwt {
             None

@@ -14,7 +14,7 @@ use super::{
     selector::Selector,
 };
 use crate::jose::{
-    Algorithm, Token, key_of_pem,
+    Algorithm, Token, compact, key_of_pem,
     validity::{self, Expected},
 };
 
@@ -32,11 +32,17 @@ fn refused(why: &str) -> Failure {
     Failure::DeniedBecause(why.to_owned())
 }
 
+/// Anybody can log in, so the cause goes to the log.
+fn unavailable() -> Failure {
+    Failure::Away("the Kubernetes API is unavailable".to_owned())
+}
+
 pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Grant, Failure> {
     if role.is_empty() {
         return Err(Failure::bad("missing role"));
     }
-    if jwt.reveal().is_empty() {
+    let jwt = compact(jwt.reveal());
+    if jwt.is_empty() {
         return Err(Failure::bad("missing jwt"));
     }
     let unknown = || Failure::BadRequest(format!("invalid role name {role:?}"));
@@ -46,7 +52,7 @@ pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Gran
     }
     let config: Option<Settings> = cx.store.get("").await?;
     let config = config.ok_or_else(|| Failure::bad("could not load backend configuration"))?;
-    let claims = claims(cx, &config, &settings, jwt.reveal())?;
+    let claims = claims(cx, &config, &settings, &jwt)?;
     let says = account(&claims).ok_or_else(|| Failure::bad("could not parse UID from claims"))?;
     if !glob::any_matches(&settings.bound_service_account_names, &says.name) {
         return Err(refused("service account name not authorized"));
@@ -54,18 +60,22 @@ pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Gran
     let api = Api {
         host: &config.kubernetes_host,
         trust: config.trust().await.map_err(Failure::Unavailable)?,
-        bearer: config.bearer(jwt.reveal()).await,
+        bearer: config.bearer(&jwt).await,
     };
     check_namespace(&api, &settings, &says.namespace).await?;
     let wanted = match settings.audience.as_str() {
         "" => validity::audiences(&claims),
         audience => vec![audience],
     };
-    let is = match api.review(jwt.reveal(), &wanted).await {
+    let is = match api.review(&jwt, &wanted).await {
         Ok(account) => account,
         Err(error) => {
             tracing::warn!(%error, "a service account cannot be reviewed");
-            return Err(Failure::Denied);
+            return Err(if error.is_denied() {
+                Failure::Denied
+            } else {
+                unavailable()
+            });
         }
     };
     if is.as_ref().as_ref() != Some(&says) {
@@ -178,7 +188,11 @@ async fn check_namespace(
         Ok(_) => Err(not()),
         Err(error) => {
             tracing::warn!(%error, "the labels of a namespace cannot be read");
-            Err(not())
+            Err(if error.is_denied() || error.is_not_found() {
+                not()
+            } else {
+                unavailable()
+            })
         }
     }
 }

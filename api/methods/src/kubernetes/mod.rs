@@ -7,7 +7,7 @@
 //!   out within [`review::REMEMBERED`]. What the token says of itself must be the same.
 //! - The role's names and namespaces are compared with what the cluster says.
 
-use strongroom_kit::{Endpoints, delete, list, names, read, write};
+use strongroom_kit::{Endpoints, delete, list, names, read, settings::UNSUPPORTED, write};
 
 mod config;
 mod login;
@@ -16,6 +16,7 @@ mod role;
 mod selector;
 #[cfg(test)]
 mod tests;
+mod yaml;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
@@ -25,7 +26,7 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("login",           login::login,        "Gives a Vault token for one of a service account").for_anybody(),
         list  ("role",            names::<role::Role>, "Names of all roles"),
         read  ("role/{name}",     role::show,          "Settings of a role"),
-        write ("role/{name}",     role::change,        "Makes or changes a role").creates_unless(role::exists),
+        write ("role/{name}",     role::change,        "Makes or changes a role").creates_unless(role::exists).unsupported(UNSUPPORTED),
         delete("role/{name}",     role::remove,        "Removes a role"),
     ])
     .renews_by(login::renew)

@@ -23,8 +23,8 @@ const AGES: Ages = Ages {
 };
 const MOST: usize = 1_000;
 
-static REVIEWS: LazyLock<Memory<Option<Account>, CallError>> = LazyLock::new(|| Memory::new(MOST));
-static OBJECTS: LazyLock<Memory<Metadata, CallError>> = LazyLock::new(|| Memory::new(MOST));
+static REVIEWS: LazyLock<Memory<Option<Account>, ApiError>> = LazyLock::new(|| Memory::new(MOST));
+static OBJECTS: LazyLock<Memory<Metadata, ApiError>> = LazyLock::new(|| Memory::new(MOST));
 
 /// A service account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -70,11 +70,28 @@ struct User {
     uid: String,
 }
 
-fn wrong(answer: &Response) -> CallError {
-    CallError::Broken(format!(
-        "the Kubernetes API answers with status {}",
-        answer.status
-    ))
+/// Why a request to the API has no result.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum ApiError {
+    #[error("the Kubernetes API responds with status {0}")]
+    Status(u16),
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
+
+impl ApiError {
+    /// Whether the API refuses the bearer token, which may be the client's own.
+    pub(super) fn is_denied(&self) -> bool {
+        matches!(self, Self::Status(401 | 403))
+    }
+
+    pub(super) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Status(404))
+    }
+}
+
+fn wrong(answer: &Response) -> ApiError {
+    ApiError::Status(answer.status)
 }
 
 impl Api<'_> {
@@ -97,7 +114,7 @@ impl Api<'_> {
         &self,
         token: &str,
         audiences: &[&str],
-    ) -> Result<Arc<Option<Account>>, CallError> {
+    ) -> Result<Arc<Option<Account>>, ApiError> {
         let fetch = async {
             let spec = if audiences.is_empty() {
                 json!({"token": token})
@@ -121,7 +138,7 @@ impl Api<'_> {
     }
 
     /// The metadata of the object at `path` below `/api/v1/namespaces/`: a namespace, or a service account in one.
-    pub(super) async fn metadata(&self, path: &str) -> Result<Arc<Metadata>, CallError> {
+    pub(super) async fn metadata(&self, path: &str) -> Result<Arc<Metadata>, ApiError> {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Object {

@@ -5,7 +5,8 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, duration, with_token_settings,
+    Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, duration,
+    settings::normalize_policies, with_token_settings,
 };
 
 use super::selector::Selector;
@@ -26,7 +27,7 @@ with_token_settings! {
         bound_cidrs: Option<Vec<String>>,
         /// Names of service accounts; `*` stands for anything.
         pub(super) bound_service_account_names: Vec<String>,
-        /// Namespaces of service accounts with these labels, besides: a label selector of Kubernetes in JSON.
+        /// Namespaces of service accounts with these labels, besides: a label selector of Kubernetes in JSON or YAML.
         pub(super) bound_service_account_namespace_selector: String,
         /// Namespaces of service accounts; `*` stands for anything.
         pub(super) bound_service_account_namespaces: Vec<String>,
@@ -72,7 +73,7 @@ impl Settings {
         } else if is_mixed(names) || is_mixed(namespaces) {
             "can not mix \"*\" with values"
         } else if !selector.is_empty() && Selector::parse(selector).is_none() {
-            "invalid \"bound_service_account_namespace_selector\" configured"
+            "invalid \"bound_service_account_namespace_selector\" configured: expected matchLabels or matchExpressions in JSON or YAML, and no other key"
         } else if !["serviceaccount_uid", "serviceaccount_name"]
             .contains(&self.alias_name_source.as_str())
         {
@@ -107,6 +108,7 @@ pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
     let old = find(cx, &change.name).await?;
     let mut role = change.onto(old)?;
+    role.policies.iter_mut().for_each(normalize_policies);
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
     // `null` must not map later logins to other entities.
@@ -128,6 +130,12 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         )));
     }
     role.check()?;
+    let selector = &role.bound_service_account_namespace_selector;
+    Feature::VaultSettings.require_for(
+        "bound_service_account_namespace_selector in YAML or with null",
+        !selector.is_empty() && !Selector::is_strict_json(selector),
+        cx.store.feature_level(),
+    )?;
     let mut answer = Answer::default();
     if role.token_max_ttl.0 > longest {
         answer = answer.warn(

@@ -1,7 +1,10 @@
 //! Label selectors of Kubernetes: which namespaces a role is for.
 
 use serde::Deserialize;
+use serde_json::Value;
 use strongroom_kit::fields::Texts;
+
+use super::yaml;
 
 /// All of it must hold.
 #[derive(Debug, Default, Deserialize)]
@@ -29,9 +32,15 @@ enum Operator {
 }
 
 impl Selector {
-    /// From JSON. One that says nothing would select everything, and is none.
+    /// Whether `text` is in the only form that version 0.1.0 reads.
+    pub(super) fn is_strict_json(text: &str) -> bool {
+        serde_json::from_str::<Self>(text).is_ok()
+    }
+
+    /// From JSON or YAML. One that says nothing would select everything, and is none.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        let selector: Self = serde_json::from_str(text).ok()?;
+        let strict = serde_json::from_str(text).ok();
+        let selector: Self = strict.or_else(|| Self::from_yaml(text))?;
         let is_whole = |one: &Expression| match one.operator {
             Operator::In | Operator::NotIn => !one.values.is_empty(),
             Operator::Exists | Operator::DoesNotExist => one.values.is_empty(),
@@ -39,6 +48,21 @@ impl Selector {
         let says_something =
             !(selector.match_labels.is_empty() && selector.match_expressions.is_empty());
         (says_something && selector.match_expressions.iter().all(is_whole)).then_some(selector)
+    }
+
+    fn from_yaml(text: &str) -> Option<Self> {
+        let mut selector = yaml::parse(text)?;
+        // A null list or map is an empty one. A null label is an error: dropping it would select more.
+        let drop_nulls = |object: &mut Value| {
+            if let Some(fields) = object.as_object_mut() {
+                fields.retain(|_, value| !value.is_null());
+            }
+        };
+        drop_nulls(&mut selector);
+        if let Some(Value::Array(expressions)) = selector.get_mut("matchExpressions") {
+            expressions.iter_mut().for_each(drop_nulls);
+        }
+        serde_json::from_value(selector).ok()
     }
 
     /// Whether something with these labels is meant.
@@ -68,6 +92,21 @@ mod tests {
             ("", None),
             ("{}", None),
             ("env: prod", None),
+            ("matchLabels:\n  env: prod # a comment\n", Some(true)),
+            ("---\nmatchLabels: {env: 'prod', on: true}", Some(false)),
+            (
+                "matchLabels:\nmatchExpressions:\n- key: env\n  operator: Exists\n  values:\n",
+                Some(true),
+            ),
+            (
+                "matchExpressions:\n- {key: env, operator: In, values: [1, prod]}",
+                Some(true),
+            ),
+            ("matchLabels:\n  env: prod\n  a:\n", None),
+            ("matchLabels: {a: b}\nmatchLabels: {env: prod}", None),
+            ("matchLabels: {env: prod}\n---\nmatchLabels: {a: b}", None),
+            ("matchLabels: {env: &a prod, b: *a}", None),
+            ("[[[[[[[[[[[[[[[[[[[[[[]]]]]]]]]]]]]]]]]]]]]]", None),
             (r#"{"matchLabel":{"env":"prod"}}"#, None),
             (
                 r#"{"matchExpressions":[{"key":"env","operator":"In"}]}"#,

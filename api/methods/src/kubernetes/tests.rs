@@ -53,6 +53,7 @@ impl Cluster {
         let api = StandIn::start(move |asked| {
             let status = says.lock().unwrap().clone();
             match asked.line.as_str() {
+                _ if status["code"] == 503 => Said::new(503, ""),
                 "POST /apis/authentication.k8s.io/v1/tokenreviews" if status["code"] == 401 => {
                     Said::new(
                         401,
@@ -135,7 +136,7 @@ async fn settings_that_cannot_be_are_refused() {
         (json!({}), "no host provided"),
         (
             json!({"kubernetes_host": host, "disable_local_ca_jwt": true}),
-            "kubernetes_ca_cert must be given when disable_local_ca_jwt is true",
+            "",
         ),
         (
             json!({"kubernetes_host": host, "kubernetes_ca_cert": CA, "pem_keys": "x"}),
@@ -179,7 +180,7 @@ async fn settings_that_cannot_be_are_refused() {
         ),
         (
             names(json!({"bound_service_account_namespace_selector": "x"})),
-            "invalid \"bound_service_account_namespace_selector\" configured",
+            "invalid \"bound_service_account_namespace_selector\" configured: expected matchLabels or matchExpressions in JSON or YAML, and no other key",
         ),
         (
             names(json!({"alias_name_source": "x"})),
@@ -295,7 +296,7 @@ async fn the_cluster_has_the_last_word() {
     {
         cluster.says(status.clone());
         // Each its own: answers are remembered for a moment.
-        let token = cluster.token(json!({"jti": at}));
+        let token = cluster.token(json!({"jti": at.to_string()}));
         let got = log_in(&cluster.mount, "demo", &token).await;
         assert_eq!(got.is_ok(), want, "{status}");
         assert!(want || got == Err(Failure::Denied), "{status}");
@@ -431,4 +432,60 @@ async fn annotations_become_alias_metadata_if_the_mount_asks_for_it() {
             .await
             .contains("needs feature level 2")
     );
+}
+
+#[tokio::test]
+async fn tokens_may_end_with_a_newline() {
+    let cluster = Cluster::start().await;
+    for (reviewer, jti) in [("", "1"), ("reviewer\n", "2")] {
+        cluster
+            .configure(json!({"token_reviewer_jwt": reviewer}))
+            .await;
+        let token = cluster.token(json!({"jti": jti}));
+        log_in(&cluster.mount, "demo", &format!("{token}\n"))
+            .await
+            .unwrap();
+        let asked = cluster.api.asked().pop().unwrap();
+        let bearer = if reviewer.is_empty() {
+            &token
+        } else {
+            "reviewer"
+        };
+        assert_eq!(asked.header("authorization"), format!("Bearer {bearer}"));
+        assert!(asked.body.contains(&format!("\"{token}\"")));
+    }
+}
+
+#[tokio::test]
+async fn an_outage_of_the_api_is_not_blamed_on_the_client() {
+    let cluster = Cluster::start().await;
+    let role = json!({"bound_service_account_names": "*", "bound_service_account_namespace_selector": "matchLabels: {a: b}"});
+    assert_eq!(say(&cluster.mount, "role/labels", role).await, "");
+    cluster.says(json!({"code": 503}));
+    for role in ["demo", "labels"] {
+        let result = log_in(&cluster.mount, role, &cluster.token(json!({}))).await;
+        assert!(
+            matches!(result, Err(Failure::Away(_))),
+            "{role}: {result:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn system_roots_and_yaml_selectors_work_from_feature_level_2_on() {
+    let cluster = Cluster::start().await;
+    let config = json!({"kubernetes_host": cluster.api.url, "disable_local_ca_jwt": true});
+    let role = json!({"bound_service_account_names": "*", "bound_service_account_namespace_selector": "matchLabels:\n  vault: yes\n"});
+    for (path, body) in [("config", config), ("role/labels", role)] {
+        cluster.mount.data.set_feature_level(1);
+        let refused = say(&cluster.mount, path, body.clone()).await;
+        assert!(refused.contains("needs feature level 2"), "{refused}");
+        cluster.mount.data.set_feature_level(2);
+        assert_eq!(say(&cluster.mount, path, body).await, "");
+    }
+    cluster.says(account("team-a", "app-1", "u-1"));
+    let token = cluster.token(of("team-a", "app-1", "u-1"));
+    log_in(&cluster.mount, "labels", &token).await.unwrap();
+    let config = cluster.mount.data(Read, "config", "{}").unwrap();
+    assert_eq!(config["use_annotations_as_alias_metadata"], false);
 }
