@@ -13,7 +13,7 @@ pub(super) struct Identity {
 }
 
 /// The claim of this name, or at this JSON pointer if it begins with a slash.
-fn find<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
+pub(super) fn find<'c>(claims: &'c Value, name: &str) -> Option<&'c Value> {
     let found = if name.starts_with('/') {
         claims.pointer(name)
     } else {
@@ -94,8 +94,8 @@ pub(super) fn check(claims: &Value, role: &Settings) -> Result<(), String> {
     Ok(())
 }
 
-/// Who `claims` are about, for the role of this name.
-pub(super) fn identity(claims: &Value, name: &str, role: &Settings) -> Result<Identity, String> {
+/// The value of the role's `user_claim`.
+pub(super) fn user<'c>(claims: &'c Value, role: &Settings) -> Result<&'c str, String> {
     let user = &role.user_claim;
     let found = if role.user_claim_json_pointer {
         find(claims, user)
@@ -108,6 +108,17 @@ pub(super) fn identity(claims: &Value, name: &str, role: &Settings) -> Result<Id
     if alias.is_empty() {
         return Err(format!("claim {user:?} is empty"));
     }
+    Ok(alias)
+}
+
+/// Who `claims` are about, for the role of this name. `fetched` are groups that replace those of `groups_claim`.
+pub(super) fn identity(
+    claims: &Value,
+    name: &str,
+    role: &Settings,
+    fetched: Option<Vec<String>>,
+) -> Result<Identity, String> {
+    let alias = user(claims, role)?;
     let mut metadata = Texts::new();
     for (source, target) in &role.claim_mappings {
         if let Some(value) = find(claims, source) {
@@ -123,7 +134,7 @@ pub(super) fn identity(claims: &Value, name: &str, role: &Settings) -> Result<Id
             name: alias.to_owned(),
             metadata,
         },
-        groups: groups(claims, &role.groups_claim)?,
+        groups: fetched.map_or_else(|| groups(claims, &role.groups_claim), Ok)?,
     })
 }
 

@@ -2,14 +2,18 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
-use strongroom_kit::{Answer, Cx, Failure, Kept, Secret, remote::Trust};
+use serde_json::{Map, Value, json};
+use strongroom_kit::{Answer, Cx, Failure, Kept, Secret, fields, remote::Trust};
 
 use super::{
     keys::{self, Source},
+    providers,
     state::StateKey,
 };
-use crate::jose::{Algorithm, key_of_pem};
+use crate::{
+    jose::{Algorithm, key_of_pem},
+    response::with_defaults,
+};
 
 /// The end of a provider's address, which operators copy along.
 const WELL_KNOWN: &str = ".well-known/openid-configuration";
@@ -40,17 +44,17 @@ pub(crate) struct Settings {
     #[serde(skip_serializing_if = "is_empty")]
     pub(crate) oidc_client_secret: Secret,
     /// Certificate authorities of the identity provider in PEM; empty: the system's.
-    oidc_discovery_ca_pem: String,
+    pub(super) oidc_discovery_ca_pem: String,
     /// The identity provider.
     pub(crate) oidc_discovery_url: String,
-    /// How the provider answers through the browser: `query` or `form_post`.
+    /// `query` or `form_post`. Stored and returned only: logins always use `query`.
     pub(crate) oidc_response_mode: String,
-    /// What it answers: `code`, which is usual, or `id_token`.
+    /// `code` or `id_token`. Stored and returned only: logins always use `code`.
     pub(crate) oidc_response_types: Vec<String>,
     /// Names that the certificates of these servers may have instead of those in their URLs.
     override_allowed_server_names: Vec<String>,
-    /// What single providers need besides: nothing is known yet.
-    provider_config: Map<String, Value>,
+    /// Provider-specific handling of groups. `provider` is `azure`, `gsuite`, `ibmisam` or `secureauth`.
+    pub(super) provider_config: Map<String, Value>,
     /// Stores the settings even if the keys cannot be fetched now.
     #[serde(skip_serializing)]
     skip_jwks_validation: bool,
@@ -199,38 +203,31 @@ impl Settings {
             "" | "query" | "form_post" => {}
             other => return refuse(format!("invalid response_mode: {other:?}")),
         }
-        if let Some(provider) = self.provider_config.get("provider") {
-            return refuse(format!(
-                "invalid provider_config: provider {provider} not found in custom providers"
-            ));
-        }
         Ok(())
     }
 }
 
-/// Settings as they are shown, and whether they work.
-#[derive(Serialize)]
-struct Shown {
-    #[serde(flatten)]
-    settings: Settings,
-    status: &'static str,
-}
-
 pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let settings: Settings = cx.store.need("").await?;
+    let mut settings: Settings = cx.store.need("").await?;
     let problem = keys::problem(&settings.source(), false).await;
-    let shown = Shown {
-        settings: Settings {
-            oidc_client_secret: Secret::default(),
-            ..settings
-        },
-        status: if problem.is_none() {
-            "valid"
-        } else {
-            "invalid"
-        },
+    settings.oidc_client_secret = Secret::default();
+    providers::redact(&mut settings.provider_config);
+    let mut fields = fields::json(&settings)?;
+    // As in Vault, a pair has only the keys that were given.
+    if let Some(Value::Array(pairs)) = fields.get_mut("jwks_pairs") {
+        for pair in pairs.iter_mut().filter_map(Value::as_object_mut) {
+            pair.retain(|_, value| value != "");
+        }
+    }
+    let status = if problem.is_none() {
+        "valid"
+    } else {
+        "invalid"
     };
-    let answer = Answer::of(&shown)?;
+    let answer = with_defaults(
+        &fields,
+        json!({"status": status, "unsupported_critical_cert_extensions": []}),
+    )?;
     Ok(match problem {
         Some(why) => answer.warn(format!("the keys cannot be had: {why}")),
         None => answer,
@@ -248,6 +245,12 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
         new.oidc_discovery_url = base.to_owned();
     }
     new.check()?;
+    answer
+        .warnings
+        .extend(providers::check(cx, &new.provider_config).await?);
+    if new.oidc_response_mode == "form_post" {
+        answer = answer.warn("oidc_response_mode and oidc_response_types are ignored: logins use the authorization code in the query");
+    }
     let what = match &new.source() {
         Source::Provider(..) => "oidc discovery URL",
         Source::Fixed(_) | Source::Sets(_) => "jwks URL",

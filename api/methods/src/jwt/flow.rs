@@ -21,13 +21,14 @@ use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
     Answer, Cx, Data, Failure, Grant, Secret, Text, addresses,
     memory::{Ages, Memory},
-    remote::{Call, CallError, Response},
+    remote::{Call, CallError},
 };
-use url::{Url, form_urlencoded};
+use url::Url;
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 
 use super::{
+    client::{self, form},
     config::{self, Settings},
     keys::{self, Provider},
     login, role,
@@ -63,6 +64,12 @@ const ABOUT_THE_TOKEN: [&str; 8] = [
 
 fn failed(why: impl std::fmt::Display) -> Failure {
     Failure::BadRequest(format!("Vault login failed. {why}"))
+}
+
+/// An outage of the provider. Anybody can start a login, so the cause goes to the log.
+fn unavailable(error: CallError) -> Failure {
+    tracing::warn!(%error, "an OIDC provider is unavailable");
+    Failure::Away("Vault login failed. The identity provider is unavailable.".to_owned())
 }
 
 /// Where somebody wants to log in.
@@ -144,12 +151,6 @@ pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>
     }))
 }
 
-fn form(pairs: &[(&str, &str)]) -> String {
-    form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(pairs)
-        .finish()
-}
-
 fn scopes(role: &role::Settings) -> String {
     let wanted = role.oidc_scopes.iter().map(String::as_str);
     let wanted = wanted.filter(|scope| *scope != "openid");
@@ -175,7 +176,7 @@ fn may_return_to(uri: &str, allowed: &[String]) -> bool {
 
 async fn provider(settings: &Settings) -> Result<Arc<Provider>, Failure> {
     let provider = keys::provider(&settings.oidc_discovery_url, &settings.providers_trust()).await;
-    provider.map_err(|_| failed("The identity provider cannot be reached."))
+    provider.map_err(unavailable)
 }
 
 /// What the browser brings back from the provider.
@@ -232,7 +233,7 @@ pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Fa
     ];
     let provider = provider(&settings).await?;
     let tokens = exchange(&settings, &provider, &begun, &query).await;
-    let tokens = tokens.map_err(|error| failed(format!("Error exchanging oidc code: {error}.")))?;
+    let tokens = tokens.map_err(unavailable)?;
     let nonce = key.nonce(&begun)?;
     end(cx, &settings, &provider, begun, &tokens, Some(&nonce)).await
 }
@@ -257,6 +258,8 @@ struct Tokens {
     id_token: Secret,
     access_token: Secret,
     refresh_token: Secret,
+    /// The provider's error code, if it refuses.
+    #[serde(skip)]
     error: String,
 }
 
@@ -268,18 +271,11 @@ async fn exchange(
     query: &[(&str, &str)],
 ) -> Result<Arc<Tokens>, CallError> {
     let fetch = async {
-        let answer = ask(settings, provider, &provider.token_endpoint, query).await?;
-        let strange = || {
-            CallError::Broken(format!(
-                "the provider answers with status {}",
-                answer.status
-            ))
-        };
-        let tokens: Tokens = serde_json::from_slice(&answer.body).map_err(|_| strange())?;
-        if !answer.is_success() && tokens.error.is_empty() {
-            return Err(strange());
-        }
-        Ok(tokens)
+        let outcome = client::post(settings, provider, &provider.token_endpoint, query).await?;
+        Ok(outcome.unwrap_or_else(|error| Tokens {
+            error,
+            ..Tokens::default()
+        }))
     };
     if !begun.device.is_empty() {
         // Most answers are that it is not done yet; the last one is remembered like any other.
@@ -300,34 +296,6 @@ async fn exchange(
         .await
 }
 
-/// Posts a form as the client that we are at the provider: by name and password in a header, or in the form if it wants only that.
-async fn ask(
-    settings: &Settings,
-    provider: &Provider,
-    url: &str,
-    query: &[(&str, &str)],
-) -> Result<Response, CallError> {
-    let (id, secret) = (
-        &settings.oidc_client_id,
-        settings.oidc_client_secret.reveal(),
-    );
-    let methods = &provider.token_endpoint_auth_methods_supported;
-    let in_form = !methods.is_empty() && !methods.iter().any(|name| name == "client_secret_basic");
-    let mut query = query.to_vec();
-    if in_form {
-        query.extend([("client_id", id.as_str()), ("client_secret", secret)]);
-    }
-    let trust = settings.providers_trust();
-    let body = Text::new(form(&query).into_bytes());
-    let call = Call::post(url, &trust, "application/x-www-form-urlencoded", body);
-    if in_form {
-        return call.send().await;
-    }
-    let escape = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-    let (id, secret) = (escape(id), Secret::from(escape(secret)));
-    call.basic(&id, secret.reveal()).send().await
-}
-
 /// Gives a token to whom the provider's answer is about.
 async fn end(
     cx: Cx<'_>,
@@ -337,18 +305,32 @@ async fn end(
     tokens: &Tokens,
     nonce: Option<&str>,
 ) -> Result<Grant, Failure> {
-    if !tokens.error.is_empty() || tokens.id_token.reveal().is_empty() {
-        return Err(failed("The identity provider does not take the code."));
+    if !tokens.error.is_empty() {
+        return Err(failed(format!(
+            "Error exchanging oidc code: {}.",
+            tokens.error
+        )));
+    }
+    if tokens.id_token.reveal().is_empty() {
+        return Err(failed("No id_token found in response."));
     }
     let (name, role) = login::role(cx, settings, &begun.role).await?;
     if !addresses::admit(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let verified = verified(cx, settings, provider, &role, tokens, nonce).await;
-    let mut claims =
-        verified.map_err(|why| Failure::BadRequest(format!("Token verification failed. {why}")))?;
+    let invalid = |why: String| Failure::BadRequest(format!("Token verification failed. {why}"));
+    let token =
+        Token::parse(tokens.id_token.reveal()).map_err(|error| invalid(error.to_string()))?;
+    if !settings.takes(token.algorithm) {
+        return Err(invalid(
+            "the ID token is signed with an unexpected algorithm".to_owned(),
+        ));
+    }
+    let mut claims = login::signed_claims(settings, &token, invalid).await?;
+    check_claims(cx, settings, provider, &role, &claims, nonce).map_err(invalid)?;
     add_userinfo(settings, provider, tokens, &mut claims).await;
-    let mut grant = login::grant(&claims, name, &role).map_err(|failure| {
+    let grant = login::grant(cx, settings, claims, (name, &role), &tokens.access_token).await;
+    let mut grant = grant.map_err(|failure| {
         if let Failure::BadRequest(why) = failure {
             failed(why)
         } else {
@@ -368,19 +350,15 @@ async fn end(
     Ok(grant)
 }
 
-async fn verified(
+/// Whether a signed ID token is for this client, role and login.
+fn check_claims(
     cx: Cx<'_>,
     settings: &Settings,
     provider: &Provider,
     role: &role::Settings,
-    tokens: &Tokens,
+    claims: &Value,
     nonce: Option<&str>,
-) -> Result<Value, String> {
-    let token = Token::parse(tokens.id_token.reveal()).map_err(|error| error.to_string())?;
-    if !settings.takes(token.algorithm) {
-        return Err("the ID token is signed with an unexpected algorithm".to_owned());
-    }
-    let claims = keys::verified(&settings.source(), &token).await?;
+) -> Result<(), String> {
     let client = [settings.oidc_client_id.clone()];
     let expected = Expected {
         issuer: &provider.issuer,
@@ -389,8 +367,8 @@ async fn verified(
         leeways: role.leeways(),
         may_be_undated: false,
     };
-    validity::check(&claims, expected, cx.now())?;
-    let audiences = validity::audiences(&claims);
+    validity::check(claims, expected, cx.now())?;
+    let audiences = validity::audiences(claims);
     let is_bound = |one: &String| audiences.contains(&one.as_str());
     let bound = &role.bound_audiences;
     if !bound.is_empty() && !bound.iter().any(is_bound) {
@@ -412,7 +390,7 @@ async fn verified(
             return Err("the last login at the provider is too long ago (auth_time)".to_owned());
         }
     }
-    Ok(claims)
+    Ok(())
 }
 
 /// Adds what the provider says of the person at its `userinfo` endpoint. Without it the claims of the ID token have to do.
@@ -475,14 +453,13 @@ async fn device(
         ("client_id", settings.oidc_client_id.as_str()),
         ("scope", &scopes),
     ];
-    let answer = ask(settings, provider, endpoint, &query).await;
-    let answer = answer
-        .map_err(|error| failed(format!("The identity provider cannot be reached: {error}.")))?;
-    let device: Device = serde_json::from_slice(&answer.body).unwrap_or_default();
-    if !answer.is_success() || device.device_code.is_empty() {
-        return Err(failed(
-            "The identity provider does not begin a device's login.",
-        ));
+    let outcome = client::post(settings, provider, endpoint, &query)
+        .await
+        .map_err(unavailable)?;
+    let refused = |why: &str| failed(format!("Error authorizing device: {why}."));
+    let device: Device = outcome.map_err(|error| refused(&error))?;
+    if device.device_code.is_empty() {
+        return Err(refused("the response has no device_code"));
     }
     begun.device = device.device_code;
     let pages = [
@@ -534,12 +511,15 @@ pub(super) async fn poll(cx: Cx<'_>, waiting: Waiting) -> Result<Answer, Failure
         ("client_id", &settings.oidc_client_id),
     ];
     let tokens = exchange(&settings, &provider, &begun, &query).await;
-    let tokens = tokens
-        .map_err(|error| failed(format!("Error polling for device authorization: {error}.")))?;
+    let tokens = tokens.map_err(unavailable)?;
     match tokens.error.as_str() {
         "" => {}
         pending @ ("authorization_pending" | "slow_down") => return Err(Failure::bad(pending)),
-        _ => return Err(Failure::bad("authorization failed")),
+        error => {
+            return Err(Failure::BadRequest(format!(
+                "authorization failed: {error}"
+            )));
+        }
     }
     let grant = end(cx, &settings, &provider, begun, &tokens, None).await?;
     strongroom_kit::Reply::answer(grant)

@@ -5,7 +5,11 @@ use serde::Deserialize;
 use serde_json::Value;
 use strongroom_kit::{Cx, Failure, Grant, Secret, TokenSettings, addresses, fields::Texts};
 
-use super::{claims, config, keys, role};
+use super::{
+    claims, config,
+    keys::{self, VerifyError},
+    providers, role,
+};
 use crate::jose::{
     Token,
     validity::{self, Expected},
@@ -19,6 +23,8 @@ pub(super) struct Login {
     role: String,
     /// The signed token.
     jwt: Secret,
+    /// For the provider `azure`: an access token for Microsoft Graph, with which the groups are fetched.
+    distributed_claim_access_token: Secret,
 }
 
 /// The role of a login that asks for `name`.
@@ -41,27 +47,39 @@ pub(super) async fn role(
     Ok((name, role))
 }
 
-pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Grant, Failure> {
+pub(super) async fn login(
+    cx: Cx<'_>,
+    Login {
+        role,
+        jwt,
+        distributed_claim_access_token,
+    }: Login,
+) -> Result<Grant, Failure> {
     let settings = config::need(cx).await?;
     let (name, role) = self::role(cx, &settings, &role).await?;
     if role.role_type == "oidc" {
         return Err(Failure::bad("role with oidc role_type is not allowed"));
     }
-    if jwt.reveal().is_empty() {
+    if jwt.reveal().trim().is_empty() {
         return Err(Failure::bad("missing token"));
     }
     if !addresses::admit(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let claims = verified(cx, &settings, &role, jwt.reveal()).await;
-    let claims =
-        claims.map_err(|why| Failure::BadRequest(format!("error validating token: {why}")))?;
+    let claims = verified(cx, &settings, &role, jwt.reveal()).await?;
     if role.bound_audiences.is_empty() && !validity::audiences(&claims).is_empty() {
         return Err(Failure::bad(
             "audience claim found in JWT but no audiences bound to the role",
         ));
     }
-    grant(&claims, name, &role)
+    grant(
+        cx,
+        &settings,
+        claims,
+        (name, &role),
+        &distributed_claim_access_token,
+    )
+    .await
 }
 
 async fn verified(
@@ -69,17 +87,16 @@ async fn verified(
     settings: &config::Settings,
     role: &role::Settings,
     jwt: &str,
-) -> Result<Value, String> {
-    let signature = |why: String| format!("error verifying token signature: {why}");
-    let token = Token::parse(jwt).map_err(|error| signature(error.to_string()))?;
+) -> Result<Value, Failure> {
+    let invalid = |why: &str| Failure::BadRequest(format!("error validating token: {why}"));
+    let unsigned = |why: String| invalid(&format!("error verifying token signature: {why}"));
+    let token = Token::parse(jwt).map_err(|error| unsigned(error.to_string()))?;
     if !settings.takes(token.algorithm) {
-        return Err(
-            "invalid algorithm (alg) header parameter: token signed with unexpected algorithm"
-                .to_owned(),
-        );
+        return Err(invalid(
+            "invalid algorithm (alg) header parameter: token signed with unexpected algorithm",
+        ));
     }
-    let claims = keys::verified(&settings.source(), &token).await;
-    let claims = claims.map_err(signature)?;
+    let claims = signed_claims(settings, &token, unsigned).await?;
     let expected = Expected {
         issuer: &settings.bound_issuer,
         subject: &role.bound_subject,
@@ -87,14 +104,44 @@ async fn verified(
         leeways: role.leeways(),
         may_be_undated: false,
     };
-    validity::check(&claims, expected, cx.now())?;
+    validity::check(&claims, expected, cx.now()).map_err(invalid)?;
     Ok(claims)
 }
 
-/// What whoever `claims` are about gets from the role, if that is for them.
-pub(super) fn grant(claims: &Value, name: String, role: &role::Settings) -> Result<Grant, Failure> {
-    let identity = claims::identity(claims, &name, role).map_err(Failure::BadRequest)?;
-    claims::check(claims, role)
+/// The claims of `token`, if a key of the mount has signed it. `refuse` creates the error for a token that is at fault.
+pub(super) async fn signed_claims(
+    settings: &config::Settings,
+    token: &Token<'_>,
+    refuse: impl FnOnce(String) -> Failure,
+) -> Result<Value, Failure> {
+    keys::verify(&settings.source(), token)
+        .await
+        .map_err(|error| match error {
+            VerifyError::UnknownKey => refuse(error.to_string()),
+            VerifyError::Unavailable => {
+                Failure::Away(format!("error verifying token signature: {error}"))
+            }
+        })
+}
+
+/// What whoever `claims` are about gets from the role, if that is for them. `access_token` is the user's, and may be empty.
+pub(super) async fn grant(
+    cx: Cx<'_>,
+    settings: &config::Settings,
+    mut claims: Value,
+    (name, role): (String, &role::Settings),
+    access_token: &Secret,
+) -> Result<Grant, Failure> {
+    let groups = Box::pin(providers::fetch(
+        cx,
+        settings,
+        role,
+        &mut claims,
+        access_token,
+    ))
+    .await?;
+    let identity = claims::identity(&claims, &name, role, groups).map_err(Failure::BadRequest)?;
+    claims::check(&claims, role)
         .map_err(|why| Failure::BadRequest(format!("error validating claims: {why}")))?;
     Ok(Grant {
         display_name: identity.alias.name.clone(),

@@ -7,32 +7,56 @@
 //! - Who logs in is said by a token that a configured key has signed, that is meant for the role, and whose time has come and not passed.
 //! - Keys of others are kept in memory (`jose/keys.rs`); unauthenticated clients cannot have them fetched at will.
 
-use strongroom_kit::{Endpoints, Where, delete, list, names, read, write};
+use strongroom_kit::{
+    Endpoints, Unsupported, Where, delete, list, names, read, settings::UNSUPPORTED, write,
+};
 
 use crate::jose::keys;
 
 mod claims;
+mod client;
 mod config;
 mod flow;
 mod login;
+mod providers;
 mod role;
 mod state;
 #[cfg(test)]
 mod tests;
+
+#[rustfmt::skip]
+const CONFIG: &[Unsupported] = &[
+    Unsupported::ignored("unsupported_critical_cert_extensions", "a server certificate with an unknown critical extension is always refused"),
+];
+#[rustfmt::skip]
+const CALLBACK: &[Unsupported] = &[
+    Unsupported::ignored("confirmation",      "callback_mode direct is not implemented"),
+    Unsupported::ignored("error_description", "only the error code is reported"),
+    Unsupported::ignored("error_uri",         "only the error code is reported"),
+    Unsupported::ignored("id_token",          "the ID token is always obtained with the code"),
+];
+#[rustfmt::skip]
+const ROLE: &[Unsupported] = &[
+    Unsupported::refused("cel_program",                    "use bound_claims"),
+    Unsupported::ignored("message",                        "CEL roles are not implemented"),
+    Unsupported::ignored("oidc_disable_confirmation",      "callback_mode direct is not implemented"),
+    Unsupported::ignored("poll_interval",                  "the provider's interval applies"),
+    Unsupported::refused("token_policies_template_claims", "attach policies to external groups"),
+];
 
 /// `name`: `jwt` or `oidc`.
 #[rustfmt::skip]
 pub(crate) fn endpoints(name: &'static str, about: &'static str) -> Endpoints {
     Endpoints::new(name, about, [
         read  ("config",          config::show,        "Whose tokens are taken"),
-        write ("config",          config::change,      "Sets whose tokens are taken"),
+        write ("config",          config::change,      "Sets whose tokens are taken").unsupported(CONFIG),
         write ("login",           login::login,        "Gives a Vault token for a signed one").for_anybody(),
         write ("oidc/auth_url",   flow::auth_url,      "Where people log in at the identity provider").for_anybody().only_reads(),
-        read  ("oidc/callback",   flow::callback,      "Gives a token to who comes back from the identity provider").for_anybody().runs(Where::Leader).once(),
+        read  ("oidc/callback",   flow::callback,      "Gives a token to who comes back from the identity provider").for_anybody().runs(Where::Leader).once().unsupported(CALLBACK),
         write ("oidc/poll",       flow::poll,          "Gives a token to who has logged in on another device").for_anybody().runs(Where::Leader).once(),
         list  ("role",            names::<role::Role>, "Names of all roles"),
         read  ("role/{name}",     role::show,          "Settings of a role"),
-        write ("role/{name}",     role::change,        "Makes or changes a role").creates_unless(role::exists),
+        write ("role/{name}",     role::change,        "Makes or changes a role").creates_unless(role::exists).unsupported(UNSUPPORTED).unsupported(ROLE),
         delete("role/{name}",     role::remove,        "Removes a role"),
     ])
     .renews_by(login::renew)

@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::Visitor};
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, duration, fields::Texts,
-    with_token_settings,
+    settings::normalize_policies, with_token_settings,
 };
 
 use super::claims;
@@ -227,6 +227,7 @@ pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
     let old = find(cx, &change.name).await?;
     let mut role = change.onto(Some(old.unwrap_or_else(Settings::new)))?;
+    role.policies.iter_mut().for_each(normalize_policies);
     renamed!(change, role: policies token_policies, num_uses token_num_uses, ttl token_ttl, max_ttl token_max_ttl,
         period token_period, bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;

@@ -293,7 +293,7 @@ async fn a_token_of_a_known_key_logs_in() {
         ),
         (
             signer.sign(&with(json!({"sub": 7}))),
-            "claim \"sub\" could not be converted to string".to_owned(),
+            invalid("invalid iss, sub or jti claim: expected a string"),
         ),
     ] {
         assert_eq!(refused(&mount, "dev", &token).await, want);
@@ -434,6 +434,8 @@ async fn provider(signers: &[&Signer], known: &Arc<AtomicUsize>) -> StandIn {
     let keys: Vec<_> = signers.iter().map(|signer| signer.jwk()).collect();
     let known = Arc::clone(known);
     let server = StandIn::start(move |asked| match asked.line.as_str() {
+        // As the Kubernetes API server does.
+        "GET /keys" if asked.header("accept") == "application/json" => Said::new(406, ""),
         "GET /keys" => Said::new(200, json!({"keys": keys[..known.load(Relaxed)]})),
         "GET /.well-known/openid-configuration" => {
             let url = format!("http://{}", asked.header("host"));
@@ -566,4 +568,30 @@ async fn a_date_out_of_range_is_refused() {
     let mount = with_key(&signer).await;
     let token = signer.sign(&with(json!({"exp": 1e30})));
     assert!(refused(&mount, "dev", &token).await.contains("no number"));
+}
+
+#[tokio::test]
+async fn a_token_may_end_with_a_newline() {
+    let signer = Signer::new("a");
+    let mount = with_key(&signer).await;
+    log_in(&mount, "dev", &(signer.sign(&claims()) + "\n"))
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn unavailable_keys_are_an_outage_and_pairs_read_back_as_written() {
+    let signer = Signer::new("a");
+    let mount = with_key(&signer).await;
+    let server = StandIn::start(|_| Said::new(503, "")).await.unwrap();
+    let pairs = json!([{"jwks_url": format!("{}/unavailable", server.url)}]);
+    let config = json!({"jwks_pairs": pairs, "skip_jwks_validation": true});
+    mount.run(Write, "config", config).await.unwrap();
+    let result = log_in(&mount, "dev", &signer.sign(&claims())).await;
+    assert!(matches!(result, Err(Failure::Away(_))), "{result:?}");
+    let config = mount.run(Read, "config", "{}").await.unwrap().data.unwrap();
+    assert_eq!(
+        serde_json::from_slice::<Value>(&config).unwrap()["jwks_pairs"],
+        pairs
+    );
 }

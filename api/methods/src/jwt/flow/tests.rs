@@ -10,6 +10,7 @@ use strongroom_kit::{
     Operation::{Read, Write},
     testing::{Asked, Said, StandIn, TestMount},
 };
+use url::form_urlencoded;
 
 use super::*;
 use crate::{jose::signer::Signer, table};
@@ -29,6 +30,10 @@ struct Login {
     is_used: bool,
     /// A device's login is in progress.
     is_pending: bool,
+    /// The client is registered for `client_secret_post`.
+    wants_post: bool,
+    /// Replaces every response of the token endpoint.
+    failure: Option<Said>,
 }
 
 fn pairs(text: &str) -> BTreeMap<String, String> {
@@ -67,7 +72,21 @@ impl Login {
     fn exchange(&mut self, asked: &Asked, url: &str) -> Said {
         // `client` and `s&cret`, escaped.
         let form = pairs(&asked.body);
-        let knows_us = asked.header("authorization") == "Basic Y2xpZW50OnMlMjZjcmV0";
+        let knows_us = match self.wants_post {
+            true => {
+                asked.body.matches("client_id=").count() == 1
+                    && asked
+                        .body
+                        .ends_with("client_id=client&client_secret=s%26cret")
+            }
+            false => asked.header("authorization") == "Basic Y2xpZW50OnMlMjZjcmV0",
+        };
+        if let Some(failure) = &self.failure {
+            return failure.clone();
+        }
+        if !knows_us {
+            return Said::new(401, json!({"error": "invalid_client"}));
+        }
         let challenge = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(
             form.get("code_verifier").map_or("", String::as_str),
         ));
@@ -82,7 +101,7 @@ impl Login {
         if self.is_pending {
             return Said::new(400, json!({"error": "authorization_pending"}));
         }
-        if !knows_us || !is_right || std::mem::replace(&mut self.is_used, true) {
+        if !is_right || std::mem::replace(&mut self.is_used, true) {
             return Said::new(400, json!({"error": "invalid_grant"}));
         }
         let mut claims = self.claims.clone();
@@ -108,6 +127,8 @@ async fn setting(role: Value) -> Setting {
         userinfo: json!({"sub": "u1", "groups": ["ops"], "iss": "x"}),
         is_used: false,
         is_pending: false,
+        wants_post: false,
+        failure: None,
     }));
     let answers = Arc::clone(&login);
     let provider = StandIn::start(move |asked| answers.lock().unwrap().answer(asked))
@@ -227,7 +248,7 @@ async fn answers_that_are_not_for_this_login_are_refused() {
         (json!({"state": "x"}), fine.clone(), failed("Expired or missing OAuth state.")),
         (json!({"client_nonce": "x"}), fine.clone(), "invalid client_nonce".to_owned()),
         (json!({"code": ""}), fine.clone(), failed("No code or id_token received.")),
-        (json!({"code": "x"}), fine.clone(), failed("The identity provider does not take the code.")),
+        (json!({"code": "x"}), fine.clone(), failed("Error exchanging oidc code: invalid_grant.")),
         (json!({"error": "access_denied"}), fine.clone(), failed("access_denied")),
         (json!({"error": "<script>"}), fine, failed("The identity provider has refused it.")),
         (json!({}), json!({"nonce": "x", "auth_time": NOW}), "Token verification failed. invalid ID token nonce.".to_owned()),
@@ -312,4 +333,60 @@ async fn a_device_waits_until_somebody_has_logged_in_elsewhere() {
         "bob@example.com"
     );
     assert!(poll(&waiting).await.is_err());
+}
+
+#[tokio::test]
+async fn a_client_that_is_registered_for_client_secret_post_logs_in() {
+    let setting = setting(json!({})).await;
+    setting.login.lock().unwrap().wants_post = true;
+    for _ in 0..2 {
+        setting
+            .come_back(&setting.at_provider().await)
+            .await
+            .unwrap();
+    }
+    let requests = setting.provider.asked();
+    let exchanges = requests
+        .iter()
+        .filter(|request| request.line == "POST /token");
+    assert_eq!(exchanges.count(), 3, "the method is remembered");
+    setting
+        .mount
+        .run(Write, "role/people", json!({"callback_mode": "device"}))
+        .await
+        .unwrap();
+    setting.login.lock().unwrap().is_used = false;
+    let begun = setting.begin("").await.unwrap();
+    let waiting = json!({"state": begun["state"], "client_nonce": "n"});
+    setting
+        .mount
+        .run(Write, "oidc/poll", waiting)
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn a_providers_refusal_is_named_and_its_outage_is_a_server_error() {
+    let setting = setting(json!({})).await;
+    let fail = async |status, error: &str| {
+        setting.login.lock().unwrap().failure = Some(Said::new(status, json!({"error": error})));
+        setting
+            .come_back(&setting.at_provider().await)
+            .await
+            .unwrap_err()
+    };
+    assert_eq!(
+        fail(401, "invalid_client").await,
+        failed("Error exchanging oidc code: invalid_client.")
+    );
+    assert_eq!(
+        fail(400, "<script>").await,
+        failed("Error exchanging oidc code: status 400.")
+    );
+    for status in [429, 503] {
+        assert!(matches!(
+            fail(status, "temporarily_unavailable").await,
+            Failure::Away(_)
+        ));
+    }
 }

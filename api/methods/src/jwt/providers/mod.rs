@@ -1,0 +1,165 @@
+//! `provider_config`: groups and claims that an identity provider does not put into its tokens in the standard way.
+//!
+//! Invariants
+//! - A provider's API is called only for a token whose signature has been verified.
+//! - A list of groups is complete, or the login fails: a missing group may have a policy that denies.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+use strongroom_kit::{
+    Ask as _, Cx, Failure, Feature, Secret, elsewhere, fields::Sent, remote::Call,
+};
+use url::Url;
+
+use super::{claims, config::Settings, role};
+
+mod azure;
+mod gsuite;
+#[cfg(test)]
+mod tests;
+
+/// Largest response of a provider's API, bytes.
+const MAX_RESPONSE: usize = 4 << 20;
+
+/// The keys of `provider_config`.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Options {
+    provider: String,
+    /// Replaces the URL of Microsoft Graph or of Google's Directory API.
+    api_url: String,
+    fetch_groups: bool,
+    // The rest is for `gsuite`.
+    domain: String,
+    fetch_user_info: bool,
+    groups_recurse_max_depth: u64,
+    gsuite_admin_impersonate: String,
+    gsuite_service_account: Secret,
+    impersonate_principal: String,
+    user_custom_schemas: String,
+}
+
+impl Options {
+    /// Also returns the unknown keys. Without `provider` the others mean nothing.
+    fn parse(config: &Map<String, Value>) -> Result<(Self, Vec<String>), Failure> {
+        if !config.contains_key("provider") {
+            return Ok((Self::default(), config.keys().cloned().collect()));
+        }
+        let sent: Vec<_> = config
+            .iter()
+            .map(|(name, value)| Sent::json(name, value))
+            .collect();
+        let mut unknown = Vec::new();
+        let options = Self::take(&sent, &mut unknown).map_err(invalid)?;
+        Ok((options, unknown))
+    }
+
+    fn api_url<'a>(&'a self, default: &'a str) -> &'a str {
+        match self.api_url.trim_end_matches('/') {
+            "" => default,
+            url => url,
+        }
+    }
+}
+
+fn invalid(why: impl std::fmt::Display) -> Failure {
+    Failure::BadRequest(format!("invalid provider_config: {why}"))
+}
+
+/// Validates a `provider_config` that is about to be stored, and returns a warning if it has one.
+pub(super) async fn check(
+    cx: Cx<'_>,
+    config: &Map<String, Value>,
+) -> Result<Option<String>, Failure> {
+    let (options, unknown) = Options::parse(config)?;
+    let has_provider = config.contains_key("provider");
+    match options.provider.as_str() {
+        "" if !has_provider => {}
+        "azure" | "ibmisam" | "secureauth" => {}
+        "gsuite" => gsuite::check(cx, &options).await.map_err(invalid)?,
+        other => {
+            return Err(invalid(format!(
+                "provider {other:?} not found in custom providers"
+            )));
+        }
+    }
+    let is_http = |url: Url| matches!(url.scheme(), "http" | "https");
+    if !options.api_url.is_empty() && !options.api_url.parse().is_ok_and(is_http) {
+        return Err(invalid("api_url is not an https:// or http:// URL"));
+    }
+    Feature::VaultSettings.require_for(
+        "provider_config",
+        has_provider,
+        cx.store.feature_level(),
+    )?;
+    let why = if has_provider {
+        "unknown keys"
+    } else {
+        "'provider' is not set"
+    };
+    Ok((!unknown.is_empty())
+        .then(|| format!("provider_config: {why}; ignored [{}]", unknown.join(" "))))
+}
+
+/// Removes what a read must not return.
+pub(super) fn redact(config: &mut Map<String, Value>) {
+    config.remove("gsuite_service_account");
+}
+
+/// Adds the provider's further claims, and returns the user's groups unless the role's `groups_claim` has them in the standard form.
+pub(super) async fn fetch(
+    cx: Cx<'_>,
+    settings: &Settings,
+    role: &role::Settings,
+    claims: &mut Value,
+    access_token: &Secret,
+) -> Result<Option<Vec<String>>, Failure> {
+    let (options, _) = Options::parse(&settings.provider_config)?;
+    let split = |claims: &Value, separator: char| {
+        let groups = claims::find(claims, &role.groups_claim)?
+            .as_str()?
+            .split(separator);
+        Some(
+            groups
+                .filter(|group| !group.is_empty())
+                .map(str::to_owned)
+                .collect(),
+        )
+    };
+    match options.provider.as_str() {
+        "gsuite" => elsewhere(gsuite::fetch(cx, &options, role, claims)).await,
+        _ if role.groups_claim.is_empty() => Ok(None),
+        "azure" => {
+            azure::groups(settings, &options, &role.groups_claim, claims, access_token).await
+        }
+        "ibmisam" => Ok(split(claims, ' ')),
+        "secureauth" => Ok(split(claims, ',')),
+        _ => Ok(None),
+    }
+}
+
+/// The JSON response of `api`, which errors name. An outage is a 5xx, and a refusal a 400.
+async fn request<T: DeserializeOwned>(api: &str, call: Call<'_>) -> Result<T, Failure> {
+    let unavailable = |error: String| {
+        tracing::warn!(api, error, "the API of an identity provider is unavailable");
+        Failure::Away(format!("{api} is unavailable"))
+    };
+    let response = call.at_most(MAX_RESPONSE).send().await;
+    let response = response.map_err(|error| unavailable(error.to_string()))?;
+    match response.status {
+        200 => serde_json::from_slice(&response.body)
+            .map_err(|_| unavailable("malformed response".to_owned())),
+        status @ 400..=404 => {
+            tracing::warn!(
+                api,
+                status,
+                "the API of an identity provider has refused a request"
+            );
+            Err(Failure::BadRequest(format!(
+                "{api} has refused the request with status {status}"
+            )))
+        }
+        status => Err(unavailable(format!("status {status}"))),
+    }
+}
