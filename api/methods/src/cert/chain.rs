@@ -1,22 +1,31 @@
 //! Parses a client's certificate, and checks whether a role trusts it.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime, pem::PemObject as _};
+use rustls_pki_types::{CertificateDer, TrustAnchor, UnixTime};
 use std::time::Duration;
+use strongroom_kit::{
+    pem,
+    tls::{Usage, direct_issuer},
+};
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage};
 use x509_parser::{
+    asn1_rs::Tag,
     certificate::X509Certificate,
     der_parser::parse_der,
     extensions::{GeneralName, ParsedExtension as Parsed},
     time::ASN1Time,
-    x509::X509Name,
+    x509::{AttributeTypeAndValue, X509Name},
 };
 
-/// The certificates in a PEM text.
+/// Intermediate CAs that are considered for a certificate that webpki refuses.
+const MAX_INTERMEDIATES: usize = 8;
+
+/// The certificates in a PEM text. As in Vault, a damaged one does not hide the others.
 pub(super) fn of_pem(text: &str) -> Vec<CertificateDer<'static>> {
-    let all = CertificateDer::pem_slice_iter(text.as_bytes());
-    let readable = |one: &CertificateDer<'_>| x509_parser::parse_x509_certificate(one).is_ok();
-    all.filter_map(Result::ok).filter(readable).collect()
+    let parts = text.split_inclusive("-----END CERTIFICATE-----");
+    let all = parts.flat_map(|part| pem::certificates(part).unwrap_or_default());
+    all.filter(|one| x509_parser::parse_x509_certificate(one).is_ok())
+        .collect()
 }
 
 /// A client's certificate, or one above it.
@@ -38,11 +47,22 @@ pub(super) struct Facts {
     pub(super) issuer: Vec<u8>,
 }
 
-fn texts<'a>(
-    attributes: impl Iterator<Item = &'a x509_parser::x509::AttributeTypeAndValue<'a>>,
-) -> Vec<String> {
-    let texts = attributes.filter_map(|one| one.as_str().ok().map(str::to_owned));
-    texts.collect()
+fn texts<'a>(attributes: impl Iterator<Item = &'a AttributeTypeAndValue<'a>>) -> Vec<String> {
+    attributes.filter_map(text).collect()
+}
+
+/// Older CAs encode names outside ASCII as `T61String`, which is Latin-1 in practice, or as `BMPString`.
+fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let value = attribute.attr_value();
+    if value.tag() == Tag::T61String {
+        return Some(value.data.iter().copied().map(char::from).collect());
+    }
+    if value.tag() == Tag::BmpString {
+        let (units, rest) = value.data.as_chunks::<2>();
+        let units: Vec<_> = units.iter().copied().map(u16::from_be_bytes).collect();
+        return String::from_utf16(&units).ok().filter(|_| rest.is_empty());
+    }
+    attribute.as_str().ok().map(str::to_owned)
 }
 
 fn common_name(name: &X509Name<'_>) -> String {
@@ -163,11 +183,14 @@ pub(super) fn trusted(
         return None;
     }
     let own_der = CertificateDer::from(own.as_slice());
-    let client = EndEntityCert::try_from(&own_der).ok()?;
     let above: Vec<_> = above
         .iter()
         .map(|one| CertificateDer::from(one.as_slice()))
         .collect();
+    if let Some(chain) = legacy_chain(&own_der, &above, trusted, now) {
+        return Some(chain);
+    }
+    let client = EndEntityCert::try_from(&own_der).ok()?;
     trusted.iter().find_map(|root| {
         let (_, parsed) = x509_parser::parse_x509_certificate(root).ok()?;
         if !parsed.is_ca() || !is_valid_at(&parsed, now) {
@@ -195,5 +218,43 @@ pub(super) fn trusted(
                 .chain([root.to_vec()])
                 .collect(),
         )
+    })
+}
+
+/// As [`trusted`], for an X.509 version 1 or `CA:TRUE` certificate, which webpki refuses as an end entity.
+fn legacy_chain(
+    own: &CertificateDer<'_>,
+    presented: &[CertificateDer<'_>],
+    trusted: &[CertificateDer<'_>],
+    now: u64,
+) -> Option<Vec<Vec<u8>>> {
+    let now = UnixTime::since_unix_epoch(Duration::from_secs(now));
+    let presented = presented.get(..MAX_INTERMEDIATES).unwrap_or(presented);
+    let mut chain = vec![own.to_vec()];
+    for intermediates in 0..=presented.len() {
+        let issuer_among = |candidates: &[CertificateDer<'_>]| {
+            let last = CertificateDer::from(chain.last()?.as_slice());
+            let cas = candidates.iter().filter(|ca| may_issue(ca, intermediates));
+            let cas: Vec<_> = cas.map(|ca| CertificateDer::from(ca.as_ref())).collect();
+            direct_issuer(&last, &cas, Usage::Client, now).map(|issuer| issuer.to_vec())
+        };
+        if let Some(root) = issuer_among(trusted) {
+            chain.push(root);
+            return Some(chain);
+        }
+        let next = issuer_among(presented).filter(|next| !chain.contains(next))?;
+        chain.push(next);
+    }
+    None
+}
+
+/// Whether `certificate` is a CA whose path length allows so many `intermediates` below it.
+fn may_issue(certificate: &[u8], intermediates: usize) -> bool {
+    x509_parser::parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
+        let constraints = parsed.basic_constraints().ok().flatten();
+        constraints.is_some_and(|extension| {
+            let allows = |most: u32| usize::try_from(most).is_ok_and(|most| intermediates <= most);
+            extension.value.ca && extension.value.path_len_constraint.is_none_or(allows)
+        })
     })
 }

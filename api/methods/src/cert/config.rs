@@ -2,7 +2,10 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Change, Cx, Failure, Kept};
+use serde_json::json;
+use strongroom_kit::{Answer, Change, Cx, Failure, Feature, Kept};
+
+use crate::response::with_defaults;
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -11,8 +14,18 @@ pub(crate) struct Settings {
     pub(super) disable_binding: bool,
     /// Puts what is shown with the token into the metadata of the alias, too, where policies can use it.
     pub(super) enable_identity_alias_metadata: bool,
+    /// Adds the common name, serial number and key IDs of a refused certificate to the error, and so to the audit log.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) enable_metadata_on_failures: bool,
     /// Taken and shown: answers of OCSP servers are remembered for all mounts together.
     ocsp_cache_size: u64,
+    /// Stored and returned only: roles are cached with all other data.
+    #[serde(skip_serializing_if = "is_zero")]
+    role_cache_size: i64,
+}
+
+fn is_zero(size: &i64) -> bool {
+    *size == 0
 }
 
 impl Default for Settings {
@@ -20,7 +33,9 @@ impl Default for Settings {
         Self {
             disable_binding: false,
             enable_identity_alias_metadata: false,
+            enable_metadata_on_failures: false,
             ocsp_cache_size: 100,
+            role_cache_size: 0,
         }
     }
 }
@@ -29,12 +44,34 @@ impl Kept for Settings {
     const FOLDER: &str = "config";
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
-    let new = change.onto(cx.store.get("").await?)?;
+pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+    let settings: Settings = cx.store.get("").await?.unwrap_or_default();
+    with_defaults(
+        &settings,
+        json!({"enable_metadata_on_failures": false, "role_cache_size": 0}),
+    )
+}
+
+pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
+    let mut new = change.onto(cx.store.get("").await?)?;
     if !(2..=100_000).contains(&new.ocsp_cache_size) {
         return Err(Failure::bad(
             "invalid cache size, must be >= 2 and <= 100000",
         ));
     }
-    cx.store.put("", &new)
+    let level = cx.store.feature_level();
+    Feature::VaultSettings.require_for(
+        "enable_metadata_on_failures",
+        new.enable_metadata_on_failures,
+        level,
+    )?;
+    let mut answer = Answer::default();
+    if let Err(why) =
+        Feature::VaultSettings.require_for("role_cache_size", new.role_cache_size != 0, level)
+    {
+        new.role_cache_size = 0;
+        answer = answer.warn(format!("ignored {why}"));
+    }
+    cx.store.put("", &new)?;
+    Ok(answer)
 }

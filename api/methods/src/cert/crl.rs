@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Kept, Name,
     memory::{Ages, Memory},
+    pem,
     remote::{Call, CallError, Trust},
 };
 use x509_parser::{prelude::FromDer as _, revocation_list::CertificateRevocationList};
@@ -45,7 +46,7 @@ pub(super) struct Revoked {
 pub(crate) struct List {
     /// Empty: it was given as such.
     url: String,
-    /// As of the last [`refresh`].
+    /// As of the last [`refresh`], and what logins have found since.
     revoked: Revoked,
 }
 
@@ -60,8 +61,8 @@ fn hex(bytes: &[u8]) -> String {
 
 /// PEM or DER.
 pub(super) fn parse(list: &[u8]) -> Option<Revoked> {
-    let pem = x509_parser::pem::parse_x509_pem(list).ok();
-    let der = pem.as_ref().map_or(list, |(_, pem)| &pem.contents);
+    let block = str::from_utf8(list).ok().and_then(pem::first);
+    let der = block.as_ref().map_or(list, |der| der.as_slice());
     let (_, list) = CertificateRevocationList::from_der(der).ok()?;
     let serials = list.iter_revoked_certificates();
     Some(Revoked {
@@ -78,33 +79,50 @@ async fn fetched(url: &str, ages: Ages) -> Result<Arc<Revoked>, CallError> {
         let call = Call::get(url, &trust)
             .with("accept", "*/*")
             .at_most(MAX_LIST);
-        let list = match call.send().await {
-            Ok(answer) if answer.is_success() => parse(&answer.body),
-            Ok(_) => None,
-            Err(error) => return Err(error),
-        };
-        list.ok_or_else(|| CallError::Broken("there is no list of revoked certificates".to_owned()))
+        let list = call.send().await.and_then(|response| {
+            if !response.is_success() {
+                return Err(CallError::Broken(format!(
+                    "the server responds with status {}",
+                    response.status
+                )));
+            }
+            parse(&response.body)
+                .ok_or_else(|| CallError::Broken("the response is not a CRL".to_owned()))
+        });
+        list.inspect_err(
+            |error| tracing::warn!(%error, "a CRL cannot be fetched; the stored one stays in use"),
+        )
     };
     FETCHED.get(url, ages, fetch).await
 }
 
-/// Whether one of `chain` is on a list of the mount.
+/// Whether one of `chain` is on a list of the mount. A revocation that only this node has fetched so far is stored, so that a client
+/// that was refused once stays refused after a restart.
 pub(super) async fn is_revoked(cx: Cx<'_>, chain: &[Facts]) -> Result<bool, Failure> {
     for name in cx.store.names::<List>("").await? {
-        let Some(list) = cx.store.get::<List>(&name).await? else {
+        let Some(mut list) = cx.store.get::<List>(&name).await? else {
             continue;
         };
         let cached = match list.url.as_str() {
             "" => None,
             url => fetched(url, AGES).await.ok(),
         };
-        let has_one = |revoked: &Revoked| {
-            chain.iter().any(|one| {
+        let listed = |revoked: &Revoked| {
+            chain.iter().find(|one| {
                 revoked.serials.contains(&one.serial) && revoked.issuer == hex(&one.issuer)
             })
         };
         // Either may be the newer one: this node may have been unable to fetch what the leader has stored.
-        if has_one(&list.revoked) || cached.as_deref().is_some_and(has_one) {
+        if listed(&list.revoked).is_some() {
+            return Ok(true);
+        }
+        if let Some(cached) = cached
+            && let Some(certificate) = listed(&cached)
+        {
+            if cached.issuer == list.revoked.issuer {
+                list.revoked.serials.insert(certificate.serial.clone());
+                cx.store.put(&name, &list)?;
+            }
             return Ok(true);
         }
     }
@@ -133,10 +151,8 @@ async fn refresh_one(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
             cx.store.put(name, &list)?;
             cx.store.save().await
         }
-        Err(error) => {
-            tracing::warn!(%error, "a CRL cannot be fetched; the stored one stays in use");
-            Ok(())
-        }
+        // `fetched` has logged it.
+        Err(_) => Ok(()),
     }
 }
 

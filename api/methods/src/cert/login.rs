@@ -7,6 +7,7 @@ use strongroom_kit::{Alias, Cx, Failure, Feature, Grant, TokenSettings, addresse
 use super::{
     chain::Facts,
     config, crl,
+    ocsp::OcspError,
     role::{self, Role, Settings},
 };
 
@@ -38,7 +39,7 @@ async fn find(cx: Cx<'_>, name: &str) -> Result<Found, Failure> {
         "" => cx.store.names::<Role>("").await?,
         name => vec![name.to_lowercase()],
     };
-    let (mut is_trusted, mut problem) = (false, "");
+    let (mut is_trusted, mut problem) = (false, None);
     for name in names {
         let Some(role) = role::find(cx, &name).await? else {
             continue;
@@ -53,22 +54,61 @@ async fn find(cx: Cx<'_>, name: &str) -> Result<Found, Failure> {
             continue;
         }
         match role.takes(&chain, cx.now()).await {
-            Ok(()) => return Ok(Found { name, role, client }),
-            Err(why) => problem = why,
+            Ok(true) => return Ok(Found { name, role, client }),
+            Ok(false) => {}
+            // This role may admit the client once the outage is over.
+            Err(_) if problem == Some(OcspError::Unavailable) => {}
+            Err(why) => problem = Some(why),
         }
     }
     let unfit = "no chain matching all constraints could be found for this login certificate";
     Err(match (is_trusted, problem) {
         (false, _) => refused(),
-        (true, "") => Failure::bad(unfit),
-        (true, why) => Failure::BadRequest(format!(
+        (true, None) => Failure::bad(unfit),
+        (true, Some(why @ OcspError::Unavailable)) => Failure::Away(why.to_string()),
+        (true, Some(why)) => Failure::BadRequest(format!(
             "{unfit}; additionally got errors during verification: {why}"
         )),
     })
 }
 
-pub(super) async fn login(cx: Cx<'_>, Login { name }: Login) -> Result<Grant, Failure> {
-    let Found { name, role, client } = find(cx, &name).await?;
+pub(super) async fn login(
+    cx: Cx<'_>,
+    Login { name }: Login,
+) -> Result<Result<Grant, Failure>, Failure> {
+    match find(cx, &name).await {
+        Ok(found) => grant(cx, found).await.map(Ok),
+        // Keeps the revocation that `crl::is_revoked` may have stored.
+        Err(Failure::BadRequest(why)) => Ok(Err(refusal(cx, why).await?)),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The error for a refused certificate, with its metadata if the mount asks for that.
+async fn refusal(cx: Cx<'_>, why: String) -> Result<Failure, Failure> {
+    let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
+    let own = cx
+        .request
+        .certificates
+        .first()
+        .filter(|_| settings.enable_metadata_on_failures);
+    let Some(client) = own.and_then(|own| Facts::of(own)) else {
+        return Ok(Failure::BadRequest(why));
+    };
+    // The certificate may be anybody's.
+    let [name, serial, subject, authority] = [
+        client.common_name,
+        client.serial,
+        client.subject_key_id,
+        client.authority_key_id,
+    ]
+    .map(|text| text.chars().take(100).collect::<String>());
+    Ok(Failure::BadRequest(format!(
+        "{why} (common_name={name:?} serial_number={serial} subject_key_id={subject} authority_key_id={authority})"
+    )))
+}
+
+async fn grant(cx: Cx<'_>, Found { name, role, client }: Found) -> Result<Grant, Failure> {
     if !addresses::admit(&role.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
@@ -130,7 +170,7 @@ fn key_ids(client: &Facts) -> String {
 pub(super) async fn role_name(cx: Cx<'_>, Login { name }: Login) -> Result<String, Failure> {
     match find(cx, &name).await {
         Ok(found) => Ok(found.name),
-        Err(Failure::BadRequest(_)) => Ok(String::new()),
+        Err(Failure::BadRequest(_) | Failure::Away(_)) => Ok(String::new()),
         Err(failure) => Err(failure),
     }
 }

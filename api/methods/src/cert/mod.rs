@@ -8,7 +8,7 @@
 //!   the whole certificate.
 //! - No certificate of the chain is on a list.
 
-use strongroom_kit::{Endpoints, delete, list, names, read, show_or_default, write};
+use strongroom_kit::{Endpoints, delete, list, names, read, settings::UNSUPPORTED, write};
 
 mod chain;
 mod config;
@@ -24,11 +24,11 @@ mod tests;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("cert", "Clients log in with their TLS certificate", [
-        read  ("config",        show_or_default::<config::Settings>, "Settings of the mount"),
+        read  ("config",        config::show,                        "Settings of the mount").gives::<config::Settings>(),
         write ("config",        config::change,                      "Changes settings of the mount"),
         list  ("certs",         names::<role::Role>,                 "Names of all roles"),
-        read  ("certs/{name}",  role::show,                          "Settings of a role"),
-        write ("certs/{name}",  role::change,                        "Makes or changes a role").also(&[("lease", "ttl")]),
+        read  ("certs/{name}",  role::show,                          "Settings of a role").gives::<role::Settings>(),
+        write ("certs/{name}",  role::change,                        "Makes or changes a role").also(&[("lease", "ttl")]).unsupported(UNSUPPORTED),
         delete("certs/{name}",  role::remove,                        "Removes a role"),
         list  ("crls",          names::<crl::List>,                  "Names of all lists of revoked certificates"),
         read  ("crls/{name}",   crl::show,                           "What is on a list"),

@@ -2,15 +2,21 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Kept, Name, Seconds, settings::normalize_policies,
+    with_token_settings,
 };
 
 use super::{
     chain::{self, Facts},
     ocsp,
 };
+use crate::response::with_defaults;
 use strongroom_kit::glob;
+
+/// Vault's default for `ocsp_max_retries`.
+const OCSP_RETRIES: u64 = 4;
 
 with_token_settings! {
     /// Settings of a role.
@@ -50,6 +56,9 @@ with_token_settings! {
         ocsp_enabled: bool,
         /// Admits a client if the OCSP servers are unreachable or do not know its certificate. An invalid response still refuses it.
         ocsp_fail_open: bool,
+        /// How often a query is repeated when an OCSP server is unavailable; 4 by default.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ocsp_max_retries: Option<u64>,
         /// Asks all servers, and wants all to say that the certificate is good.
         ocsp_query_all_servers: bool,
         /// Servers to ask instead of those that the certificate names.
@@ -121,10 +130,10 @@ impl Settings {
             && self.required_extensions.iter().all(has)
     }
 
-    /// Whether the certificate was not revoked, as far as the role wants to know; else why the client stays out.
-    pub(super) async fn takes(&self, chain: &[Vec<u8>], now: u64) -> Result<(), &'static str> {
+    /// Whether the certificate was not revoked, as far as the role wants to know.
+    pub(super) async fn takes(&self, chain: &[Vec<u8>], now: u64) -> Result<bool, ocsp::OcspError> {
         if !self.ocsp_enabled {
-            return Ok(());
+            return Ok(true);
         }
         let wanted = ocsp::Wanted {
             servers: &self.ocsp_servers_override,
@@ -132,11 +141,9 @@ impl Settings {
             all: self.ocsp_query_all_servers,
             fail_open: self.ocsp_fail_open,
             max_age: self.ocsp_this_update_max_age.0,
+            retries: self.ocsp_max_retries.unwrap_or(OCSP_RETRIES),
         };
-        match ocsp::is_good(chain, &wanted, now).await? {
-            true => Ok(()),
-            false => Err(""),
-        }
+        ocsp::is_good(chain, &wanted, now).await
     }
 
     /// The same for the same policies.
@@ -199,9 +206,10 @@ pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Settings>, Fai
     Ok(role.map(|Role(settings)| settings))
 }
 
-pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Settings>, Failure> {
-    let role = find(cx, &name).await?;
-    role.map(Data).ok_or(Failure::NotFound)
+pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
+    let role = find(cx, &name).await?.ok_or(Failure::NotFound)?;
+    let defaults = json!({"allowed_organizations": [], "ocsp_max_retries": OCSP_RETRIES, "ocsp_this_update_max_age": 0});
+    with_defaults(&role, defaults)
 }
 
 pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
@@ -212,6 +220,7 @@ pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
     let name = change.name.to_lowercase();
     let mut role = change.onto(find(cx, &name).await?)?;
+    role.policies.iter_mut().for_each(normalize_policies);
     renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl, period token_period,
         bound_cidrs token_bound_cidrs);
     role.settle_at(cx.store.feature_level())?;
@@ -224,6 +233,16 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     }
     let mount = cx.request.mount;
     let mut answer = Answer::default();
+    role.ocsp_max_retries
+        .take_if(|retries| *retries == OCSP_RETRIES);
+    let is_set = role.ocsp_max_retries.is_some();
+    // Not an error: it restricts nothing, and clients send it with every role.
+    if let Err(why) =
+        Feature::VaultSettings.require_for("ocsp_max_retries", is_set, cx.store.feature_level())
+    {
+        role.ocsp_max_retries = None;
+        answer = answer.warn(format!("ignored {why}"));
+    }
     if role.lacks_issuer() {
         answer = answer.warn(
             "OCSP needs the CA that issued the client's certificate: add it to certificate or ocsp_ca_certificates. Without it, logins fail unless the client presents it",

@@ -13,6 +13,7 @@ use strongroom_kit::{
 
 use crate::table;
 
+mod openssl;
 mod revocation;
 
 type Issuer = CertifiedIssuer<'static, KeyPair>;
@@ -395,7 +396,7 @@ async fn lease_is_an_older_name_of_the_ttl() {
 }
 
 #[tokio::test]
-async fn newer_constraints_need_feature_level_2_and_are_omitted_when_unset() {
+async fn newer_constraints_need_feature_level_2_and_are_not_stored_when_unset() {
     let mount = mount(&root("ca"), Vec::new()).await;
     for (field, set, unset) in [
         ("allowed_organizations", json!(["Ours"]), json!(null)),
@@ -403,9 +404,10 @@ async fn newer_constraints_need_feature_level_2_and_are_omitted_when_unset() {
         ("alias_metadata", json!({"a": "b"}), json!({})),
     ] {
         let write = |value: &Value| mount.data(Write, "certs/web", json!({field: value}));
-        let read = || {
-            mount
-                .data(Read, "certs/web", "{}")
+        let read = async || {
+            let (_, gathered) = mount.decide(Write, "certs/web", "{}").await.unwrap();
+            let stored = gathered.writes[0].value.as_ref().unwrap();
+            serde_json::from_slice::<Value>(stored)
                 .unwrap()
                 .get(field)
                 .cloned()
@@ -417,11 +419,71 @@ async fn newer_constraints_need_feature_level_2_and_are_omitted_when_unset() {
             "{refused}"
         );
         write(&unset).unwrap();
-        assert_eq!(read(), None);
+        assert_eq!(read().await, None);
         mount.data.set_feature_level(2);
         write(&set).unwrap();
-        assert_eq!(read(), Some(set));
+        assert_eq!(read().await, Some(set));
         write(&unset).unwrap();
-        assert_eq!(read(), None);
+        assert_eq!(read().await, None);
     }
+}
+
+#[tokio::test]
+async fn tuning_fields_read_back_with_vaults_defaults() {
+    let mount = mount(&root("ca"), Vec::new()).await;
+    let role = mount.data(Read, "certs/web", "{}").unwrap();
+    assert_eq!(role["ocsp_this_update_max_age"], 0);
+    for (path, field, default) in [
+        ("certs/web", "ocsp_max_retries", 4),
+        ("config", "role_cache_size", 0),
+    ] {
+        for (level, value, stored) in [
+            (1, default, default),
+            (1, 7, default),
+            (2, 7, 7),
+            (2, 0, 0),
+            (2, default, default),
+        ] {
+            mount.data.set_feature_level(level);
+            let response = mount.run(Write, path, json!({field: value})).await.unwrap();
+            assert_eq!(response.warnings.is_empty(), value == stored, "{field}");
+            assert_eq!(mount.data(Read, path, "{}").unwrap()[field], stored);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_names_the_certificate_if_the_mount_asks_for_it() {
+    let mount = mount(&root("ca"), vec![signed(&client("web"), &root("other"))]).await;
+    mount
+        .data(
+            Write,
+            "config",
+            json!({"enable_metadata_on_failures": true}),
+        )
+        .unwrap();
+    let error = log_in(&mount, "").await.unwrap_err().to_string();
+    assert!(
+        error.contains(r#"common_name="web" serial_number=4711"#),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn indented_pem_is_read_and_a_damaged_block_hides_no_other() {
+    let ca = root("ca");
+    let mount = mount(&root("other"), vec![signed(&client("web"), &ca)]).await;
+    let indent = |pem: String| pem.replace('\n', "\n    ");
+    let damaged = "-----BEGIN CERTIFICATE-----\n!\n-----END CERTIFICATE-----\n";
+    let role = json!({"certificate": indent([damaged, &ca.pem()].concat())});
+    mount.data(Write, "certs/web", role).unwrap();
+    log_in(&mount, "").await.unwrap();
+    mount
+        .data(
+            Write,
+            "crls/one",
+            json!({"crl": indent(list(&ca, &[4711]))}),
+        )
+        .unwrap();
+    assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
 }

@@ -5,8 +5,20 @@ use std::sync::LazyLock;
 
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SigningKey as _};
 
-use super::{BASIC, OCTETS, SEQUENCE, Status, certificate_id, dated_status, tlv};
+use yasna::{construct_der, models::ObjectIdentifier};
+
+use super::{Status, certificate_id, dated_status, message::BASIC};
 use crate::cert::fuzz::{CA, CLIENT, NOW, issue, key};
+
+const SEQUENCE: u8 = 0x30;
+const OCTETS: u8 = 4;
+
+/// Any `content` under a tag of one byte.
+fn tlv(tag: u8, content: &[u8]) -> Vec<u8> {
+    let mut der = construct_der(|out| out.write_bytes(content));
+    *der.first_mut().unwrap() = tag;
+    der
+}
 
 static ID: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let parse = |der| x509_parser::parse_x509_certificate(der).unwrap().1;
@@ -31,7 +43,8 @@ fn response(data: &[u8], signer: &KeyPair, certificates: &[u8]) -> Vec<u8> {
     let ed25519 = tlv(SEQUENCE, &tlv(6, &[0x2b, 0x65, 0x70]));
     let certificates = tlv(0xa0, &tlv(SEQUENCE, certificates));
     let basic = [data, ed25519, tlv(3, &signature), certificates].concat();
-    let typed = [tlv(6, BASIC), tlv(OCTETS, &tlv(SEQUENCE, &basic))].concat();
+    let kind = construct_der(|out| out.write_oid(&ObjectIdentifier::from_slice(BASIC)));
+    let typed = [kind, tlv(OCTETS, &tlv(SEQUENCE, &basic))].concat();
     let successful = [tlv(0x0a, &[0]), tlv(0xa0, &tlv(SEQUENCE, &typed))];
     tlv(SEQUENCE, &successful.concat())
 }

@@ -134,6 +134,7 @@ async fn servers_are_asked_until_one_knows() {
             all,
             fail_open,
             max_age: 0,
+            retries: 0,
         };
         let chain = [bytes(&recorded[name]["certificate"]), ca.clone()];
         let got = is_good(&chain, &wanted, NOW).await;

@@ -14,14 +14,33 @@ fn recorded(pointer: &str) -> Vec<u8> {
     BASE64_STANDARD.decode(text).unwrap()
 }
 
-fn pem(der: &[u8]) -> String {
+pub(super) fn pem(der: &[u8]) -> String {
     let text = BASE64_STANDARD.encode(der);
     format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
 }
 
 /// Whether a client that presents `shown` logs in by `role`, if the OCSP server sends `response`.
-async fn logs_in(mut role: Value, shown: &[&[u8]], response: Vec<u8>) -> bool {
-    let server = StandIn::start(move |_| Said::bytes(200, response.clone()));
+async fn logs_in(role: Value, shown: &[&[u8]], response: Vec<u8>) -> bool {
+    login_with(role, shown, vec![Said::bytes(200, response)])
+        .await
+        .is_ok()
+}
+
+/// A login while the OCSP server sends `responses` in order, and then repeats the last.
+pub(super) async fn login_with(
+    mut role: Value,
+    shown: &[&[u8]],
+    responses: Vec<Said>,
+) -> Result<Grant, Failure> {
+    let responses = Mutex::new(responses);
+    let server = StandIn::start(move |_| {
+        let mut responses = responses.lock().unwrap();
+        if responses.len() > 1 {
+            responses.remove(0)
+        } else {
+            responses[0].clone()
+        }
+    });
     let server = server.await.unwrap();
     let mut mount = TestMount::new(table("cert").unwrap());
     mount.now_ms = 1_900_000_000_000;
@@ -31,7 +50,7 @@ async fn logs_in(mut role: Value, shown: &[&[u8]], response: Vec<u8>) -> bool {
     role["ocsp_enabled"] = true.into();
     role["ocsp_servers_override"] = url.into();
     mount.run(Write, "certs/web", role).await.unwrap();
-    log_in(&mount, "").await.is_ok()
+    log_in(&mount, "").await
 }
 
 #[tokio::test]
@@ -104,4 +123,50 @@ async fn a_crl_that_changes_at_its_url_is_stored() {
         assert_eq!(stored["serials"], json!({"4711": {}}));
         assert_eq!(log_in(&mount, "").await.unwrap_err().to_string(), UNFIT);
     }
+}
+
+#[tokio::test]
+async fn an_error_page_of_an_ocsp_server_is_an_outage_and_is_retried() {
+    let ca = pem(&recorded("/ca"));
+    let try_later = Said::bytes(200, vec![0x30, 3, 0x0a, 1, 3]);
+    for outage in [Said::new(503, "<html>"), try_later] {
+        for (name, fail_open, retries, expected) in [
+            ("good", false, 1, "admitted"),
+            ("revoked", true, 1, UNFIT),
+            ("good", true, 0, "admitted"),
+            ("good", false, 0, "outage"),
+        ] {
+            let role = json!({"certificate": ca, "ocsp_fail_open": fail_open, "ocsp_max_retries": retries});
+            let own = recorded(&format!("/{name}/certificate"));
+            let response = Said::bytes(200, recorded(&format!("/{name}/answer")));
+            let outcome = match login_with(role, &[&own], vec![outage.clone(), response]).await {
+                Ok(_) => "admitted".to_owned(),
+                Err(Failure::Away(_)) => "outage".to_owned(),
+                Err(failure) => failure.to_string(),
+            };
+            assert_eq!(outcome, expected, "{name} {fail_open} {retries}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_revocation_that_a_login_has_seen_is_stored() {
+    let ca = root("ca");
+    let first = mount(&ca, vec![signed(&client("web"), &ca)]).await;
+    let published = Arc::new(Mutex::new(list(&ca, &[1])));
+    let served = Arc::clone(&published);
+    let server = StandIn::start(move |_| Said::new(200, served.lock().unwrap()));
+    let server = server.await.unwrap();
+    let url = json!({"url": format!("{}/seen.crl", server.url)});
+    first.run(Write, "crls/one", &url).await.unwrap();
+    // Another mount brings the newer list into this node's cache.
+    *published.lock().unwrap() = list(&ca, &[4711]);
+    mount(&ca, Vec::new())
+        .await
+        .run(Write, "crls/one", &url)
+        .await
+        .unwrap();
+    assert_eq!(log_in(&first, "").await.unwrap_err().to_string(), UNFIT);
+    let stored = first.data(Read, "crls/one", "{}").unwrap();
+    assert_eq!(stored["serials"], json!({"1": {}, "4711": {}}));
 }

@@ -1,0 +1,175 @@
+//! The DER of OCSP requests and responses: RFC 6960, section 4. Nothing here checks a signature or a time.
+
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use jiff::{civil::DateTime, tz::TimeZone};
+use strongroom_kit::ber::lengths_fit;
+use x509_parser::certificate::X509Certificate;
+use yasna::{
+    ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, BERReaderSeq, Tag, construct_der,
+    models::ObjectIdentifier,
+    tags::{TAG_GENERALIZEDTIME, TAG_INTEGER},
+};
+
+/// id-pkix-ocsp-basic.
+pub(super) const BASIC: &[u64] = &[1, 3, 6, 1, 5, 5, 7, 48, 1, 1];
+/// Every responder knows it. It names certificates here and protects nothing.
+const SHA1: &[u64] = &[1, 3, 14, 3, 2, 26];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Status {
+    Good,
+    Revoked,
+    Unknown,
+}
+
+/// An `OCSPResponse`, by its `responseStatus`.
+pub(super) enum Response {
+    Successful(Signed),
+    /// `internalError` or `tryLater`.
+    Unavailable,
+    /// The responder does not serve this certificate's issuer: RFC 5019, section 2.2.3.
+    Unauthorized,
+}
+
+/// A `BasicOCSPResponse`.
+pub(super) struct Signed {
+    /// The `ResponseData`.
+    pub(super) data: Vec<u8>,
+    /// The content of the `AlgorithmIdentifier`, as webpki names algorithms.
+    pub(super) algorithm: Vec<u8>,
+    pub(super) signature: Vec<u8>,
+    pub(super) certificates: Vec<Vec<u8>>,
+}
+
+/// A `SingleResponse`. Times are seconds since the Unix epoch.
+pub(super) struct Single {
+    pub(super) id: Vec<u8>,
+    pub(super) status: Status,
+    pub(super) this_update: u64,
+    pub(super) next_update: Option<u64>,
+}
+
+/// The `CertID` of `certificate`.
+pub(super) fn certificate_id(
+    certificate: &X509Certificate<'_>,
+    issuer: &X509Certificate<'_>,
+) -> Vec<u8> {
+    let key: &[u8] = &issuer.public_key().subject_public_key.data;
+    construct_der(|out| {
+        out.write_sequence(|out| {
+            out.next().write_sequence(|out| {
+                out.next().write_oid(&ObjectIdentifier::from_slice(SHA1));
+                out.next().write_null();
+            });
+            for part in [issuer.subject().as_raw(), key] {
+                out.next()
+                    .write_bytes(digest(&SHA1_FOR_LEGACY_USE_ONLY, part).as_ref());
+            }
+            out.next().write_tagged_implicit(TAG_INTEGER, |out| {
+                out.write_bytes(certificate.raw_serial())
+            });
+        });
+    })
+}
+
+pub(super) fn request(id: &[u8]) -> Vec<u8> {
+    // Request, requestList, tbsRequest, OCSPRequest.
+    (0..4).fold(id.to_vec(), |inner, _| {
+        construct_der(|out| out.write_sequence(|out| out.next().write_der(&inner)))
+    })
+}
+
+/// `None`: it is malformed, or says that the request was.
+pub(super) fn response(der: &[u8]) -> Option<Response> {
+    let (status, bytes) = sequence(der, |input| {
+        let status = input.next().read_enum()?;
+        let bytes = explicit(input, 0, |input| {
+            input.read_sequence(|input| Ok((input.next().read_oid()?, input.next().read_bytes()?)))
+        })?;
+        Ok((status, bytes))
+    })?;
+    match (status, bytes) {
+        (0, Some((kind, basic))) if kind.components() == BASIC => {
+            signed(&basic).map(Response::Successful)
+        }
+        (2 | 3, _) => Some(Response::Unavailable),
+        (6, _) => Some(Response::Unauthorized),
+        _ => None,
+    }
+}
+
+fn signed(der: &[u8]) -> Option<Signed> {
+    sequence(der, |input| {
+        let data = input.next().read_der()?;
+        let algorithm = input.next().read_tagged_der()?.value().to_vec();
+        let (signature, _) = input.next().read_bitvec_bytes()?;
+        let certificates = explicit(input, 0, |input| {
+            input.collect_sequence_of(|one| one.read_der())
+        })?;
+        Ok(Signed {
+            data,
+            algorithm,
+            signature,
+            certificates: certificates.unwrap_or_default(),
+        })
+    })
+}
+
+/// The responses in a `ResponseData`.
+pub(super) fn singles(data: &[u8]) -> Option<Vec<Single>> {
+    sequence(data, |input| {
+        let _version = explicit(input, 0, |input| input.read_der())?;
+        let _responder = input.next().read_der()?;
+        let _produced_at = input.next().read_der()?;
+        let singles = input
+            .next()
+            .collect_sequence_of(|one| one.read_sequence(single))?;
+        let _extensions = explicit(input, 1, |input| input.read_der())?;
+        Ok(singles)
+    })
+}
+
+fn single(input: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Single> {
+    let id = input.next().read_der()?;
+    let status = match input.next().read_tagged_der()?.tag() {
+        tag if tag == Tag::context(0) => Status::Good,
+        tag if tag == Tag::context(1) => Status::Revoked,
+        _ => Status::Unknown,
+    };
+    let this_update = time(input.next())?;
+    let next_update = explicit(input, 0, time)?;
+    let _extensions = explicit(input, 1, |input| input.read_der())?;
+    Ok(Single {
+        id,
+        status,
+        this_update,
+        next_update,
+    })
+}
+
+fn time(input: BERReader<'_, '_>) -> ASN1Result<u64> {
+    let text = input.read_tagged_implicit(TAG_GENERALIZEDTIME, |input| input.read_utf8string())?;
+    let time = DateTime::strptime("%Y%m%d%H%M%S%.fZ", &text).ok();
+    let time = time.and_then(|time| TimeZone::UTC.to_timestamp(time).ok());
+    let seconds = time.and_then(|time| u64::try_from(time.as_second()).ok());
+    seconds.ok_or(ASN1Error::new(ASN1ErrorKind::Invalid))
+}
+
+fn sequence<T>(
+    der: &[u8],
+    read: impl FnOnce(&mut BERReaderSeq<'_, '_>) -> ASN1Result<T>,
+) -> Option<T> {
+    if !lengths_fit(der) {
+        return None;
+    }
+    yasna::parse_ber(der, |input| input.read_sequence(read)).ok()
+}
+
+/// An optional field with an explicit tag.
+fn explicit<T>(
+    input: &mut BERReaderSeq<'_, '_>,
+    tag: u64,
+    read: impl FnOnce(BERReader<'_, '_>) -> ASN1Result<T>,
+) -> ASN1Result<Option<T>> {
+    input.read_optional(|input| input.read_tagged(Tag::context(tag), read))
+}
