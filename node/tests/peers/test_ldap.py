@@ -20,6 +20,7 @@ WRONG = r"^400 \['ldap operation failed: failed to bind as user'\]"
 PERSON = {"objectClass": "inetOrgPerson", "userPassword": PASSWORD, "sn": "Staff"}
 ODD = "o'neil, (é)*"
 ODD_DN = rf"uid=o'neil\, (é)*,{PEOPLE}"
+TEAMS = 7
 ENTRIES = {
     "dc=bank": {"objectClass": "domain"},
     PEOPLE: {"objectClass": "organizationalUnit"},
@@ -30,6 +31,9 @@ ENTRIES = {
     ODD_DN: {**PERSON, "uid": ODD, "mail": "shared@bank"},
     f"cn=DBA,{GROUPS}": {"objectClass": "groupOfNames", "cn": "DBA", "member": [f"uid=ada,{PEOPLE}", ODD_DN]},
     rf"cn=cn\=dba,{GROUPS}": {"objectClass": "posixGroup", "cn": "cn=dba", "memberUid": "dba"},
+    "cn=rotated,dc=bank": {**PERSON, "cn": "rotated", "structuralObjectClass": "inetOrgPerson", "userPassword": "the first"},
+    "ou=teams,dc=bank": {"objectClass": "organizationalUnit"},
+    **{f"cn=team{number},ou=teams,dc=bank": {"objectClass": "posixGroup", "cn": f"team{number}", "memberUid": "ada"} for number in range(TEAMS)},
 }
 each_way = pytest.mark.parametrize("way", [{}, {"binddn": ""}, {"binddn": "", "discoverdn": True}], ids=["reader", "direct", "anonymous"])
 
@@ -42,6 +46,8 @@ def directory(tmp_path_factory):
     settings = [
         # As Active Directory does, it answers "success" to an empty password.
         "allow bind_anon_dn",
+        "sizelimit size=5 size.prtotal=unlimited",
+        "access to * by self write by * read",
         "attributetype ( 1.2.840.113556.1.4.656 NAME 'userPrincipalName' SUP name )",
         f"TLSCertificateFile {home}/cert\nTLSCertificateKeyFile {home}/key\nTLSCACertificateFile {home}/cert\nTLSVerifyClient demand",
     ]
@@ -119,17 +125,42 @@ def test_names_and_groups_in_other_attributes(vault):
     raises(Refused, log_in, vault, "shared@bank").match(WRONG)
     configure(vault, userfilter="", upndomain="bank", groupdn=PEOPLE, groupfilter="(uid={{.Username}})", groupattr="seeAlso", anonymous_group_search=True)
     assert log_in(vault)["policies"] == ["databases", "default"]
-    configure(vault, use_token_groups=True)
-    raises(Refused, log_in, vault).match("not supported")
+    configure(vault, groupfilter="((uid={{.Username}}))")
+    assert log_in(vault)["policies"] == ["databases", "default"]
+    configure(vault, groupdn="ou=nowhere,dc=bank")
+    assert log_in(vault)["policies"] == ["default"]
 
 
-@pytest.mark.parametrize("fault", [{"groupdn": "ou=nowhere,dc=bank"}, {"userattr": "title", "userfilter": "(uid={{.Username}})"}])
-def test_a_failure_after_the_bind_does_not_show_that_the_password_was_right(vault, fault):
+@pytest.mark.parametrize(
+    ("fault", "error"), [({"groupfilter": "(member="}, "^500"), ({"userattr": "title", "userfilter": "(uid={{.Username}})"}, "one value of userattr")]
+)
+def test_a_failure_after_the_bind_locks_nobody_out(vault, fault, error):
+    before = {name: vault.read("auth/ldap/config")[name] for name in fault}
     configure(vault, **fault)
-    for password in ["wrong", PASSWORD, "wrong", PASSWORD, PASSWORD]:
-        raises(Refused, log_in, vault, "ada", password).match(WRONG)
-    raises(Refused, log_in, vault).match("403")
-    assert "failed after the bind" in vault.log.read_text()
+    for _ in range(6):
+        raises(Refused, log_in, vault).match(error)
+    configure(vault, **before)
+    log_in(vault)
+
+
+def test_more_groups_than_the_size_limit_are_fetched_in_pages(vault):
+    vault.write("auth/ldap/users/ada", policies="own")
+    for number in range(TEAMS):
+        vault.write(f"auth/ldap/groups/team{number}", policies=f"team{number}")
+    configure(vault, groupdn="ou=teams,dc=bank")
+    raises(Refused, log_in, vault).match("^500")
+    assert "set max_page_size" in vault.log.read_text()
+    configure(vault, max_page_size=2)
+    assert len(log_in(vault)["policies"]) == TEAMS + 2
+
+
+def test_the_bind_password_is_rotated(vault):
+    configure(vault, binddn="cn=rotated,dc=bank", bindpass="the first")
+    for _ in range(2):
+        vault.write("auth/ldap/config/rotate-root")
+        log_in(vault)
+    configure(vault, bindpass="the first")
+    raises(Refused, log_in, vault).match("^500")
 
 
 def test_all_names_of_a_user_share_policies_and_lockout(vault):
@@ -188,9 +219,11 @@ def test_a_refused_renewal_still_takes_external_groups_away(vault, change):
 @pytest.mark.parametrize("starttls", [False, True])
 def test_tls_is_verified_and_the_next_server_tried(vault, directory, starttls):
     url = f"ldap://127.0.0.1:{free_port()},{directory.url if starttls else directory.tls}"
-    configure(vault, url=url, starttls=starttls, insecure_tls=True, client_tls_cert=directory.cert, client_tls_key=directory.key)
+    configure(vault, url=url, starttls=starttls, client_tls_cert=directory.cert, client_tls_key=directory.key)
     raises(Refused, log_in, vault).match("cannot be asked")
-    configure(vault, certificate=directory.cert)
+    configure(vault, insecure_tls=True)
+    log_in(vault)
+    configure(vault, insecure_tls=False, certificate=directory.cert)
     log_in(vault)
     assert not {"bindpass", "client_tls_key"} & set(vault.read("auth/ldap/config"))
 

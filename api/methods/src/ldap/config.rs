@@ -4,24 +4,42 @@ use std::sync::Arc;
 
 use rustls::{
     ClientConfig,
+    client::danger::ServerCertVerifier,
     crypto::aws_lc_rs,
+    sign::SingleCertAndKey,
     version::{TLS12, TLS13},
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Kept, Seconds, Secret, remote::Trust, with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Kept, Seconds, Secret, Unsupported, pem,
+    remote::Trust,
+    tls::{self, ServerVerifier, Verification},
+    with_token_settings,
 };
 use url::Url;
 
 use super::filter;
-use crate::require;
+use crate::{require, response::with_defaults};
 
 const TLS_VERSIONS: [&str; 4] = ["tls10", "tls11", "tls12", "tls13"];
 const USER_FILTER: &str = "({{.UserAttr}}={{.Username}})";
 const GROUP_FILTER: &str =
     "(|(memberUid={{.Username}})(member={{.UserDN}})(uniqueMember={{.UserDN}}))";
+
+const NO_SCHEDULE: &str = "call config/rotate-root instead";
+/// Vault Enterprise's.
+pub(super) const AUTOMATED_ROTATION: &[Unsupported] = &[
+    Unsupported::ignored(
+        "disable_automated_rotation",
+        "bindpass is never rotated automatically",
+    ),
+    Unsupported::refused("rotation_period", NO_SCHEDULE),
+    Unsupported::refused("rotation_policy", NO_SCHEDULE),
+    Unsupported::refused("rotation_schedule", NO_SCHEDULE),
+    Unsupported::refused("rotation_window", NO_SCHEDULE),
+];
 
 with_token_settings! {
     /// Settings of the mount.
@@ -52,18 +70,30 @@ with_token_settings! {
         dereference_aliases: String,
         /// Searches for users anonymously, if there is no `binddn`.
         discoverdn: bool,
+        /// With `upndomain`: users can also log in with their `sAMAccountName`.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub(super) enable_samaccountname_login: bool,
         /// The attribute that names groups, in what `groupfilter` finds. Of a DN its `cn` counts.
         pub(super) groupattr: String,
         /// Below which groups are searched; empty: they are not.
         pub(super) groupdn: String,
         /// Finds a user's groups; with `{{.UserDN}}` and `{{.Username}}`.
         pub(super) groupfilter: String,
-        /// Only shown: the directory's certificate is always verified.
+        /// Accepts any certificate from the directory. Whoever can intercept the connection then gets the passwords.
         insecure_tls: bool,
-        /// Only shown: searches are not paged, and one that the directory cuts short fails.
-        max_page_size: i64,
+        /// Above 0: the search for groups is paged, with so many entries a page.
+        pub(super) max_page_size: i64,
+        /// The password policy for `config/rotate-root`; empty: 64 letters and digits.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub(super) password_policy: String,
         /// Time for each request to the directory; 30 s count at most.
         pub(super) request_timeout: Seconds,
+        /// The URLs for `config/rotate-root`; empty: `url`.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        rotation_url: String,
+        /// How `config/rotate-root` sets the password: `openldap`, the default, or `ad`.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub(super) schema: String,
         /// Begins TLS on `ldap://` connections.
         pub(super) starttls: bool,
         /// `tls12` or `tls13`. Older versions are never spoken.
@@ -74,7 +104,10 @@ with_token_settings! {
         pub(super) upndomain: String,
         /// `ldaps://` or `ldap://` URLs with commas between them, tried in this order.
         url: String,
-        /// Not supported: with it nobody can log in.
+        /// As before Vault 1.1.1, only an upper-case `CN` in a DN names a group; without one, the whole DN does.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub(super) use_pre111_group_cn_behavior: bool,
+        /// For Active Directory: takes the groups from the user's `tokenGroups`, nested ones included, instead of searching.
         pub(super) use_token_groups: bool,
         /// The attribute that holds a user's name, by which their entity is recognised.
         pub(super) userattr: String,
@@ -123,7 +156,13 @@ impl Settings {
 
     /// Whether users can be found without their password.
     pub(super) fn searches(&self) -> bool {
-        self.discoverdn || !self.binddn.is_empty()
+        self.discoverdn || self.service_account().is_some()
+    }
+
+    /// `binddn` and `bindpass`. As in Vault, neither counts without the other.
+    pub(super) fn service_account(&self) -> Option<(&str, &str)> {
+        let password = self.bindpass.as_ref().filter(|_| !self.binddn.is_empty())?;
+        Some((&self.binddn, password.reveal()))
     }
 
     /// `derefAliases` of RFC 4511.
@@ -138,14 +177,24 @@ impl Settings {
     }
 
     pub(super) fn urls(&self) -> Result<Vec<Url>, &'static str> {
-        let is_ldap = |url: &Url| matches!(url.scheme(), "ldap" | "ldaps") && url.has_host();
-        let parse = |url: &str| {
-            Url::parse(url.trim())
-                .ok()
-                .filter(is_ldap)
-                .ok_or("'url' must be ldaps:// or ldap:// URLs")
-        };
-        self.url.split(',').map(parse).collect()
+        parse_urls(&self.url).ok_or("'url' must be ldaps:// or ldap:// URLs")
+    }
+
+    pub(super) fn rotation_urls(&self) -> Result<Vec<Url>, &'static str> {
+        if self.rotation_url.is_empty() {
+            return self.urls();
+        }
+        parse_urls(&self.rotation_url).ok_or("'rotation_url' must be ldaps:// or ldap:// URLs")
+    }
+
+    fn verifier(&self) -> Result<Arc<dyn ServerCertVerifier>, String> {
+        if !self.insecure_tls {
+            return Trust::in_ca(&self.certificate)
+                .verifier()
+                .map_err(|error| error.to_string());
+        }
+        let verifier = ServerVerifier::new(Verification::None, Vec::new());
+        Ok(Arc::new(verifier.map_err(|error| error.to_string())?))
     }
 
     /// How TLS is spoken with the directory.
@@ -155,24 +204,59 @@ impl Settings {
         let versions: Vec<_> = versions
             .filter_map(|(name, version)| allowed.contains(&name).then_some(version))
             .collect();
-        let verifier = Trust::in_ca(&self.certificate)
-            .verifier()
-            .map_err(|error| error.to_string())?;
         let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_protocol_versions(&versions)
             .map_err(|_| "'tls_max_version' must be at least tls12")?
             .dangerous()
-            .with_custom_certificate_verifier(verifier);
+            .with_custom_certificate_verifier(self.verifier()?);
         let Some(key) = &self.client_tls_key else {
             return Ok(builder.with_no_client_auth());
         };
-        let chain: Result<Vec<_>, _> =
-            CertificateDer::pem_slice_iter(self.client_tls_cert.as_bytes()).collect();
-        let pair = chain
-            .ok()
-            .zip(PrivateKeyDer::from_pem_slice(key.reveal().as_bytes()).ok());
-        let config = pair.and_then(|(chain, key)| builder.with_client_auth_cert(chain, key).ok());
-        config.ok_or_else(|| "failed to parse client X509 key pair".to_owned())
+        let invalid = |why: String| format!("failed to parse client X509 key pair: {why}");
+        let chain =
+            pem::certificates(&self.client_tls_cert).map_err(|error| invalid(error.to_string()))?;
+        let key = pem::private_key(key.reveal()).map_err(|error| invalid(error.to_string()))?;
+        let identity = tls::identity(chain, key).map_err(|error| invalid(error.to_string()))?;
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity))))
+    }
+
+    /// Gives fields the spelling that Vault stores, and an empty field its default.
+    fn normalize(&mut self) {
+        for secret in [&mut self.bindpass, &mut self.client_tls_key] {
+            secret.take_if(|secret| secret.reveal().is_empty());
+        }
+        for (field, default) in [
+            (&mut self.userfilter, USER_FILTER),
+            (&mut self.userattr, "cn"),
+        ] {
+            if field.is_empty() {
+                default.clone_into(field);
+            }
+        }
+        self.url.make_ascii_lowercase();
+        self.userattr.make_ascii_lowercase();
+        if self.schema == "openldap" {
+            self.schema.clear();
+        }
+    }
+
+    fn check_feature_level(&self, level: u32) -> Result<(), Failure> {
+        for (field, is_set) in [
+            (
+                "enable_samaccountname_login",
+                self.enable_samaccountname_login,
+            ),
+            ("password_policy", !self.password_policy.is_empty()),
+            ("rotation_url", !self.rotation_url.is_empty()),
+            ("schema", !self.schema.is_empty()),
+            (
+                "use_pre111_group_cn_behavior",
+                self.use_pre111_group_cn_behavior,
+            ),
+        ] {
+            Feature::VaultSettings.require_for(field, is_set, level)?;
+        }
+        Ok(())
     }
 
     fn check(&self) -> Result<(), Failure> {
@@ -192,7 +276,16 @@ impl Settings {
             "both client_tls_cert and client_tls_key must be set",
         )?;
         require(filter::is_attribute(&self.userattr), "invalid 'userattr'")?;
+        require(
+            matches!(self.schema.as_str(), "" | "ad"),
+            "invalid 'schema': expected openldap or ad",
+        )?;
         self.urls().map_err(Failure::bad)?;
+        self.rotation_urls().map_err(Failure::bad)?;
+        if !self.certificate.is_empty() {
+            let invalid = |error| Failure::BadRequest(format!("invalid 'certificate': {error}"));
+            Trust::in_ca(&self.certificate).check().map_err(invalid)?;
+        }
         if !self.certificate.is_empty() || self.client_tls_key.is_some() {
             self.tls().map_err(Failure::BadRequest)?;
         }
@@ -210,30 +303,39 @@ impl Settings {
     }
 }
 
-pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Settings>, Failure> {
-    Ok(Data(Settings {
+fn parse_urls(text: &str) -> Option<Vec<Url>> {
+    let is_ldap = |url: &Url| matches!(url.scheme(), "ldap" | "ldaps") && url.has_host();
+    text.split(',')
+        .map(|url| Url::parse(url.trim()).ok().filter(is_ldap))
+        .collect()
+}
+
+pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+    let mut settings = Settings {
         bindpass: None,
         client_tls_key: None,
         ..Settings::of(cx).await?
-    }))
+    };
+    // Version 0.1.0 stored it as written.
+    settings.userattr.make_ascii_lowercase();
+    let defaults = json!({
+        "disable_automated_rotation": false, "enable_samaccountname_login": false, "password_policy": "", "rotation_period": 0,
+        "rotation_policy": "", "rotation_schedule": "", "rotation_url": "", "rotation_window": 0, "schema": "openldap",
+        "use_pre111_group_cn_behavior": false,
+    });
+    with_defaults(&settings, defaults)
 }
 
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    crate::refuse_rotation(cx)?;
     let mut new = change.onto(Some(Settings::of(cx).await?))?;
-    for secret in [&mut new.bindpass, &mut new.client_tls_key] {
-        secret.take_if(|secret| secret.reveal().is_empty());
-    }
-    if new.userfilter.is_empty() {
-        USER_FILTER.clone_into(&mut new.userfilter);
-    }
+    new.normalize();
     new.settle_at(cx.store.feature_level())?;
     new.check()?;
+    new.check_feature_level(cx.store.feature_level())?;
     cx.store.put("", &new)?;
     let mut answer = Answer::default();
     if new.insecure_tls {
-        answer = answer
-            .warn("insecure_tls has no effect: give the directory's certificate as 'certificate'");
+        answer = answer.warn("insecure_tls is set: the directory's certificate is not verified");
     }
     Ok(answer)
 }

@@ -5,17 +5,15 @@ use std::{
     io::{Error, Result},
 };
 
-use strongroom_kit::Secret;
-
 use super::{
     config::Settings,
     connection::Connection,
-    dn,
-    filter::{self, Filter},
+    dn, filter, groups,
     message::{Entry, Search},
 };
 
 const PRINCIPAL: &str = "userPrincipalName";
+const ACCOUNT_NAME: &str = "sAMAccountName";
 
 /// The directory, asked about one name.
 pub(super) struct Directory<'a> {
@@ -40,7 +38,19 @@ impl<'a> Directory<'a> {
             return Ok(None);
         }
         self.bind_for_searching().await?;
-        self.find(&self.settings.userdn, true).await
+        let Settings {
+            userattr, userdn, ..
+        } = self.settings;
+        let Some(principal) = self.principal() else {
+            return self.find(userdn, true, (userattr, self.name)).await;
+        };
+        let by_principal = self.find(userdn, true, (PRINCIPAL, &principal)).await?;
+        if !self.settings.enable_samaccountname_login {
+            return Ok(by_principal);
+        }
+        // Also if the first has found the user: as many round trips for everybody. As in Active Directory, a principal wins.
+        let by_account_name = self.find(userdn, true, (ACCOUNT_NAME, self.name)).await?;
+        Ok(by_principal.or(by_account_name))
     }
 
     /// Whether the password is the user's. `found` is from [`Directory::discover`].
@@ -62,28 +72,45 @@ impl<'a> Directory<'a> {
         self.connection.bind(&name, password).await
     }
 
-    /// Entry and groups of whom [`Directory::bind_user`] has accepted.
-    pub(super) async fn bound_user(
-        &mut self,
-        found: Option<Entry>,
-    ) -> Result<Option<(Entry, BTreeSet<String>)>> {
-        let user = match (found, self.principal()) {
-            (Some(entry), _) => Some(entry),
-            // `userfilter` holds here too, and must find the very entry that was bound.
-            (None, None) => self.find(&self.dn(), false).await?,
-            (None, Some(principal)) => {
-                let found = self.find(&self.settings.userdn, true).await?;
-                found.filter(|entry| self.has(entry, PRINCIPAL, &principal))
-            }
+    /// The entry of whom [`Directory::bind_user`] has accepted without one. `userfilter` holds here too, and must find the very entry that
+    /// was bound.
+    pub(super) async fn bound_user(&mut self, password: &str) -> Result<Option<Entry>> {
+        let Settings {
+            userattr, userdn, ..
+        } = self.settings;
+        let Some(principal) = self.principal() else {
+            return self.find(&self.dn(), false, (userattr, self.name)).await;
         };
-        let Some(user) = user else {
+        let found = self.find(userdn, true, (PRINCIPAL, &principal)).await?;
+        if let Some(entry) = found.filter(|entry| self.has(entry, PRINCIPAL, &principal)) {
+            return Ok(Some(entry));
+        }
+        // A filter such as `(sAMAccountName={{.Username}})` needs the name without the domain.
+        let by_account_name = self.settings.enable_samaccountname_login;
+        let attribute = if by_account_name {
+            ACCOUNT_NAME
+        } else {
+            userattr
+        };
+        let Some(entry) = self.find(userdn, true, (attribute, self.name)).await? else {
             return Ok(None);
         };
-        let groups = self.groups(&user).await?;
-        Ok(Some((user, groups)))
+        // The principal that was bound may be somebody else's, so the password must fit this entry too.
+        let is_bound = self.has(&entry, PRINCIPAL, &principal)
+            || (self.is_account_name(&entry) && self.connection.bind(&entry.dn, password).await?);
+        Ok(is_bound.then_some(entry))
+    }
+
+    /// Whether the name counts as the `sAMAccountName` of `user`.
+    fn is_account_name(&self, user: &Entry) -> bool {
+        let settings = self.settings;
+        settings.enable_samaccountname_login
+            && !settings.upndomain.is_empty()
+            && self.has(user, ACCOUNT_NAME, self.name)
     }
 
     /// What `user` is called, whichever of their names was typed: the one value of `userattr`, or the principal without `upndomain`.
+    /// A user whose principal is in another domain goes by the `sAMAccountName` that they log in with.
     pub(super) fn name_of(&self, user: &Entry) -> String {
         let Settings {
             upndomain,
@@ -101,58 +128,42 @@ impl<'a> Directory<'a> {
         let in_domain = only
             .rsplit_once('@')
             .filter(|(_, domain)| !domain.is_empty() && domain.eq_ignore_ascii_case(upndomain));
+        let other = if self.is_account_name(user) {
+            self.name
+        } else {
+            only
+        };
         self.settings
-            .folded(in_domain.map_or(only, |(name, _)| name))
+            .folded(in_domain.map_or(other, |(name, _)| name))
     }
 
     /// Names of the groups that `user` is in.
     pub(super) async fn groups(&mut self, user: &Entry) -> Result<BTreeSet<String>> {
-        let Settings {
-            groupattr,
-            groupdn,
-            groupfilter,
-            ..
-        } = self.settings;
-        let mut groups = BTreeSet::new();
-        if groupdn.is_empty() || groupfilter.is_empty() {
-            return Ok(groups);
+        let settings = self.settings;
+        if !settings.use_token_groups
+            && (settings.groupdn.is_empty() || settings.groupfilter.is_empty())
+        {
+            return Ok(BTreeSet::new());
         }
-        if !self.settings.anonymous_group_search {
+        if !settings.anonymous_group_search {
             self.bind_for_searching().await?;
         } else if !self.connection.bind("", "").await? {
             return Err(Error::other("anonymous binds are refused"));
         }
-        let filter = filled(
-            groupfilter,
-            &[("UserDN", &user.dn), ("Username", &self.name_of(user))],
-        )?;
-        for entry in self.search(groupdn, true, &filter, &[groupattr]).await? {
-            let mut values = entry.values(groupattr);
-            // With `memberOf` the user is what is found, and their own name is no group's.
-            if values.is_empty() && entry.dn != user.dn {
-                values.push(&entry.dn);
-            } else if groupattr.eq_ignore_ascii_case("cn") {
-                // A group that somebody has called `cn=admins` is not `admins`.
-                groups.extend(values.drain(..).map(str::to_owned));
-            }
-            groups.extend(
-                values
-                    .into_iter()
-                    .map(|value| dn::common_name(value).unwrap_or_else(|| value.to_owned())),
-            );
+        if settings.use_token_groups {
+            return groups::by_token(&mut self.connection, settings, user).await;
         }
-        Ok(groups)
+        let name = self.name_of(user);
+        groups::by_filter(&mut self.connection, settings, user, &name).await
     }
 
     async fn bind_for_searching(&mut self) -> Result<()> {
-        let Settings {
-            binddn, bindpass, ..
-        } = self.settings;
-        let password = bindpass.as_ref().map_or("", Secret::reveal);
-        if binddn.is_empty() || self.connection.bind(binddn, password).await? {
-            return Ok(());
+        match self.settings.service_account() {
+            Some((dn, password)) if !self.connection.bind(dn, password).await? => {
+                Err(Error::other("binddn and bindpass are refused"))
+            }
+            _ => Ok(()),
         }
-        Err(Error::other("binddn and bindpass are refused"))
     }
 
     fn dn(&self) -> String {
@@ -167,18 +178,25 @@ impl<'a> Directory<'a> {
         (!domain.is_empty()).then(|| format!("{}@{domain}", self.name))
     }
 
-    /// The only entry that `userfilter` finds, if it has the name just as it was given.
-    async fn find(&mut self, base: &str, below: bool) -> Result<Option<Entry>> {
+    /// The only entry that `userfilter` finds with this `{{.UserAttr}}` and `{{.Username}}`, if it has the name just as it was given.
+    async fn find(
+        &mut self,
+        base: &str,
+        below: bool,
+        (attribute, name): (&str, &str),
+    ) -> Result<Option<Entry>> {
         let Settings {
             userattr,
             userfilter,
             ..
         } = self.settings;
-        let principal = self.principal();
-        let (attribute, name) = principal
-            .as_deref()
-            .map_or((userattr.as_str(), self.name), |name| (PRINCIPAL, name));
-        let for_name = |name| filled(userfilter, &[("UserAttr", attribute), ("Username", name)]);
+        // A filter without the name only restricts who may log in.
+        let template = match userfilter.contains(".Username") {
+            true => userfilter.clone(),
+            false => ["(&({{.UserAttr}}={{.Username}})", userfilter, ")"].concat(),
+        };
+        let for_name =
+            |name| filter::filled(&template, &[("UserAttr", attribute), ("Username", name)]);
         let (filter, for_nobody) = (for_name(name)?, for_name("")?);
         // The comparisons that the name is part of.
         let pairs = filter.equalities.iter().zip(&for_nobody.equalities);
@@ -190,9 +208,20 @@ impl<'a> Directory<'a> {
             .map(|(attribute, _)| attribute.as_str())
             .collect();
         wanted.extend([attribute, userattr]);
-        let mut found = self
-            .search(base, below, &filter, &Vec::from_iter(wanted))
-            .await?;
+        if !self.settings.upndomain.is_empty() {
+            wanted.extend([PRINCIPAL, ACCOUNT_NAME]);
+        }
+        let search = Search {
+            base,
+            below,
+            dereference: self.settings.dereference().unwrap_or_default(),
+            filter: &filter.encoded,
+            attributes: &Vec::from_iter(wanted),
+        };
+        let found = self.connection.search(search, 0).await?;
+        let mut found = found.ok_or_else(|| {
+            Error::other("userdn or the user's entry does not exist, or is not visible")
+        })?;
         let only = found.pop().filter(|_| found.is_empty());
         Ok(only.filter(|entry| {
             named
@@ -208,30 +237,4 @@ impl<'a> Directory<'a> {
             .iter()
             .any(|one| self.settings.folded(one) == value)
     }
-
-    async fn search(
-        &mut self,
-        base: &str,
-        below: bool,
-        filter: &Filter,
-        attributes: &[&str],
-    ) -> Result<Vec<Entry>> {
-        let dereference = self.settings.dereference().unwrap_or_default();
-        self.connection
-            .search(Search {
-                base,
-                below,
-                dereference,
-                filter: &filter.encoded,
-                attributes,
-            })
-            .await
-    }
-}
-
-fn filled(template: &str, values: &[(&str, &str)]) -> Result<Filter> {
-    let filter = filter::fill(template, values)
-        .as_deref()
-        .and_then(filter::parse);
-    filter.ok_or_else(|| Error::other("userfilter or groupfilter is no valid filter"))
 }

@@ -7,6 +7,11 @@ pub(super) fn escape(value: &str) -> String {
 
 /// The first `cn` in a DN; `None` if it has none, or is no DN.
 pub(super) fn common_name(dn: &str) -> Option<String> {
+    first_value(dn, |kind| kind.eq_ignore_ascii_case(b"cn"))
+}
+
+/// The value of the first attribute in a DN whose type `is_wanted`.
+pub(super) fn first_value(dn: &str, is_wanted: fn(&[u8]) -> bool) -> Option<String> {
     let mut bytes = dn.bytes();
     loop {
         let kind: Vec<u8> = bytes.by_ref().take_while(|byte| *byte != b'=').collect();
@@ -26,7 +31,7 @@ pub(super) fn common_name(dn: &str) -> Option<String> {
         if value.is_empty() {
             return None;
         }
-        if kind.trim_ascii().eq_ignore_ascii_case(b"cn") {
+        if is_wanted(kind.trim_ascii()) {
             return String::from_utf8(value).ok();
         }
     }

@@ -1,5 +1,7 @@
 //! Search filters: from an operator's template to the text of RFC 4515, and from that to the bytes of RFC 4511, section 4.5.1.
 
+use std::io;
+
 use yasna::{DERWriter, Tag, construct_der};
 
 const MAX_DEPTH: usize = 32;
@@ -23,6 +25,12 @@ pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> Option<String> {
         text.push_str(rest);
     }
     Some(text)
+}
+
+/// The filter that `template` gives with these values.
+pub(super) fn filled(template: &str, values: &[(&str, &str)]) -> io::Result<Filter> {
+    let filter = fill(template, values).as_deref().and_then(parse);
+    filter.ok_or_else(|| io::Error::other("userfilter or groupfilter is no valid filter"))
 }
 
 /// With `\XX` for each of the `special` ASCII characters.
@@ -70,6 +78,13 @@ impl Parser<'_> {
             '&' => 0,
             '|' => 1,
             '!' => 2,
+            // Redundant parentheses, which Vault accepts.
+            '(' => {
+                self.rest = inside;
+                let filter = self.filter(depth.checked_sub(1)?)?;
+                self.rest = self.rest.strip_prefix(')')?.trim_start();
+                return Some(filter);
+            }
             _ => {
                 let (item, rest) = inside.split_once(')')?;
                 self.rest = rest.trim_start();
@@ -190,7 +205,8 @@ mod tests {
             "a=b",
             "(a=b",
             "(a=b)(c=d)",
-            "((a=b))",
+            "((a=b)(c=d))",
+            "((a=b)",
             "(&)",
             "(!(a=b)(c=d))",
             "(a=\\4)",
@@ -199,6 +215,12 @@ mod tests {
         ] {
             assert!(parse(text).is_none(), "{text}");
         }
+    }
+
+    #[test]
+    fn redundant_parentheses_change_nothing() {
+        let encoded = |text| parse(text).unwrap().encoded;
+        assert_eq!(encoded("((&((a=b))(c=d)))"), encoded("(&(a=b)(c=d))"));
     }
 
     proptest::proptest! {

@@ -49,7 +49,12 @@ fn response_seeds() -> Vec<Vec<u8>> {
         });
     });
     let reference = encoded(19, |out| out.next().write_bytes(b"ldap://other/"));
-    vec![done, entry, reference]
+    let page = [
+        &b"\x30\x33\x02\x01\x01\x65\x07\x0a\x01\0\x04\0\x04\0\xa0\x25\x30\x23\x04\x16"[..],
+        message::PAGED_RESULTS,
+        b"\x04\x09\x30\x07\x02\x01\0\x04\x02ab",
+    ];
+    vec![done, entry, reference, page.concat()]
 }
 
 /// A message that is cut short is rejected.
@@ -57,8 +62,8 @@ fn response(input: &[u8]) -> bool {
     let Ok((_, response)) = message::decode(input) else {
         return false;
     };
-    if let Response::Entry(entry) = response {
-        let _ = entry.is_partial();
+    if let Response::Entry(mut entry) = response {
+        let _ = entry.resolve_ranges();
         for value in entry.values("memberof").into_iter().chain([&*entry.dn]) {
             let _ = dn::common_name(value);
         }
@@ -82,13 +87,16 @@ fn search_filter(input: &[u8]) -> bool {
     let Some(filter) = text.as_deref().and_then(filter::parse) else {
         return false;
     };
-    let request = Request::Search(Search {
-        base: DN,
-        below: true,
-        dereference: 0,
-        filter: &filter.encoded,
-        attributes: &["cn"],
-    });
+    let request = Request::Search(
+        Search {
+            base: DN,
+            below: true,
+            dereference: 0,
+            filter: &filter.encoded,
+            attributes: &["cn"],
+        },
+        None,
+    );
     // `lengths_fit` has a depth limit of its own.
     let is_shallow = input.iter().filter(|byte| **byte == b'(').count() < 28;
     assert!(!is_shallow || lengths_fit(&request.encode(1)));

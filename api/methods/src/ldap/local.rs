@@ -1,8 +1,10 @@
 //! Local settings for the directory's groups and users.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Change, Cx, Data, Failure, Kept, Keys, Name};
+use strongroom_kit::{Change, Cx, Data, Failure, Kept, Keys, Name, settings::normalize_policies};
 
 use super::config::Settings;
 use crate::require;
@@ -85,9 +87,40 @@ pub(super) async fn show<T: Kept + JsonSchema>(
     cx.store.need(&place(cx, &name).await?).await.map(Data)
 }
 
-pub(super) async fn set<T: Kept + Default>(cx: Cx<'_>, change: Change<T>) -> Result<(), Failure> {
-    cx.store
-        .put(&place(cx, &change.name).await?, &change.onto(None)?)
+pub(super) async fn set_group(cx: Cx<'_>, change: Change<Group>) -> Result<(), Failure> {
+    let mut group = change.onto(None)?;
+    normalize_policies(&mut group.policies);
+    cx.store.put(&place(cx, &change.name).await?, &group)
+}
+
+/// Policies and further groups of a user.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct UserRequest {
+    name: String,
+    /// Groups besides those in the directory.
+    groups: Vec<String>,
+    /// Policies.
+    policies: Vec<String>,
+}
+
+pub(super) async fn set_user(
+    cx: Cx<'_>,
+    UserRequest {
+        name,
+        groups,
+        mut policies,
+    }: UserRequest,
+) -> Result<(), Failure> {
+    let settings = Settings::of(cx).await?;
+    let groups = groups.iter().filter(|group| !group.is_empty());
+    let groups: BTreeSet<_> = groups.map(|group| settings.folded(group)).collect();
+    normalize_policies(&mut policies);
+    let user = User {
+        groups: Vec::from_iter(groups).join(","),
+        policies,
+    };
+    cx.store.put(&place(cx, &name).await?, &user)
 }
 
 pub(super) async fn remove<T: Kept>(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {

@@ -1,6 +1,6 @@
 //! Logins, and renewals of their tokens.
 
-use std::{collections::BTreeSet, io};
+use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -10,9 +10,11 @@ use strongroom_kit::{Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses
 
 use super::{
     config::Settings,
+    connection::away,
     directory::Directory,
     local::{self, Group, User},
     message::Entry,
+    rotation,
 };
 use crate::{
     lockout::{self, Attempt},
@@ -71,43 +73,27 @@ pub(super) async fn login(
         .bind_user(found.as_ref(), password)
         .await
         .map_err(away)?;
-    let mut granted = None;
-    if is_right {
-        granted = admit(cx, &settings, &mut directory, (&name, &own_name), found).await?;
-    }
-    let Some(granted) = granted else {
+    let user = match found {
+        _ if !is_right => None,
+        Some(user) => Some(user),
+        // `None` counts as a wrong password. The directory also accepts other spellings of a name, each with a count of its own, so
+        // anything else would let a client guess without limit.
+        None => directory.bound_user(password).await.map_err(away)?,
+    };
+    let Some(user) = user else {
         attempt.failed(cx)?;
         // Before the next guess has its turn.
         cx.store.save().await?;
         return Ok(Err(Failure::bad(WRONG)));
     };
     drop(turn);
+    let groups = directory.groups(&user).await.map_err(away)?;
+    let granted = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
     attempt.succeeded(cx);
     if !is_user {
         cx.store.put(&counted, &Seen {})?;
     }
     Ok(Ok(granted))
-}
-
-/// What follows a successful bind. Whatever the directory does wrong now is `None`, to be answered and counted as a wrong password:
-/// anything else would show that it was right.
-async fn admit(
-    cx: Cx<'_>,
-    settings: &Settings,
-    directory: &mut Directory<'_>,
-    names: (&str, &str),
-    found: Option<Entry>,
-) -> Result<Option<Grant>, Failure> {
-    let error = match directory.bound_user(found).await {
-        Ok(None) => return Ok(None),
-        Ok(Some((user, groups))) => match grant(cx, settings, names, &user, groups).await {
-            Err(Failure::BadRequest(why)) => why,
-            granted => return granted.map(Some),
-        },
-        Err(error) => error.to_string(),
-    };
-    tracing::warn!(%error, "an LDAP login has failed after the bind, and counts as a wrong password");
-    Ok(None)
 }
 
 /// Whether failures can be counted under it.
@@ -156,18 +142,9 @@ pub(super) async fn renew(
 
 async fn settings(cx: Cx<'_>) -> Result<Settings, Failure> {
     let settings = cx.store.get::<Settings>("").await?;
-    let settings = settings.ok_or_else(|| Failure::bad("ldap backend not configured"))?;
-    require(
-        !settings.use_token_groups,
-        "use_token_groups is not supported: find nested groups by groupfilter",
-    )?;
+    let mut settings = settings.ok_or_else(|| Failure::bad("ldap backend not configured"))?;
+    Box::pin(rotation::use_pending_password(cx, &mut settings)).await?;
     Ok(settings)
-}
-
-/// Anybody can ask, so the reason goes to the log.
-fn away(error: io::Error) -> Failure {
-    tracing::warn!(%error, "the LDAP directory cannot be asked");
-    Failure::Away("ldap operation failed: the directory cannot be asked".to_owned())
 }
 
 /// `name` is what was typed, `own_name` what the directory calls the user.

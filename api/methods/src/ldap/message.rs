@@ -1,4 +1,4 @@
-//! The few messages of RFC 4511 that a login takes: bind, search, StartTLS, and their answers.
+//! The few messages of RFC 4511 that are needed: bind, unbind, search (paged as in RFC 2696), modify, StartTLS, and their responses.
 //!
 //! The crate `ldap3` was rejected: it panics on malformed answers, and does not bound their size.
 
@@ -7,13 +7,32 @@ use yasna::{ASN1Result, BERReader, BERReaderSeq, DERWriterSeq, Tag};
 
 const ENTRY: u64 = 4;
 const REFERENCE: u64 = 19;
+const UNBIND: u64 = 2;
+pub(super) const PAGED_RESULTS: &[u8] = b"1.2.840.113556.1.4.319";
 
 pub(super) enum Request<'a> {
-    Bind { dn: &'a str, password: &'a str },
-    Search(Search<'a>),
+    Bind {
+        dn: &'a str,
+        password: &'a str,
+    },
+    /// Replaces all values of an attribute with one.
+    Modify {
+        dn: &'a str,
+        attribute: &'a str,
+        value: &'a [u8],
+    },
+    Search(Search<'a>, Option<Page<'a>>),
     StartTls,
 }
 
+/// Asks for one page of a search.
+pub(super) struct Page<'a> {
+    pub(super) size: u32,
+    /// From the previous page; empty for the first.
+    pub(super) cookie: &'a [u8],
+}
+
+#[derive(Clone, Copy)]
 pub(super) struct Search<'a> {
     pub(super) base: &'a str,
     /// The whole subtree, or else `base` alone.
@@ -23,12 +42,26 @@ pub(super) struct Search<'a> {
     pub(super) attributes: &'a [&'a str],
 }
 
+impl<'a> Search<'a> {
+    /// Reads attributes of the entry `dn`.
+    pub(super) fn entry(dn: &'a str, attributes: &'a [&'a str]) -> Self {
+        Self {
+            base: dn,
+            below: false,
+            dereference: 0,
+            filter: b"\x87\x0bobjectClass",
+            attributes,
+        }
+    }
+}
+
 impl Request<'_> {
     /// Its own tag, and that of the response which ends it.
     pub(super) fn tags(&self) -> (Tag, Tag) {
         let (own, response) = match self {
             Self::Bind { .. } => (0, 1),
-            Self::Search(_) => (3, 5),
+            Self::Modify { .. } => (6, 7),
+            Self::Search(..) => (3, 5),
             Self::StartTls => (23, 24),
         };
         (Tag::application(own), Tag::application(response))
@@ -41,6 +74,13 @@ impl Request<'_> {
                 out.next().write_tagged_implicit(self.tags().0, |out| {
                     out.write_sequence(|out| self.fields(out))
                 });
+                if let Self::Search(_, Some(page)) = self {
+                    out.next().write_tagged_implicit(Tag::context(0), |out| {
+                        out.write_sequence(|out| {
+                            out.next().write_sequence(|out| page.control(out))
+                        });
+                    });
+                }
             })
         }))
     }
@@ -57,7 +97,24 @@ impl Request<'_> {
                 first_choice(out, password);
             }
             Self::StartTls => first_choice(out, "1.3.6.1.4.1.1466.20037"),
-            Self::Search(search) => {
+            Self::Modify {
+                dn,
+                attribute,
+                value,
+            } => {
+                out.next().write_bytes(dn.as_bytes());
+                out.next().write_sequence(|changes| {
+                    changes.next().write_sequence(|change| {
+                        // replace(2)
+                        change.next().write_enum(2);
+                        change.next().write_sequence(|out| {
+                            out.next().write_bytes(attribute.as_bytes());
+                            out.next().write_set_of(|out| out.next().write_bytes(value));
+                        });
+                    });
+                });
+            }
+            Self::Search(search, _) => {
                 out.next().write_bytes(search.base.as_bytes());
                 out.next().write_enum(if search.below { 2 } else { 0 });
                 out.next().write_enum(search.dereference);
@@ -76,12 +133,36 @@ impl Request<'_> {
     }
 }
 
+impl Page<'_> {
+    /// It is not critical: a directory without paging returns all entries at once.
+    fn control(&self, out: &mut DERWriterSeq<'_>) {
+        out.next().write_bytes(PAGED_RESULTS);
+        out.next().write_bytes(&yasna::construct_der(|out| {
+            out.write_sequence(|out| {
+                out.next().write_u32(self.size);
+                out.next().write_bytes(self.cookie);
+            });
+        }));
+    }
+}
+
+/// The request that closes a connection. It has no response.
+pub(super) fn unbind(id: u32) -> Vec<u8> {
+    yasna::construct_der(|out| {
+        out.write_sequence(|out| {
+            out.next().write_u32(id);
+            out.next()
+                .write_tagged_implicit(Tag::application(UNBIND), |out| out.write_null());
+        });
+    })
+}
+
 pub(super) enum Response {
     Entry(Entry),
     /// Names another server.
     Reference,
-    /// Of which operation, and its result code.
-    Done(Tag, i64),
+    /// Of which operation, its result code, and the cookie for the next page if there is one.
+    Done(Tag, i64, Vec<u8>),
 }
 
 pub(super) struct Entry {
@@ -90,39 +171,74 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// The values of an attribute that are text.
-    pub(super) fn values(&self, attribute: &str) -> Vec<&str> {
+    pub(super) fn raw_values(&self, attribute: &str) -> Vec<&[u8]> {
         let found = self
             .attributes
             .iter()
             .filter(|(name, _)| name.eq_ignore_ascii_case(attribute));
         found
             .flat_map(|(_, values)| values)
+            .map(Vec::as_slice)
+            .collect()
+    }
+
+    /// The values of an attribute that are text.
+    pub(super) fn values(&self, attribute: &str) -> Vec<&str> {
+        let values = self.raw_values(attribute).into_iter();
+        values
             .filter_map(|value| str::from_utf8(value).ok())
             .collect()
     }
 
-    /// Whether Active Directory has left values out.
-    pub(super) fn is_partial(&self) -> bool {
-        self.attributes
-            .iter()
-            .any(|(name, _)| name.contains(";range="))
+    /// Active Directory returns many values in parts, as `memberOf;range=0-1499`. Files those under the attribute's plain name, and
+    /// returns the descriptions that request the rest. `None`: a range is malformed.
+    pub(super) fn resolve_ranges(&mut self) -> Option<Vec<String>> {
+        let mut rest = Vec::new();
+        for (name, _) in &mut self.attributes {
+            let lower = name.to_ascii_lowercase();
+            let Some((plain, range)) = lower.split_once(";range=") else {
+                continue;
+            };
+            let (_, last) = range.split_once('-')?;
+            if last != "*" {
+                let next = last.parse::<u32>().ok()?.checked_add(1)?;
+                rest.push(format!("{plain};range={next}-*"));
+            }
+            plain.clone_into(name);
+        }
+        Some(rest)
+    }
+
+    /// Adds further values of the same entry.
+    pub(super) fn extend(&mut self, more: Self) {
+        self.attributes.extend(more.attributes);
     }
 }
 
 /// The id of a whole message, and what it says.
 pub(super) fn decode(message: &[u8]) -> ASN1Result<(u32, Response)> {
-    if !strongroom_kit::ber::lengths_fit(message) {
-        return Err(yasna::ASN1Error::new(yasna::ASN1ErrorKind::Invalid));
-    }
+    check_lengths(message)?;
     yasna::parse_ber(message, |input| {
         input.read_sequence(|input| {
             let id = input.next().read_u32()?;
             let operation = input.next();
             let tag = operation.lookahead_tag()?;
-            let response = operation.read_tagged_implicit(tag, |input| {
+            let mut response = operation.read_tagged_implicit(tag, |input| {
                 input.read_sequence(|input| response(tag, input))
             })?;
+            let controls = input.read_optional(|input| {
+                input.read_tagged_implicit(Tag::context(0), |input| {
+                    input.collect_sequence_of(page_cookie)
+                })
+            })?;
+            if let Response::Done(_, _, cookie) = &mut response {
+                *cookie = controls
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .next()
+                    .unwrap_or_default();
+            }
             skip_rest(input)?;
             Ok((id, response))
         })
@@ -136,10 +252,35 @@ fn response(tag: Tag, input: &mut BERReaderSeq<'_, '_>) -> ASN1Result<Response> 
             attributes: input.next().collect_sequence_of(attribute)?,
         }),
         REFERENCE => Response::Reference,
-        _ => Response::Done(tag, input.next().read_enum()?),
+        _ => Response::Done(tag, input.next().read_enum()?, Vec::new()),
     };
     skip_rest(input)?;
     Ok(response)
+}
+
+/// The cookie of a paged results control; `None` for any other control.
+fn page_cookie(input: BERReader<'_, '_>) -> ASN1Result<Option<Vec<u8>>> {
+    input.read_sequence(|input| {
+        if input.next().read_bytes()? != PAGED_RESULTS {
+            return skip_rest(input).map(|()| None);
+        }
+        let _criticality = input.read_optional(|input| input.read_bool())?;
+        let value = input.next().read_bytes()?;
+        check_lengths(&value)?;
+        yasna::parse_ber(&value, |input| {
+            input.read_sequence(|input| {
+                let _estimate = input.next().read_der()?;
+                input.next().read_bytes().map(Some)
+            })
+        })
+    })
+}
+
+fn check_lengths(encoded: &[u8]) -> ASN1Result<()> {
+    let invalid = yasna::ASN1Error::new(yasna::ASN1ErrorKind::Invalid);
+    strongroom_kit::ber::lengths_fit(encoded)
+        .then_some(())
+        .ok_or(invalid)
 }
 
 fn attribute(input: BERReader<'_, '_>) -> ASN1Result<(String, Vec<Vec<u8>>)> {
@@ -171,7 +312,7 @@ mod tests {
 
     #[test]
     fn long_lengths_are_read_and_damage_causes_no_panic() {
-        assert!(matches!(decode(BOUND), Ok((1, Response::Done(_, 0)))));
+        assert!(matches!(decode(BOUND), Ok((1, Response::Done(_, 0, _)))));
         for at in 0..BOUND.len() {
             assert!(decode(&BOUND[..at]).is_err());
             for byte in 0..=u8::MAX {

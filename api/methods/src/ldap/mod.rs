@@ -1,6 +1,7 @@
 //! LDAP: people log in with their name and password in a directory.
 //!
-//! Stored: the [`Settings`](config::Settings) of the mount, policies by group and by user, failed logins, and who has ever logged in.
+//! Stored: the [`Settings`](config::Settings) of the mount, policies by group and by user, failed logins, who has ever logged in, and the new
+//! `bindpass` during a rotation.
 //!
 //! Invariants
 //! - An empty password is never sent: directories take it for an anonymous bind and say "success" (CVE-2025-13357).
@@ -8,8 +9,9 @@
 //!   failures, its own entity and so no second factor (CVE-2025-6004, CVE-2025-6013).
 //! - An unknown name and a wrong password get the same answer (CVE-2020-35177, CVE-2023-3462).
 //! - Names are escaped in filters and DNs, referrals are not followed, and a user's password is not kept.
+//! - A failure of the directory is a 5xx, and never counts towards a lockout.
 
-use strongroom_kit::{Endpoints, Where, delete, list, read, write};
+use strongroom_kit::{Endpoints, Feature, Where, delete, list, read, settings::UNSUPPORTED, write};
 
 use self::local::{Group, User};
 
@@ -20,24 +22,29 @@ mod dn;
 mod filter;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+mod groups;
 mod local;
 mod login;
 mod message;
+mod rotation;
+#[cfg(test)]
+mod tests;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("ldap", "People log in with their password in a directory", [
-        read  ("config",         config::show,           "Which directory it is"),
-        write ("config",         config::change,         "Changes which directory it is"),
+        read  ("config",         config::show,           "Which directory it is").gives::<config::Settings>(),
+        write ("config",         config::change,         "Changes which directory it is").unsupported(UNSUPPORTED).unsupported(config::AUTOMATED_ROTATION),
+        write ("config/rotate-root", rotation::rotate,   "Replaces the password of `binddn` with a generated one").runs(Where::Leader).once().since(Feature::VaultSettings),
         list  ("groups",         local::names::<Group>,  "Groups that have policies"),
         read  ("groups/{+name}", local::show::<Group>,   "Policies of a group"),
-        write ("groups/{+name}", local::set::<Group>,    "Sets the policies of a group"),
+        write ("groups/{+name}", local::set_group,       "Sets the policies of a group"),
         delete("groups/{+name}", local::remove::<Group>, "Removes the policies of a group"),
         // What fails on a follower is tried again by the leader, and the directory would count a wrong password twice.
         write ("login/{+name}",  login::login,           "Gives a token").for_anybody().runs(Where::Leader),
         list  ("users",          local::names::<User>,   "Users that have policies or groups here"),
         read  ("users/{+name}",  local::show::<User>,    "Policies and further groups of a user"),
-        write ("users/{+name}",  local::set::<User>,     "Sets policies and further groups of a user"),
+        write ("users/{+name}",  local::set_user,        "Sets policies and further groups of a user"),
         delete("users/{+name}",  local::remove::<User>,  "Removes them"),
     ])
     .renews_with_groups_by(login::renew)

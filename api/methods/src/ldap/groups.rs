@@ -1,0 +1,113 @@
+//! A user's groups in the directory: by `groupfilter`, or by Active Directory's `tokenGroups`.
+
+use std::{
+    collections::BTreeSet,
+    io::{Error, Result},
+};
+
+use super::{
+    config::Settings,
+    connection::Connection,
+    dn, filter,
+    message::{Entry, Search},
+};
+
+const TOKEN_GROUPS: &str = "tokenGroups";
+/// Requests no attributes: RFC 4511, section 4.5.1.8.
+const NO_ATTRIBUTES: &str = "1.1";
+
+/// The groups that `groupfilter` finds for `user`, who is called `name`.
+pub(super) async fn by_filter(
+    connection: &mut Connection,
+    settings: &Settings,
+    user: &Entry,
+    name: &str,
+) -> Result<BTreeSet<String>> {
+    let groupattr = settings.groupattr.as_str();
+    let filter = filter::filled(
+        &settings.groupfilter,
+        &[("UserDN", &user.dn), ("Username", name)],
+    )?;
+    let search = Search {
+        base: &settings.groupdn,
+        below: true,
+        dereference: settings.dereference().unwrap_or_default(),
+        filter: &filter.encoded,
+        attributes: &[groupattr],
+    };
+    let page_size = settings.max_page_size.clamp(0, i32::MAX.into());
+    let entries = connection
+        .search(search, page_size.try_into().unwrap_or_default())
+        .await?;
+    let mut groups = BTreeSet::new();
+    let Some(entries) = entries else {
+        tracing::warn!(
+            "the LDAP groupdn does not exist or is not visible, so users have no groups"
+        );
+        return Ok(groups);
+    };
+    for entry in entries {
+        let mut values = entry.values(groupattr);
+        // With `memberOf` the user is what is found, and their own name is no group's.
+        if values.is_empty() && entry.dn != user.dn {
+            values.push(&entry.dn);
+        } else if groupattr.eq_ignore_ascii_case("cn") {
+            // A group that somebody has called `cn=admins` is not `admins`.
+            groups.extend(values.drain(..).map(str::to_owned));
+        }
+        groups.extend(values.into_iter().map(|value| group_name(settings, value)));
+    }
+    Ok(groups)
+}
+
+/// The groups whose SIDs are in the `tokenGroups` of `user`. A SID without an entry here, such as one of another forest, is skipped.
+pub(super) async fn by_token(
+    connection: &mut Connection,
+    settings: &Settings,
+    user: &Entry,
+) -> Result<BTreeSet<String>> {
+    let found = connection
+        .search(Search::entry(&user.dn, &[TOKEN_GROUPS]), 0)
+        .await?;
+    let found = found.unwrap_or_default().pop();
+    let found = found.ok_or_else(|| Error::other("the user's tokenGroups cannot be read"))?;
+    let mut groups = BTreeSet::new();
+    for sid in found.raw_values(TOKEN_GROUPS) {
+        let sid = sid_text(sid).ok_or_else(|| Error::other("a SID in tokenGroups is malformed"))?;
+        let base = format!("<SID={sid}>");
+        let entries = connection
+            .search(Search::entry(&base, &[NO_ATTRIBUTES]), 0)
+            .await?;
+        groups.extend(
+            entries
+                .iter()
+                .flatten()
+                .map(|entry| group_name(settings, &entry.dn)),
+        );
+    }
+    Ok(groups)
+}
+
+/// The common name if `value` is a DN with one, or else `value`.
+fn group_name(settings: &Settings, value: &str) -> String {
+    let name = match settings.use_pre111_group_cn_behavior {
+        true => dn::first_value(value, |kind| kind == b"CN"),
+        false => dn::common_name(value),
+    };
+    name.unwrap_or_else(|| value.to_owned())
+}
+
+/// A binary SID as `S-1-5-21-…`. Source: MS-DTYP, section 2.4.2.
+fn sid_text(sid: &[u8]) -> Option<String> {
+    let (&[revision, count, a, b, c, d, e, f], rest) = sid.split_first_chunk()?;
+    let (parts, []) = rest.as_chunks::<4>() else {
+        return None;
+    };
+    let authority = u64::from_be_bytes([0, 0, a, b, c, d, e, f]);
+    let numbers: Vec<_> = parts
+        .iter()
+        .map(|part| format!("-{}", u32::from_le_bytes(*part)))
+        .collect();
+    (parts.len() == usize::from(count))
+        .then(|| format!("S-{revision}-{authority}{}", numbers.concat()))
+}

@@ -1,0 +1,453 @@
+//! What OpenLDAP cannot show: outages, and the ways of Active Directory. `node/tests/peers/test_ldap.py` has the rest.
+
+use std::sync::{Arc, Mutex};
+
+use serde_json::{Value, json};
+use strongroom_kit::{
+    Failure, Grant,
+    Operation::{Read, Write},
+    testing::TestMount,
+};
+
+use self::mock::{Mock, Request, Response, entry};
+use crate::table;
+
+mod mock;
+
+async fn mount(mock: &Mock, more: Value) -> TestMount<'static> {
+    let mount = TestMount::new(table("ldap").unwrap());
+    let config =
+        json!({"url": mock.url, "userdn": "ou=people", "userattr": "uid", "groupdn": "ou=groups"});
+    for body in [config, more] {
+        mount.run(Write, "config", body).await.unwrap();
+    }
+    mount
+}
+
+async fn log_in(mount: &TestMount<'_>, name: &str, password: &str) -> Result<Grant, Failure> {
+    let response = mount
+        .run(
+            Write,
+            &format!("login/{name}"),
+            json!({"password": password}),
+        )
+        .await?;
+    Ok(*response.grant.unwrap())
+}
+
+async fn groups(mount: &TestMount<'_>) -> Result<String, Failure> {
+    Ok(log_in(mount, "ada", "right").await?.group_aliases.join(" "))
+}
+
+/// A directory with the user `ada`, which leaves all other searches to `search`.
+fn with_ada(
+    mut search: impl FnMut(&str, &str, Option<&str>) -> Response,
+) -> impl FnMut(Request) -> Response {
+    move |request| match request {
+        Request::Bind { password, .. } => Response::Code(if password == b"right" { 0 } else { 49 }),
+        Request::Search { attributes, .. } if attributes == ["uid"] => {
+            Response::Entries(vec![entry("uid=ada,ou=people", &[("uid", "ada")])])
+        }
+        Request::Search {
+            base,
+            attributes,
+            page,
+            ..
+        } => search(&base, &attributes[0], page.as_deref()),
+        Request::Modify { .. } => Response::Code(50),
+    }
+}
+
+fn group(name: &str) -> Vec<mock::Entry> {
+    vec![entry(&format!("cn={name},ou=groups"), &[])]
+}
+
+#[tokio::test]
+async fn a_busy_directory_locks_nobody_out() {
+    for config in [json!({}), json!({"discoverdn": true})] {
+        let mut searches = 0;
+        let handler = with_ada(move |_, _, _| {
+            searches += 1;
+            match searches {
+                ..=6 => Response::Code(51),
+                7..=12 => Response::Disconnect,
+                _ => Response::Entries(group("a")),
+            }
+        });
+        let mount = mount(&Mock::start(None, handler).await, config).await;
+        for _ in 0..12 {
+            assert!(matches!(groups(&mount).await, Err(Failure::Away(_))));
+        }
+        assert_eq!(groups(&mount).await.unwrap(), "a");
+    }
+}
+
+#[tokio::test]
+async fn only_a_bind_that_judges_the_password_counts() {
+    for (code, counts) in [(1, false), (51, false), (80, false), (49, true), (53, true)] {
+        let mount = mount(
+            &Mock::start(None, move |_| Response::Code(code)).await,
+            json!({}),
+        )
+        .await;
+        for _ in 0..5 {
+            groups(&mount).await.unwrap_err();
+        }
+        assert_eq!(
+            groups(&mount).await == Err(Failure::Denied),
+            counts,
+            "{code}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn groups_are_fetched_page_by_page_and_the_connection_ends_with_unbind() {
+    let handler = with_ada(|base, _, page| match (base, page) {
+        ("ou=nowhere", _) => Response::Code(32),
+        (_, None) => Response::Code(4),
+        (_, Some("")) => Response::Page(group("a"), "2"),
+        (_, Some("2")) => Response::Page(Vec::new(), "3"),
+        ("ou=vanishing", _) => Response::Code(32),
+        _ => Response::Entries(group("b")),
+    });
+    let mut mock = Mock::start(None, handler).await;
+    for (config, expected) in [
+        (json!({}), None),
+        (json!({"max_page_size": 1}), Some("a b")),
+        (
+            json!({"max_page_size": 1, "use_pre111_group_cn_behavior": true}),
+            Some("cn=a,ou=groups cn=b,ou=groups"),
+        ),
+        (json!({"max_page_size": 1, "groupdn": "ou=vanishing"}), None),
+        (json!({"groupdn": "ou=nowhere"}), Some("")),
+    ] {
+        let found = groups(&mount(&mock, config).await).await;
+        assert_eq!(found.ok().as_deref(), expected);
+    }
+    mock.unbinds.wait_for(|count| *count == 5).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_ranged_attribute_is_read_to_its_end() {
+    for (last, expected) in [
+        ("memberOf;range=2-*", Some("a b c")),
+        ("memberOf;range=1-1", None),
+    ] {
+        let handler = with_ada(move |_, attribute, _| {
+            let part = match attribute {
+                "memberOf" => ("memberOf;range=0-0", "cn=a"),
+                "memberof;range=1-*" => ("memberOf;Range=1-1", "cn=b"),
+                _ => (last, "cn=c"),
+            };
+            Response::Entries(vec![entry("uid=ada,ou=people", &[part])])
+        });
+        let mount = mount(
+            &Mock::start(None, handler).await,
+            json!({"groupattr": "memberOf"}),
+        )
+        .await;
+        assert_eq!(groups(&mount).await.ok().as_deref(), expected);
+    }
+}
+
+#[tokio::test]
+async fn token_groups_are_resolved_by_sid() {
+    let sid = |last: u8| {
+        (
+            "tokenGroups",
+            vec![1, 2, 0, 0, 0, 0, 0, 5, 32, 0, 0, 0, last, 2, 0, 0],
+        )
+    };
+    for (code, expected) in [(32, Some("Users")), (10, Some("Users")), (51, None)] {
+        let handler = with_ada(move |base, attribute, _| match (base, attribute) {
+            ("uid=ada,ou=people", "tokenGroups") => {
+                Response::Entries(vec![(base.to_owned(), vec![sid(32), sid(33)])])
+            }
+            ("<SID=S-1-5-32-545>", _) => Response::Entries(group("Users")),
+            _ => Response::Code(code),
+        });
+        let config = json!({"use_token_groups": true, "groupdn": ""});
+        let mount = mount(&Mock::start(None, handler).await, config).await;
+        assert_eq!(groups(&mount).await.ok().as_deref(), expected);
+    }
+}
+
+/// The domain `corp`. Passwords are the DNs. `cn=outside` is not below `userdn`, and its principal is the account name of `cn=eve`.
+fn active_directory(request: Request) -> Response {
+    let users = [
+        ("cn=ada", "ada@corp", "ada"),
+        ("cn=bob", "robert@example", "bob"),
+        ("cn=outside", "eve@corp", "outside"),
+        ("cn=eve", "eve@example", "eve"),
+    ];
+    match request {
+        Request::Bind { dn, password } => {
+            let explicit = users
+                .iter()
+                .find(|(own, principal, _)| dn == *own || dn == *principal);
+            let user =
+                explicit.or_else(|| users.iter().find(|(.., name)| dn == format!("{name}@corp")));
+            Response::Code(if user.is_some_and(|(dn, ..)| dn.as_bytes() == password) {
+                0
+            } else {
+                49
+            })
+        }
+        Request::Search { filter, .. } => {
+            let compares = |attribute: &str, value: &str| {
+                let assertion = [
+                    attribute.as_bytes(),
+                    &[4, value.len().try_into().unwrap()],
+                    value.as_bytes(),
+                ]
+                .concat();
+                filter
+                    .windows(assertion.len())
+                    .any(|part| part == assertion)
+            };
+            let found = users.iter().filter(|(dn, principal, name)| {
+                *dn != "cn=outside"
+                    && (compares("userPrincipalName", principal)
+                        || compares("sAMAccountName", name))
+            });
+            Response::Entries(
+                found
+                    .map(|(dn, principal, name)| {
+                        entry(
+                            dn,
+                            &[("userPrincipalName", principal), ("sAMAccountName", name)],
+                        )
+                    })
+                    .collect(),
+            )
+        }
+        Request::Modify { .. } => Response::Code(50),
+    }
+}
+
+#[tokio::test]
+async fn users_of_active_directory_log_in_by_principal_or_account_name() {
+    let mock = Mock::start(None, active_directory).await;
+    let by_name = json!({"userfilter": "(sAMAccountName={{.Username}})"});
+    let enabled = json!({"enable_samaccountname_login": true});
+    let searching =
+        json!({"enable_samaccountname_login": true, "binddn": "cn=ada", "bindpass": "cn=ada"});
+    for (config, name, password, admits) in [
+        (&by_name, "ada", "cn=ada", true),
+        (&by_name, "ada", "wrong", false),
+        (&by_name, "bob", "cn=bob", false),
+        (&by_name, "eve", "cn=outside", false),
+        (
+            &json!({"userfilter": "(objectClass=user)"}),
+            "ada",
+            "cn=ada",
+            true,
+        ),
+        (
+            &json!({"binddn": "cn=without a password"}),
+            "ada",
+            "cn=ada",
+            true,
+        ),
+        (&enabled, "ada", "cn=ada", true),
+        (&enabled, "bob", "cn=bob", true),
+        (&enabled, "eve", "cn=outside", false),
+        (&searching, "bob", "cn=bob", true),
+        (&searching, "eve", "cn=outside", false),
+    ] {
+        let mount = mount(
+            &mock,
+            json!({"upndomain": "corp", "userattr": "sAMAccountName", "groupdn": ""}),
+        )
+        .await;
+        mount.data(Write, "config", config).unwrap();
+        mount
+            .data(Write, &format!("users/{name}"), json!({"policies": "own"}))
+            .unwrap();
+        let grant = log_in(&mount, name, password).await.ok();
+        let found = grant.map(|grant| json!([grant.alias.unwrap().name, grant.token.policies]));
+        assert_eq!(
+            found,
+            admits.then(|| json!([name, ["own"]])),
+            "{config} {name}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn insecure_tls_accepts_an_untrusted_certificate() {
+    let own = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).unwrap();
+    let other = rcgen::generate_simple_self_signed(vec!["other".to_owned()])
+        .unwrap()
+        .cert
+        .pem();
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+    let config = rustls::ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap();
+    let key = own.signing_key.serialize_der().try_into().unwrap();
+    let config = config
+        .with_no_client_auth()
+        .with_single_cert(vec![own.cert.der().clone()], key)
+        .unwrap();
+    let mock = Mock::start(
+        Some(Arc::new(config).into()),
+        with_ada(|_, _, _| Response::Code(0)),
+    )
+    .await;
+    let indent = |pem: String| pem.replace('\n', "\n  ");
+    let indented = json!({"certificate": indent(own.cert.pem()), "client_tls_cert": indent(own.cert.pem()), "client_tls_key": indent(own.signing_key.serialize_pem())});
+    for (config, connects) in [
+        (json!({"certificate": other}), false),
+        (json!({"certificate": other, "insecure_tls": true}), true),
+        (indented, true),
+    ] {
+        assert_eq!(groups(&mount(&mock, config).await).await.is_ok(), connects);
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_loses_no_password() {
+    // The service account's password, and how the next change ends: whether it is applied, and the response.
+    let state = Arc::new(Mutex::new((b"first".to_vec(), true, Response::Code(0))));
+    let (shared, mut users) = (Arc::clone(&state), with_ada(|_, _, _| Response::Code(0)));
+    let mock = Mock::start(None, move |request| {
+        let (current, applies, response) = &mut *shared.lock().unwrap();
+        if let Request::Bind { dn, password } = &request
+            && dn == "cn=service"
+        {
+            return Response::Code(if password == current { 0 } else { 49 });
+        }
+        let Request::Modify { attribute, value } = request else {
+            return users(request);
+        };
+        assert_eq!(attribute, "userPassword");
+        if *applies {
+            *current = value;
+        }
+        std::mem::replace(response, Response::Code(0))
+    });
+    let mount = mount(&mock.await, json!({})).await;
+    let rotate = async || mount.run(Write, "config/rotate-root", "{}").await;
+    assert!(
+        rotate()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("no root to rotate")
+    );
+    mount
+        .data(
+            Write,
+            "config",
+            json!({"binddn": "cn=service", "bindpass": "first"}),
+        )
+        .unwrap();
+    for (applies, response, succeeds, stays_pending) in [
+        (true, Response::Code(0), true, false),
+        (false, Response::Code(50), false, false),
+        (false, Response::Disconnect, false, true),
+        (true, Response::Disconnect, false, true),
+        // Only completes the one before.
+        (false, Response::Code(0), true, false),
+    ] {
+        let before = state.lock().unwrap().0.clone();
+        *state.lock().unwrap() = (before.clone(), applies, response);
+        assert_eq!(rotate().await.is_ok(), succeeds);
+        assert_eq!(state.lock().unwrap().0 != before, applies);
+        assert_eq!(
+            mount
+                .data
+                .all()
+                .contains(&("pending-bindpass".to_owned(), true)),
+            stays_pending
+        );
+        groups(&mount).await.unwrap();
+    }
+    mount.data.set_feature_level(1);
+    assert!(
+        rotate()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("feature level 2")
+    );
+}
+
+#[tokio::test]
+async fn active_directory_gets_its_password_in_utf_16_at_the_rotation_url() {
+    let mock = Mock::start(None, |request| {
+        let Request::Modify { attribute, value } = request else {
+            return Response::Code(0);
+        };
+        let is_right = attribute == "unicodePwd"
+            && value.len() == 2 * 66
+            && value.starts_with(b"\"\0")
+            && value.ends_with(b"\0\"\0");
+        Response::Code(if is_right { 0 } else { 53 })
+    });
+    let (mock, other) = (mock.await, Mock::start(None, |_| Response::Code(52)).await);
+    let config = json!({"binddn": "cn=service", "bindpass": "first", "schema": "ad", "rotation_url": mock.url});
+    mount(&other, config)
+        .await
+        .run(Write, "config/rotate-root", "{}")
+        .await
+        .unwrap();
+}
+
+#[test]
+fn settings_read_back_as_in_vault() {
+    let mount = TestMount::new(table("ldap").unwrap());
+    let read = |path| mount.data(Read, path, "{}").unwrap();
+    mount
+        .data(
+            Write,
+            "config",
+            json!({"userattr": "sAMAccountName", "url": "LDAP://Host"}),
+        )
+        .unwrap();
+    assert_eq!(
+        [&read("config")["userattr"], &read("config")["url"]],
+        ["samaccountname", "ldap://host"]
+    );
+    for (field, default, value) in [
+        ("enable_samaccountname_login", json!(false), json!(true)),
+        ("password_policy", json!(""), json!("p")),
+        ("rotation_url", json!(""), json!("ldaps://Host")),
+        ("schema", json!("openldap"), json!("ad")),
+        ("use_pre111_group_cn_behavior", json!(false), json!(true)),
+    ] {
+        mount.data.set_feature_level(2);
+        mount.data(Write, "config", json!({field: value})).unwrap();
+        assert_eq!(read("config")[field], value);
+        mount.data.set_feature_level(1);
+        mount
+            .data(Write, "config", json!({field: default}))
+            .unwrap();
+        assert_eq!(read("config")[field], default);
+        let refused = mount
+            .data(Write, "config", json!({field: value}))
+            .unwrap_err();
+        assert!(refused.to_string().contains("feature level 2"), "{field}");
+    }
+    // All that a read returns can be written.
+    assert!(
+        mount
+            .ask(Write, "config", read("config"))
+            .unwrap()
+            .warnings
+            .is_empty()
+    );
+    assert!(
+        mount
+            .data(Write, "config", json!({"rotation_period": "1h"}))
+            .is_err()
+    );
+    for groups in [json!(["Y", " x"]), json!("y, X,x")] {
+        mount
+            .data(Write, "users/Ada", json!({"groups": groups}))
+            .unwrap();
+        assert_eq!(read("users/ada")["groups"], "x,y");
+    }
+}
