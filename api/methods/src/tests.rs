@@ -57,3 +57,48 @@ async fn every_method_stores_alias_metadata_from_feature_level_2_on() {
         assert_eq!(stored["alias_metadata"], body["alias_metadata"], "{kind}");
     }
 }
+
+#[test]
+fn token_strictly_bind_ip_is_refused_and_not_dropped() {
+    for (kind, path) in [
+        ("approle", "role/r"),
+        ("approle", "role/r/token-bound-cidrs"),
+        ("cert", "certs/r"),
+        ("jwt", "role/r"),
+        ("kubernetes", "role/r"),
+        ("ldap", "config"),
+        ("oidc", "role/r"),
+        ("userpass", "users/r"),
+    ] {
+        let mount = TestMount::new(table(kind).unwrap());
+        let is_refused = |value: bool| {
+            let result = mount.data(Write, path, json!({"token_strictly_bind_ip": value}));
+            result.is_err_and(|error| error.to_string().starts_with("token_strictly_bind_ip"))
+        };
+        assert!(is_refused(true) && !is_refused(false), "{kind} {path}");
+    }
+}
+
+#[test]
+fn policies_under_their_older_name_are_normalized() {
+    let certificate = rcgen::generate_simple_self_signed(vec!["a".to_owned()]).unwrap();
+    let body = json!({
+        "policies": "B,a,a", "certificate": certificate.cert.pem(), "role_type": "jwt", "user_claim": "sub", "bound_subject": "s",
+        "bound_service_account_names": "a", "bound_service_account_namespaces": "a",
+        "password_hash": "$2a$05$CCCCCCCCCCCCCCCCCCCCC.E5YPO9kmyuRGyh0XouQYb4YMJKvyOeW\n",
+    });
+    for (kind, path) in [
+        ("approle", "role/r"),
+        ("cert", "certs/r"),
+        ("jwt", "role/r"),
+        ("kubernetes", "role/r"),
+        ("ldap", "groups/r"),
+        ("ldap", "users/r"),
+        ("userpass", "users/r"),
+    ] {
+        let mount = TestMount::new(table(kind).unwrap());
+        mount.data(Write, path, &body).unwrap();
+        let stored = mount.data(Read, path, "{}").unwrap();
+        assert_eq!(stored["policies"], json!(["a", "b"]), "{kind} {path}");
+    }
+}

@@ -381,7 +381,7 @@ impl Fixture {
         self.create("auth/github/map/users/{name}").await;
 
         let ldap = format!("ldap://127.0.0.1:{}", self.mocks.ldap_port);
-        self.create_with("auth/ldap/config", json!({ "url": ldap, "userdn": "dc=x", "binddn": "cn=y", "bindpass": SECRET })).await;
+        self.create_with("auth/ldap/config", json!({ "url": ldap, "userdn": "dc=x", "binddn": "cn=y", "bindpass": SECRET, "rotation_url": null })).await;
         self.values("auth/ldap/", json!({ "password": SECRET, "policies": ["x"] }));
         self.create("auth/ldap/groups/{name}").await;
         self.create("auth/ldap/users/{name}").await;
