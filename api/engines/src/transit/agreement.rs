@@ -2,9 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Cx, Failure};
-
-use crate::pem;
+use strongroom_kit::{Cx, Failure, pem};
 
 use super::{
     keys,
@@ -63,7 +61,7 @@ pub(super) async fn derive(cx: Cx<'_>, ask: Agreement) -> Result<(), Failure> {
         ));
     }
     base.load(cx, &ask.base_key_name, vec![number]).await?;
-    let peer = pem::read(&ask.peer_public_key).ok_or_else(|| {
+    let peer = pem::first(&ask.peer_public_key).ok_or_else(|| {
         Failure::bad("failed to parse supplied peer public key PEM: data does not contain any valid public keys")
     })?;
     let material = base.whole(number)?;

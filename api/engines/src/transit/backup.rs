@@ -20,7 +20,7 @@ use rsa::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
-use strongroom_kit::{Cx, Data, Failure, Seconds, Secret, answer, table::is_name};
+use strongroom_kit::{Cx, Data, Failure, Feature, Seconds, Secret, answer, pem, table::is_name};
 use zeroize::Zeroizing;
 
 use super::{
@@ -29,7 +29,7 @@ use super::{
     material::{Bytes, Derivation, HMAC_SIZES, Material, failed},
     ring::{Key, Ring, Version, encoded},
 };
-use crate::{pem, time};
+use crate::time;
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -75,6 +75,8 @@ struct Policy {
     #[serde(rename = "AllowImportedKeyRotation")]
     allow_rotation: bool,
     soft_deleted: bool,
+    #[serde(rename = "ParameterSet", skip_serializing_if = "String::is_empty")]
+    parameter_set: String,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks so")]
@@ -236,9 +238,9 @@ impl Entry {
 
     /// The public key that stands there alone: PEM or base64.
     fn public(&self, kind: Kind) -> Option<Vec<u8>> {
-        let raw = match pem::read(&self.public_key) {
+        let raw = match pem::first(&self.public_key) {
             Some(der) => der,
-            None => Zeroizing::new(BASE64_STANDARD.decode(&self.public_key).ok()?),
+            None => bytes(&self.public_key).ok()?,
         };
         let der: Option<PublicKeyX509Der<'_>> = match kind.family() {
             Family::Ed25519 => UnparsedPublicKey::new(&s::ED25519, raw)
@@ -265,8 +267,8 @@ impl Entry {
     fn certificates(&self) -> Option<Vec<String>> {
         let chain = self.certificate_chain.iter().flatten();
         let texts = chain.map(|der| {
-            let der = BASE64_STANDARD.decode(der).ok()?;
-            let text = pem::write("CERTIFICATE", &der);
+            let der = bytes(der).ok()?;
+            let text = pem::encode("CERTIFICATE", &der);
             Some(text.trim_end().to_owned())
         });
         texts.collect()
@@ -284,7 +286,7 @@ impl Entry {
         };
         let chain = ring.certificates(number)?;
         if !chain.is_empty() {
-            let ders = chain.iter().filter_map(|text| pem::read(text));
+            let ders = chain.iter().filter_map(|text| pem::first(text));
             entry.certificate_chain = Some(ders.map(|der| BASE64_STANDARD.encode(der)).collect());
         }
         entry.write(&material)?;
@@ -395,7 +397,12 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
     let whole = answer::text(&Whole {
         policy: Policy {
             name,
-            key_size: key.key_size,
+            // The size is what tells an HMAC key from an XChaCha20 key: see `Kind::numbered`.
+            key_size: if key.kind == Kind::Hmac {
+                key.key_size.max(32)
+            } else {
+                0
+            },
             keys,
             derived: key.derived,
             kdf: u8::from(key.derived && key.derivation == Derivation::Hkdf),
@@ -415,6 +422,7 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
             imported: key.imported,
             allow_rotation: key.allow_rotation,
             soft_deleted: key.soft_deleted,
+            parameter_set: key.parameter_set().unwrap_or_default().to_owned(),
         },
         archived_keys: Archive { keys: archive },
     })?;
@@ -451,7 +459,9 @@ pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
     if !is_name(&name) {
         return Err(invalid());
     }
-    let (key, versions) = whole.read()?;
+    let (mut key, versions) = whole.read()?;
+    // Below that level it is the same key under its other type name.
+    key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
     if let Some(mut old) = cx.store.get::<Key>(&name).await? {
         if !ask.force {
             return Err(Failure::Refused(format!("key {name:?} already exists")));
@@ -476,6 +486,13 @@ impl Whole {
             archived_keys,
         } = self;
         let kind = Kind::numbered(policy.kind, policy.key_size > 0);
+        // Vault Enterprise has one number for all parameter sets, which is that of `mldsa-87` here.
+        let kind = kind.filter(|kind| {
+            policy.parameter_set.is_empty()
+                || kind
+                    .parameter_set()
+                    .is_none_or(|set| set == policy.parameter_set)
+        });
         let kind = kind
             .ok_or_else(|| Failure::bad("the backup is of a type of key that is not known here"))?;
         let mut entries = policy.keys;
@@ -514,6 +531,7 @@ impl Whole {
             min_encryption_version: policy.min_encryption_version,
             made: BTreeMap::new(),
             managed: BTreeMap::new(),
+            has_parameter_set: kind.parameter_set() == Some(&policy.parameter_set),
         };
         let mut versions = BTreeMap::new();
         for (number, entry) in entries {

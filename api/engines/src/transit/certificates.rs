@@ -2,12 +2,10 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, ber::lengths_fit};
+use strongroom_kit::{Cx, Data, Failure, ber::lengths_fit, pem};
 use x509_parser::{
-    certification_request::X509CertificationRequest, pem::Pem, prelude::FromDer as _,
+    certification_request::X509CertificationRequest, parse_x509_certificate, prelude::FromDer as _,
 };
-
-use crate::pem;
 
 use super::{
     kind::Kind,
@@ -72,7 +70,7 @@ fn of_template(text: &str) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     if text.is_empty() {
         return Ok((NO_NAME.to_vec(), NO_ATTRIBUTES.to_vec()));
     }
-    let template = pem::read(text).ok_or_else(|| Failure::bad("could not decode PEM CSR"))?;
+    let template = pem::first(text).ok_or_else(|| Failure::bad("could not decode PEM CSR"))?;
     let malformed = || Failure::bad("the CSR is malformed");
     let (_, request) = X509CertificationRequest::from_der(&template).map_err(|_| malformed())?;
     let info = &request.certification_request_info;
@@ -148,14 +146,14 @@ pub(super) struct Ask {
 pub(super) struct Request {
     name: String,
     #[serde(rename = "type")]
-    kind: Kind,
+    kind: &'static str,
     csr: String,
 }
 
 /// Makes and signs one.
 pub(super) async fn csr(cx: Cx<'_>, ask: Ask) -> Result<Data<Request>, Failure> {
     let mut ring = ring(cx, &ask.name).await?;
-    let kind = ring.key.kind;
+    let kind = ring.key.type_name();
     let number = ask.version.unwrap_or(ring.key.latest());
     if !ring.key.made.contains_key(&number) {
         return Err(Failure::bad(
@@ -167,7 +165,7 @@ pub(super) async fn csr(cx: Cx<'_>, ask: Ask) -> Result<Data<Request>, Failure> 
     let made = ring.at_work(1, move |ring| {
         signed_request(&ring.whole(number)?, &template)
     });
-    let csr = pem::write("CERTIFICATE REQUEST", &made.await??).to_string();
+    let csr = pem::encode("CERTIFICATE REQUEST", &made.await??).to_string();
     Ok(Data(Request {
         name: ask.name,
         kind,
@@ -192,7 +190,7 @@ pub(super) struct Chain {
 pub(super) struct Kept {
     name: String,
     #[serde(rename = "type")]
-    kind: Kind,
+    kind: &'static str,
     certificate_chain: String,
 }
 
@@ -201,12 +199,13 @@ fn checked(text: &str, key: &Material<'_>) -> Result<Vec<String>, Failure> {
     let refused =
         |why: &str| Failure::BadRequest(format!("failed to persist certificate chain: {why}"));
     let mut certificates = Vec::new();
-    for block in Pem::iter_from_buffer(text.as_bytes()) {
-        let block = block.ok().filter(|block| block.label == "CERTIFICATE");
-        let block = block
-            .ok_or_else(|| Failure::bad("could not decode a PEM block in the certificate chain"))?;
-        let certificate = block.parse_x509();
-        let certificate = certificate.map_err(|_| refused("a certificate is malformed"))?;
+    let invalid = || Failure::bad("could not decode a PEM block in the certificate chain");
+    for block in pem::blocks(text).map_err(|_| invalid())? {
+        if block.label != "CERTIFICATE" {
+            return Err(invalid());
+        }
+        let certificate = parse_x509_certificate(&block.der);
+        let (_, certificate) = certificate.map_err(|_| refused("a certificate is malformed"))?;
         if certificates.is_empty() {
             if certificate.is_ca() {
                 return Err(refused(
@@ -219,7 +218,7 @@ fn checked(text: &str, key: &Material<'_>) -> Result<Vec<String>, Failure> {
                 ));
             }
         }
-        let text = pem::write("CERTIFICATE", &block.contents);
+        let text = pem::encode("CERTIFICATE", &block.der);
         certificates.push(text.trim_end().to_owned());
     }
     if certificates.is_empty() {
@@ -249,7 +248,7 @@ pub(super) async fn set(cx: Cx<'_>, ask: Chain) -> Result<Data<Kept>, Failure> {
         .store_with(cx.store, &ask.name, [(number, &version)])?;
     Ok(Data(Kept {
         name: ask.name,
-        kind: ring.key.kind,
+        kind: ring.key.type_name(),
         certificate_chain: ask.certificate_chain,
     }))
 }

@@ -3,17 +3,19 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Failure, Secret, made};
+use strongroom_kit::{Answer, Cx, Failure, Feature, Secret, encoding, made};
 
 use super::{
-    Items, bytes, keys,
-    material::Bytes,
+    BAD_REQUEST, ItemResult, Items, bytes, keys,
+    material::{Bytes, Material},
     ring::{Key, Ring, Settings, encoded},
+    rsa_encryption::Padding,
 };
 
 const NO_KEY: &str = "encryption key not found";
-/// Status when an item of a batch cannot be encrypted or decrypted, unless the request wants another.
-const PARTLY: u16 = 400;
+const PADDING_OF_BATCH: &str =
+    "a padding scheme outside batch_input is ignored: set it in each item";
+const PADDING_AT_LEVEL_1: &str = "the ciphertext has OAEP padding: pkcs1v15 needs feature level 2; upgrade every node, then run `strongroom operator upgrade finalize`";
 
 /// Something to encrypt.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -27,6 +29,10 @@ pub(super) struct Plain {
     associated_data: String,
     /// Instead of the latest.
     key_version: i64,
+    /// For RSA keys: `oaep` (the default) or `pkcs1v15`.
+    padding_scheme: Padding,
+    /// Not supported: the server generates every nonce.
+    nonce: String,
     /// Comes back with the answer.
     reference: String,
 }
@@ -45,6 +51,8 @@ pub(super) struct Encrypt {
     associated_data: String,
     /// Instead of the latest.
     key_version: i64,
+    /// For RSA keys: `oaep` (the default) or `pkcs1v15`.
+    padding_scheme: Padding,
     /// Many at once, instead of all that.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Plain>>,
@@ -76,30 +84,91 @@ impl Encrypted {
     }
 }
 
-fn seal(
-    ring: &Ring,
-    plaintext: &[u8],
-    (context, data): (&[u8], &[u8]),
-    wanted: i64,
-) -> Result<Encrypted, Failure> {
+impl ItemResult for Encrypted {}
+
+/// How one item is encrypted; `context` and `data` are in base64.
+struct Options<'a> {
+    context: &'a str,
+    data: &'a str,
+    key_version: i64,
+    padding: Padding,
+    nonce: &'a str,
+}
+
+impl Options<'_> {
+    /// Checks them, and returns the key version to use.
+    fn check(&self, key: &Key) -> Result<u32, Failure> {
+        if !self.nonce.is_empty() {
+            return Err(Failure::bad("provided nonce not allowed for this key"));
+        }
+        key.kind.check_padding(self.padding)?;
+        key.newest(self.key_version, "encryption")
+    }
+}
+
+impl Plain {
+    fn options(&self) -> Options<'_> {
+        Options {
+            context: &self.context,
+            data: &self.associated_data,
+            key_version: self.key_version,
+            padding: self.padding_scheme,
+            nonce: &self.nonce,
+        }
+    }
+
+    fn plaintext(&self) -> Result<Bytes, Failure> {
+        bytes(self.plaintext.as_ref().map_or("", Secret::reveal))
+    }
+}
+
+/// Keeps to OAEP while the cluster may have nodes of version 0.1.0, which decrypt nothing else. Returns the warning if that changes a padding.
+fn limit_paddings<'p>(
+    cx: Cx<'_>,
+    key: &Key,
+    paddings: impl Iterator<Item = &'p mut Padding>,
+) -> Option<&'static str> {
+    if !key.kind.is_slow() || cx.store.feature_level() >= Feature::VaultSettings.level() {
+        return None;
+    }
+    let changed = paddings
+        .map(std::mem::take)
+        .filter(|old| *old != Padding::Oaep);
+    (changed.count() > 0).then_some(PADDING_AT_LEVEL_1)
+}
+
+/// As in Vault, the items of a batch do not inherit a padding.
+fn padding_of_batch(is_batch: bool, paddings: &[Padding]) -> Option<&'static str> {
+    (is_batch && paddings.contains(&Padding::Pkcs1v15)).then_some(PADDING_OF_BATCH)
+}
+
+fn with_warnings<const N: usize>(answer: Answer, warnings: [Option<&str>; N]) -> Answer {
+    warnings.into_iter().flatten().fold(answer, Answer::warn)
+}
+
+fn seal(ring: &Ring, plaintext: &[u8], options: &Options<'_>) -> Result<Encrypted, Failure> {
     ring.key.refuse_managed()?;
-    let key_version = ring.key.newest(wanted, "encryption")?;
-    let sealed = ring
-        .material(key_version, context)?
-        .encrypt(plaintext, data)?;
-    Ok(Encrypted::new(key_version, &sealed))
+    let (context, data) = (bytes(options.context)?, bytes(options.data)?);
+    let key_version = options.check(&ring.key)?;
+    let material = Material {
+        padding: options.padding,
+        ..ring.material(key_version, &context)?
+    };
+    Ok(Encrypted::new(
+        key_version,
+        &material.encrypt(plaintext, &data)?,
+    ))
 }
 
 async fn seal_in_hsm(
     cx: Cx<'_>,
     key: &Key,
     plaintext: &[u8],
-    data: &str,
-    wanted: i64,
+    options: &Options<'_>,
 ) -> Result<Encrypted, Failure> {
-    let key_version = key.newest(wanted, "encryption")?;
+    let key_version = options.check(key)?;
     let cipher = key.cipher(cx, key_version).await?;
-    let sealed = cipher.encrypt(plaintext, &bytes(data)?).await?;
+    let sealed = cipher.encrypt(plaintext, &bytes(options.data)?).await?;
     Ok(Encrypted::new(key_version, &sealed))
 }
 
@@ -126,9 +195,10 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
         context: ask.context,
         associated_data: ask.associated_data,
         key_version: ask.key_version,
-        reference: String::new(),
+        padding_scheme: ask.padding_scheme,
+        ..Plain::default()
     };
-    let items = Items::of(ask.batch_input, alone, |item| {
+    let mut items = Items::of(ask.batch_input, alone, |item| {
         std::mem::take(&mut item.reference)
     })?;
     if let Some(at) = items.iter().position(|item| item.plaintext.is_none()) {
@@ -177,25 +247,29 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
     check_kind(&ring.key)?;
     let wanted = named(&ring.key, items.iter().map(|item| item.key_version));
     ring.load(cx, &ask.name, wanted).await?;
-    let partly = ask.partial_failure_response_code.or(Some(PARTLY));
-    if ring.key.encrypts_in_hsm() {
+    let partly = ask.partial_failure_response_code.or(Some(BAD_REQUEST));
+    let ignored = padding_of_batch(items.is_batch, &[ask.padding_scheme]);
+    let limited = limit_paddings(
+        cx,
+        &ring.key,
+        items.iter_mut().map(|item| &mut item.padding_scheme),
+    );
+    let answer = if ring.key.encrypts_in_hsm() {
         let key = &ring.key;
         let work = |item: Plain| async move {
-            let plaintext = bytes(item.plaintext.unwrap_or_default().reveal())?;
-            seal_in_hsm(cx, key, &plaintext, &item.associated_data, item.key_version).await
+            seal_in_hsm(cx, key, &item.plaintext()?, &item.options()).await
         };
-        return Box::pin(items.answer_in_turn(partly, work)).await;
-    }
-    let count = items.len();
-    ring.at_work(count, move |ring| {
-        items.answer(partly, |item| {
-            let plaintext = item.plaintext.unwrap_or_default();
-            let plaintext = bytes(plaintext.reveal())?;
-            let (context, data) = (bytes(&item.context)?, bytes(&item.associated_data)?);
-            seal(ring, &plaintext, (&context, &data), item.key_version)
-        })
-    })
-    .await?
+        Box::pin(items.answer_in_turn(partly, work)).await?
+    } else {
+        let count = items.len();
+        let work = move |ring: &Ring| {
+            items.answer(partly, |item| {
+                seal(ring, &item.plaintext()?, &item.options())
+            })
+        };
+        ring.at_work(count, work).await??
+    };
+    Ok(with_warnings(answer, [ignored, limited]))
 }
 
 /// Something to decrypt.
@@ -210,6 +284,14 @@ pub(super) struct Sealed {
     associated_data: String,
     /// `rewrap`: instead of the latest.
     key_version: i64,
+    /// `decrypt`, for RSA keys: `oaep` (the default) or `pkcs1v15`.
+    padding_scheme: Padding,
+    /// `rewrap`, for RSA keys: the padding of the old ciphertext, `oaep` (the default) or `pkcs1v15`.
+    decrypt_padding_scheme: Padding,
+    /// `rewrap`, for RSA keys: the padding of the new ciphertext, `oaep` (the default) or `pkcs1v15`.
+    encrypt_padding_scheme: Padding,
+    /// Not supported: the server generates every nonce.
+    nonce: String,
     /// Comes back with the answer.
     reference: String,
 }
@@ -228,6 +310,12 @@ pub(super) struct Decrypt {
     associated_data: String,
     /// `rewrap`: instead of the latest.
     key_version: i64,
+    /// `decrypt`, for RSA keys: `oaep` (the default) or `pkcs1v15`.
+    padding_scheme: Padding,
+    /// `rewrap`, for RSA keys: the padding of the old ciphertext, `oaep` (the default) or `pkcs1v15`.
+    decrypt_padding_scheme: Padding,
+    /// `rewrap`, for RSA keys: the padding of the new ciphertext, `oaep` (the default) or `pkcs1v15`.
+    encrypt_padding_scheme: Padding,
     /// Many at once, instead of all that.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Sealed>>,
@@ -236,25 +324,56 @@ pub(super) struct Decrypt {
 }
 
 impl Decrypt {
-    fn items(&mut self) -> Result<Items<Sealed>, Failure> {
+    /// The items, and a warning if a padding was meant for them.
+    fn items(&mut self) -> Result<(Items<Sealed>, Option<&'static str>), Failure> {
         let alone = Sealed {
             ciphertext: self.ciphertext.take(),
             context: std::mem::take(&mut self.context),
             associated_data: std::mem::take(&mut self.associated_data),
             key_version: self.key_version,
-            reference: String::new(),
+            padding_scheme: self.padding_scheme,
+            decrypt_padding_scheme: self.decrypt_padding_scheme,
+            encrypt_padding_scheme: self.encrypt_padding_scheme,
+            ..Sealed::default()
         };
+        if self.batch_input.is_none() {
+            alone.ciphertext()?;
+        }
         let items = Items::of(self.batch_input.take(), alone, |item| {
             std::mem::take(&mut item.reference)
         })?;
-        let missing = |item: &Sealed| item.ciphertext.as_ref().is_none_or(String::is_empty);
-        let at = items.iter().position(missing);
-        match at {
-            None => Ok(items),
-            Some(at) if items.is_batch => Err(Failure::BadRequest(format!(
-                "failed to parse batch input: '[{at}].ciphertext' missing ciphertext to decrypt"
-            ))),
-            Some(_) => Err(Failure::bad("missing ciphertext to decrypt")),
+        let paddings = [
+            self.padding_scheme,
+            self.decrypt_padding_scheme,
+            self.encrypt_padding_scheme,
+        ];
+        let warning = padding_of_batch(items.is_batch, &paddings);
+        Ok((items, warning))
+    }
+}
+
+impl Sealed {
+    fn ciphertext(&self) -> Result<&str, Failure> {
+        let text = self.ciphertext.as_deref().filter(|text| !text.is_empty());
+        text.ok_or_else(|| Failure::bad("missing ciphertext to decrypt"))
+    }
+
+    /// How `rewrap` encrypts it again.
+    fn options(&self) -> Options<'_> {
+        Options {
+            context: &self.context,
+            data: &self.associated_data,
+            key_version: self.key_version,
+            padding: self.encrypt_padding_scheme,
+            nonce: &self.nonce,
+        }
+    }
+
+    /// The padding of its ciphertext, under either name.
+    fn padding(&self) -> Padding {
+        match self.decrypt_padding_scheme {
+            Padding::Oaep => self.padding_scheme,
+            Padding::Pkcs1v15 => Padding::Pkcs1v15,
         }
     }
 }
@@ -265,6 +384,8 @@ struct Decrypted {
     plaintext: Secret,
 }
 
+impl ItemResult for Decrypted {}
+
 /// The versions that made these.
 fn makers(key: &Key, items: &Items<Sealed>) -> Vec<u32> {
     let texts = items.iter().filter_map(|item| item.ciphertext.as_deref());
@@ -273,10 +394,10 @@ fn makers(key: &Key, items: &Items<Sealed>) -> Vec<u32> {
 }
 
 /// The version that has made a ciphertext, and its bytes.
-fn parsed(key: &Key, item: &Sealed) -> Result<(u32, Vec<u8>), Failure> {
-    let text = item.ciphertext.as_deref().unwrap_or_default();
-    let (number, body) = key.parse(text, "ciphertext")?;
-    let body = BASE64_STANDARD.decode(body);
+fn parsed(key: &Key, item: &Sealed) -> Result<(u32, Bytes), Failure> {
+    key.kind.check_padding(item.padding())?;
+    let (number, body) = key.parse(item.ciphertext()?, "ciphertext")?;
+    let body = encoding::base64(body);
     let body = body.map_err(|_| Failure::bad("invalid ciphertext: could not decode base64"))?;
     Ok((number, body))
 }
@@ -290,62 +411,72 @@ async fn open_in_hsm(cx: Cx<'_>, key: &Key, item: &Sealed) -> Result<Bytes, Fail
 fn open(ring: &Ring, item: &Sealed) -> Result<Bytes, Failure> {
     let (number, body) = parsed(&ring.key, item)?;
     let (context, data) = (bytes(&item.context)?, bytes(&item.associated_data)?);
-    ring.material(number, &context)?.decrypt(&body, &data)
+    let material = Material {
+        padding: item.padding(),
+        ..ring.material(number, &context)?
+    };
+    material.decrypt(&body, &data)
 }
 
 /// Decrypts.
 pub(super) async fn decrypt(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failure> {
-    let items = ask.items()?;
+    let (items, ignored) = ask.items()?;
     let ring = Ring::of(cx, &ask.name).await?;
     let mut ring = ring.ok_or_else(|| Failure::bad(NO_KEY))?;
     check_kind(&ring.key)?;
     let wanted = makers(&ring.key, &items);
     ring.load(cx, &ask.name, wanted).await?;
-    let partly = ask.partial_failure_response_code.or(Some(PARTLY));
-    if ring.key.encrypts_in_hsm() {
+    let partly = ask.partial_failure_response_code.or(Some(BAD_REQUEST));
+    let answer = if ring.key.encrypts_in_hsm() {
         let key = &ring.key;
         let work = |item: Sealed| async move {
             let plaintext = encoded(&open_in_hsm(cx, key, &item).await?);
             Ok(Decrypted { plaintext })
         };
-        return Box::pin(items.answer_in_turn(partly, work)).await;
-    }
-    let count = items.len();
-    ring.at_work(count, move |ring| {
-        items.answer(partly, |item| {
-            let plaintext = encoded(&open(ring, &item)?);
-            Ok(Decrypted { plaintext })
-        })
-    })
-    .await?
+        Box::pin(items.answer_in_turn(partly, work)).await?
+    } else {
+        let count = items.len();
+        let work = move |ring: &Ring| {
+            items.answer(partly, |item| {
+                let plaintext = encoded(&open(ring, &item)?);
+                Ok(Decrypted { plaintext })
+            })
+        };
+        ring.at_work(count, work).await??
+    };
+    Ok(with_warnings(answer, [ignored]))
 }
 
 /// Encrypts anew.
 pub(super) async fn rewrap(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failure> {
-    let items = ask.items()?;
+    let (mut items, ignored) = ask.items()?;
     let ring = Ring::fresh(cx, &ask.name).await?;
     let mut ring = ring.ok_or_else(|| Failure::bad(NO_KEY))?;
     check_kind(&ring.key)?;
     let mut wanted = makers(&ring.key, &items);
     wanted.extend(named(&ring.key, items.iter().map(|item| item.key_version)));
     ring.load(cx, &ask.name, wanted).await?;
-    if ring.key.encrypts_in_hsm() {
+    let paddings = items
+        .iter_mut()
+        .map(|item| &mut item.encrypt_padding_scheme);
+    let limited = limit_paddings(cx, &ring.key, paddings);
+    let answer = if ring.key.encrypts_in_hsm() {
         let key = &ring.key;
         let work = |item: Sealed| async move {
             let plaintext = open_in_hsm(cx, key, &item).await?;
-            seal_in_hsm(cx, key, &plaintext, &item.associated_data, item.key_version).await
+            seal_in_hsm(cx, key, &plaintext, &item.options()).await
         };
-        return Box::pin(items.answer_in_turn(None, work)).await;
-    }
-    let count = items.len();
-    ring.at_work(count, move |ring| {
-        items.answer(None, |item| {
-            let plaintext = open(ring, &item)?;
-            let (context, data) = (bytes(&item.context)?, bytes(&item.associated_data)?);
-            seal(ring, &plaintext, (&context, &data), item.key_version)
-        })
-    })
-    .await?
+        Box::pin(items.answer_in_turn(None, work)).await?
+    } else {
+        let count = items.len();
+        let work = move |ring: &Ring| {
+            items.answer(None, |item| {
+                seal(ring, &open(ring, &item)?, &item.options())
+            })
+        };
+        ring.at_work(count, work).await??
+    };
+    Ok(with_warnings(answer, [ignored, limited]))
 }
 
 /// A key for use elsewhere.
@@ -364,6 +495,8 @@ pub(super) struct NewDataKey {
     associated_data: String,
     /// Instead of the latest.
     key_version: i64,
+    /// For RSA keys: `oaep` (the default) or `pkcs1v15`.
+    padding_scheme: Padding,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -396,15 +529,23 @@ pub(super) async fn data_key(cx: Cx<'_>, ask: NewDataKey) -> Result<Answer, Fail
     check_kind(&ring.key)?;
     let wanted = named(&ring.key, [ask.key_version].into_iter());
     ring.load(cx, &ask.name, wanted).await?;
-    let (context, data) = (bytes(&ask.context)?, bytes(&ask.associated_data)?);
+    let mut options = Options {
+        context: &ask.context,
+        data: &ask.associated_data,
+        key_version: ask.key_version,
+        padding: ask.padding_scheme,
+        nonce: "",
+    };
+    let limited = limit_paddings(cx, &ring.key, std::iter::once(&mut options.padding));
     let key = made::bytes(len)?;
     let encrypted = if ring.key.encrypts_in_hsm() {
-        seal_in_hsm(cx, &ring.key, &key, &ask.associated_data, ask.key_version).await?
+        seal_in_hsm(cx, &ring.key, &key, &options).await?
     } else {
-        seal(&ring, &key, (&context, &data), ask.key_version)?
+        seal(&ring, &key, &options)?
     };
-    Answer::of(&DataKey {
+    let answer = Answer::of(&DataKey {
         encrypted,
         plaintext: is_shown.then(|| encoded(&key)),
-    })
+    })?;
+    Ok(with_warnings(answer, [limited]))
 }

@@ -6,10 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Cx, Data, Failure, Secret};
 
-use super::{
-    kind::Kind,
-    ring::{Key, Ring, encoded},
-};
+use super::ring::{Key, Ring, encoded};
 
 /// Which secrets.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -29,7 +26,7 @@ pub(super) struct Wanted {
 pub(super) struct Exported {
     name: String,
     #[serde(rename = "type")]
-    kind: Kind,
+    kind: &'static str,
     keys: BTreeMap<u32, Secret>,
 }
 
@@ -85,7 +82,7 @@ pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<Exported>, Fail
     }
     Ok(Data(Exported {
         name: ask.name,
-        kind,
+        kind: ring.key.type_name(),
         keys,
     }))
 }

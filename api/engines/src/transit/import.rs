@@ -18,10 +18,8 @@ use aws_lc_rs::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Kept, Seconds, Secret, aside::aside, made};
+use strongroom_kit::{Cx, Data, Failure, Kept, Seconds, Secret, aside::aside, made, pem};
 use zeroize::Zeroizing;
-
-use crate::pem;
 
 use super::{
     bytes, keys,
@@ -251,7 +249,7 @@ async fn brought(
             "provided type does not support public_key import",
         ));
     }
-    let pem = pem::read(public_key.unwrap_or_default());
+    let pem = pem::first(public_key.unwrap_or_default());
     let pem =
         pem.ok_or_else(|| refused("error parsing public key: not in PEM format".to_owned()))?;
     let public = taken_public(kind, &pem).map_err(refused)?;
@@ -419,7 +417,7 @@ pub(super) struct Transfer {
 pub(super) struct Transferred {
     name: String,
     #[serde(rename = "type")]
-    kind: Kind,
+    kind: &'static str,
     keys: BTreeMap<u32, String>,
 }
 
@@ -455,7 +453,7 @@ pub(super) async fn byok_export(cx: Cx<'_>, ask: Transfer) -> Result<Data<Transf
     }
     Ok(Data(Transferred {
         name: ask.source,
-        kind: source.key.kind,
+        kind: source.key.type_name(),
         keys,
     }))
 }

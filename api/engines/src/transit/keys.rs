@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use strongroom_kit::{Answer, Cx, Data, Failure, Seconds, managed::Reference};
+use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Seconds, managed::Reference};
 
 use super::{
     Named, bytes,
-    kind::Kind,
+    kind::{Kind, ML_DSA},
     managed,
     material::{Derivation, HMAC_SIZES},
     ring::{Cache, Key, Ring, Settings},
@@ -29,6 +29,8 @@ pub(super) struct View {
     keys: Option<BTreeMap<u32, Value>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_size: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    parameter_set: Option<&'static str>,
     latest_version: u32,
     min_available_version: u32,
     min_decryption_version: u32,
@@ -92,8 +94,9 @@ impl View {
             kind: if key.is_managed() {
                 managed::TYPE
             } else {
-                kind.name()
+                key.type_name()
             },
+            parameter_set: key.parameter_set(),
             keys: (kind != Kind::Hmac).then_some(keys),
             key_size: (kind == Kind::Hmac).then_some(key.key_size),
             latest_version: key.latest(),
@@ -146,9 +149,11 @@ pub(super) struct NewKey {
     /// The key's name.
     name: String,
     /// `aes256-gcm96` (the default), `aes128-gcm96`, `chacha20-poly1305`, `xchacha20-poly1305`, `ed25519`, `ecdsa-p256`, `-p384` or `-p521`,
-    /// `rsa-2048`, `-3072` or `-4096`, `mldsa-44`, `-65` or `-87`, `mlkem-512`, `-768` or `-1024`, `hmac`, `managed_key`.
+    /// `rsa-2048`, `-3072` or `-4096`, `mldsa-44`, `-65` or `-87`, `ml-dsa`, `mlkem-512`, `-768` or `-1024`, `hmac`, `managed_key`.
     #[serde(rename = "type")]
     kind: String,
+    /// For the type `ml-dsa`: `44`, `65` or `87`.
+    parameter_set: String,
     /// For the type `managed_key`: name of the key in an HSM.
     managed_key_name: String,
     /// The same by its id.
@@ -192,16 +197,36 @@ pub(super) fn not_derived(kind: Kind) -> Failure {
     ))
 }
 
-/// Makes one, or shows the one there is.
-pub(super) async fn make(cx: Cx<'_>, ask: NewKey) -> Result<Data<View>, Failure> {
+/// Creates a key unless it exists, and returns it.
+pub(super) async fn make(cx: Cx<'_>, ask: NewKey) -> Result<Answer, Failure> {
+    let is_ignored = !ask.parameter_set.is_empty() && ask.kind != ML_DSA;
+    let answer = Answer::of(&create(cx, ask).await?)?;
+    Ok(if is_ignored {
+        answer.warn("parameter_set is ignored: it applies to the key type ml-dsa")
+    } else {
+        answer
+    })
+}
+
+async fn create(cx: Cx<'_>, ask: NewKey) -> Result<View, Failure> {
+    let has_parameter_set = ask.kind == ML_DSA;
+    Feature::VaultSettings.require_for(
+        "parameter_set",
+        has_parameter_set,
+        cx.store.feature_level(),
+    )?;
     check_period(ask.auto_rotate_period)?;
     let managed = Reference::given_if(
         ask.kind == managed::TYPE,
         &ask.managed_key_name,
         &ask.managed_key_id,
     )?;
-    // A managed key brings its own.
-    let kind = kind_of(if managed.is_some() { "" } else { &ask.kind })?;
+    let kind = if has_parameter_set {
+        Kind::ml_dsa(&ask.parameter_set)?
+    } else {
+        // A managed key brings its own.
+        kind_of(if managed.is_some() { "" } else { &ask.kind })?
+    };
     if ask.convergent_encryption && !ask.derived {
         return Err(Failure::bad(
             "convergent encryption requires derivation to be enabled",
@@ -217,7 +242,7 @@ pub(super) async fn make(cx: Cx<'_>, ask: NewKey) -> Result<Data<View>, Failure>
         ));
     }
     if let Some(key) = cx.store.get::<Key>(&ask.name).await? {
-        return View::of(cx, &ask.name, key, &[]).await.map(Data);
+        return View::of(cx, &ask.name, key, &[]).await;
     }
     let mut key = Key {
         kind,
@@ -227,13 +252,14 @@ pub(super) async fn make(cx: Cx<'_>, ask: NewKey) -> Result<Data<View>, Failure>
         exportable: ask.exportable,
         allow_plaintext_backup: ask.allow_plaintext_backup,
         auto_rotate_period: ask.auto_rotate_period,
+        has_parameter_set,
         ..Key::default()
     };
     match managed {
         Some(reference) => key.add_managed(cx, &ask.name, reference).await?,
         None => key.rotate(cx, &ask.name).await?,
     }
-    View::of(cx, &ask.name, key, &[]).await.map(Data)
+    View::of(cx, &ask.name, key, &[]).await
 }
 
 /// Which key gets a new version.

@@ -12,7 +12,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::Failure;
 
-use super::ml_kem::{ML_KEM_512, ML_KEM_768, ML_KEM_1024, MlKem};
+use super::{
+    ml_kem::{ML_KEM_512, ML_KEM_768, ML_KEM_1024, MlKem},
+    rsa_encryption::Padding,
+};
+
+/// Vault's name for all ML-DSA keys; `parameter_set` says which.
+pub(super) const ML_DSA: &str = "ml-dsa";
+/// The number of an HMAC key in Vault's backups. OpenBao's, 10, is a managed key in Vault.
+const VAULT_HMAC: u8 = 11;
 
 /// A type of key, under Vault's name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -84,17 +92,45 @@ impl Kind {
 
     /// Its number in a backup.
     pub(super) fn number(self) -> u8 {
+        if self == Self::Hmac {
+            return VAULT_HMAC;
+        }
         let found = Self::ALL.iter().find(|(kind, ..)| *kind == self);
         found.map_or(u8::MAX, |(_, _, number)| *number)
     }
 
     /// The type with this number in a backup. Vault's HMAC keys have OpenBao's number of XChaCha20; but they alone have a size.
     pub(super) fn numbered(number: u8, has_size: bool) -> Option<Self> {
-        if number == Self::XChaCha20.number() && has_size {
+        if number == VAULT_HMAC && has_size {
             return Some(Self::Hmac);
         }
         let found = Self::ALL.iter().find(|(_, _, its)| *its == number);
         found.map(|(kind, ..)| *kind)
+    }
+
+    /// `44`, `65` or `87` for ML-DSA.
+    pub(super) fn parameter_set(self) -> Option<&'static str> {
+        self.name().strip_prefix("mldsa-")
+    }
+
+    /// The ML-DSA type with this parameter set.
+    pub(super) fn ml_dsa(parameter_set: &str) -> Result<Self, Failure> {
+        let mut all = Self::ALL.iter().map(|(kind, ..)| *kind);
+        all.find(|kind| kind.parameter_set() == Some(parameter_set))
+            .ok_or_else(|| {
+                Failure::bad("parameter_set must be 44, 65 or 87 for the key type ml-dsa")
+            })
+    }
+
+    /// Only RSA has a choice of padding.
+    pub(super) fn check_padding(self, padding: Padding) -> Result<(), Failure> {
+        if padding == Padding::default() || matches!(self.family(), Family::Rsa(_)) {
+            return Ok(());
+        }
+        Err(Failure::BadRequest(format!(
+            "unsupported key type {} for padding scheme",
+            self.name()
+        )))
     }
 
     pub(super) fn family(self) -> Family {

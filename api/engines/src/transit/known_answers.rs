@@ -15,6 +15,7 @@ use super::{
     import::{taken, taken_public, unwrapped},
     kind::{Family, Kind},
     material::{Bytes, Manner, Material, mac},
+    rsa_encryption::{self, Padding},
     rsa_signatures::Salt,
 };
 
@@ -238,6 +239,18 @@ fn rsa_decryption() {
             },
         );
     }
+}
+
+#[test]
+fn rsa_decryption_with_pkcs1v15() {
+    check(
+        vectors!(rsa_pkcs1_decrypt, "rsa_pkcs1_2048"),
+        |group, test| {
+            let (key, ciphertext) = (bytes(&group["privateKeyPkcs8"]), bytes(&test["ct"]));
+            let opened = rsa_encryption::decrypt(&key, &ciphertext, Padding::Pkcs1v15);
+            Some(gives(opened.ok(), &bytes(&test["msg"])))
+        },
+    );
 }
 
 #[test]

@@ -8,11 +8,7 @@ use aws_lc_rs::{
     aead::{self, Aad, LessSafeKey, Nonce, UnboundKey},
     agreement, digest,
     encoding::{AsDer as _, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der},
-    hkdf, hmac as fast_hmac,
-    rsa::{
-        self, OAEP_SHA256_MGF1SHA256, OaepPrivateDecryptingKey, OaepPublicEncryptingKey,
-        PrivateDecryptingKey, PublicEncryptingKey,
-    },
+    hkdf, hmac as fast_hmac, rsa,
     signature::{
         self as s, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, PqdsaKeyPair, UnparsedPublicKey,
     },
@@ -25,13 +21,12 @@ use chacha20poly1305::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
-use strongroom_kit::{Failure, aside::aside, made, tools};
+use strongroom_kit::{Failure, aside::aside, made, pem, tools};
 use zeroize::Zeroizing;
-
-use crate::pem;
 
 use super::{
     kind::{Curve, Family, Kind},
+    rsa_encryption::{self, Padding},
     rsa_signatures::{self, Salt},
 };
 
@@ -123,6 +118,8 @@ pub(super) struct Material<'k> {
     pub(super) derivation: Derivation,
     /// The same plaintext gives the same ciphertext.
     pub(super) convergent: bool,
+    /// For RSA encryption.
+    pub(super) padding: Padding,
 }
 
 /// How a signature is made.
@@ -150,6 +147,7 @@ impl<'k> Material<'k> {
             context: None,
             derivation: Derivation::default(),
             convergent: false,
+            padding: Padding::default(),
         }
     }
 
@@ -207,21 +205,22 @@ impl<'k> Material<'k> {
         Ok((cipher, Zeroizing::new(nonces.to_vec())))
     }
 
-    /// Nonce, ciphertext and tag; or what RSA makes of it (OAEP with SHA-256).
+    /// RSA cannot authenticate associated data.
+    fn check_associated_data(&self, data: &[u8]) -> Result<(), Failure> {
+        if self.kind.is_slow() && !data.is_empty() {
+            return Err(Failure::BadRequest(format!(
+                "'associated_data' provided for non-AEAD cipher suite {}",
+                self.kind.name()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Nonce, ciphertext and tag; or an RSA ciphertext.
     pub(super) fn encrypt(&self, plaintext: &[u8], data: &[u8]) -> Result<Vec<u8>, Failure> {
+        self.check_associated_data(data)?;
         if self.kind.is_slow() {
-            let key = PublicEncryptingKey::from_der(&self.public_der()?).map_err(failed)?;
-            let key = OaepPublicEncryptingKey::new(key).map_err(failed)?;
-            if plaintext.len() > key.max_plaintext_size(&OAEP_SHA256_MGF1SHA256) {
-                return Err(Failure::bad(
-                    "failed to RSA encrypt the plaintext: message too long for RSA key size",
-                ));
-            }
-            let mut out = vec![0; key.ciphertext_size()];
-            let made = key.encrypt(&OAEP_SHA256_MGF1SHA256, plaintext, &mut out, None);
-            let len = made.map_err(failed)?.len();
-            out.truncate(len);
-            return Ok(out);
+            return rsa_encryption::encrypt(&self.public_der()?, plaintext, self.padding);
         }
         if let Family::MlKem(set) = self.kind.family() {
             return set.encrypt(&self.public_der()?, plaintext, data);
@@ -251,15 +250,9 @@ impl<'k> Material<'k> {
                 "cannot decrypt ciphertext, key version does not have a private counterpart",
             ));
         }
+        self.check_associated_data(data)?;
         if self.kind.is_slow() {
-            let key = PrivateDecryptingKey::from_pkcs8(self.key).map_err(failed)?;
-            let key = OaepPrivateDecryptingKey::new(key).map_err(failed)?;
-            let mut out = Zeroizing::new(vec![0; key.min_output_size()]);
-            let wrong = |_| Failure::bad("failed to RSA decrypt the ciphertext: decryption error");
-            let opened = key.decrypt(&OAEP_SHA256_MGF1SHA256, sealed, &mut out, None);
-            let len = opened.map_err(wrong)?.len();
-            out.truncate(len);
-            return Ok(out);
+            return rsa_encryption::decrypt(self.key, sealed, self.padding);
         }
         if let Family::MlKem(set) = self.kind.family() {
             return set.decrypt(self.key, sealed, data);
@@ -376,7 +369,7 @@ impl<'k> Material<'k> {
         };
         let der = self.public_der()?;
         let Some(raw_len) = raw_len else {
-            return Ok(Some(pem::write("PUBLIC KEY", &der).to_string()));
+            return Ok(Some(pem::encode("PUBLIC KEY", &der).to_string()));
         };
         // The key itself stands last.
         let at = der.len().checked_sub(raw_len);
@@ -399,9 +392,9 @@ impl<'k> Material<'k> {
                 let pair = EcdsaKeyPair::from_pkcs8(curve.asn1.0, self.key).map_err(failed)?;
                 let der: EcPrivateKeyRfc5915Der<'_> =
                     pair.private_key().as_der().map_err(failed)?;
-                Ok(pem::write("EC PRIVATE KEY", der.as_ref()))
+                Ok(pem::encode("EC PRIVATE KEY", der.as_ref()))
             }
-            Family::Rsa(_) => Ok(pem::write("RSA PRIVATE KEY", pkcs1(self.key)?)),
+            Family::Rsa(_) => Ok(pem::encode("RSA PRIVATE KEY", pkcs1(self.key)?)),
             Family::Aead(_)
             | Family::XChaCha
             | Family::MlDsa(_)

@@ -3,7 +3,7 @@
 //! | file | |
 //! |---|---|
 //! | `kind.rs` | types of keys |
-//! | `material.rs`, `ml_kem.rs`, `rsa_signatures.rs` | what is computed with them |
+//! | `material.rs`, `ml_kem.rs`, `rsa_encryption.rs`, `rsa_signatures.rs` | what is computed with them |
 //! | `ring.rs` | what is stored, and the versions that a request needs |
 //! | `recent.rs` | Versions of ECDSA keys that were read a moment ago |
 //! | `keys.rs` | named keys: making, rotating, changing, removing |
@@ -35,17 +35,19 @@ mod material;
 mod ml_kem;
 mod recent;
 mod ring;
+mod rsa_encryption;
 mod rsa_signatures;
 mod signatures;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod vault_tests;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Endpoint, Endpoints, Failure, delete, exists, list, names, read, show_or_default,
-    tools, write,
+    Answer, Endpoint, Endpoints, Failure, Unsupported, delete, encoding, exists, list, names, read,
+    show_or_default, tools, write,
 };
 use zeroize::Zeroizing;
 
@@ -57,15 +59,49 @@ pub(super) fn endpoints() -> Endpoints {
     Endpoints::new("transit", about, key_rows().into_iter().chain(use_rows()))
 }
 
+const HYBRID: &str = "it applies to hybrid keys, which are not available";
+const CONTEXT: Unsupported = Unsupported::ignored("context", "it applies to reading a key");
+const EXTERNAL_KEY: Unsupported = Unsupported::refused(
+    "external_key_ref",
+    "use the type managed_key for a key in an HSM",
+);
+const CREATE_KEY: &[Unsupported] = &[
+    CONTEXT,
+    EXTERNAL_KEY,
+    Unsupported::ignored("hybrid_key_type_ec", HYBRID),
+    Unsupported::ignored("hybrid_key_type_pqc", HYBRID),
+];
+const NONCE: Unsupported = Unsupported::refused("nonce", "the server generates every nonce");
+const ENCRYPT: &[Unsupported] = &[
+    NONCE,
+    Unsupported::ignored("iv", "it applies to AES-CBC keys, which are not available"),
+];
+const DECRYPT: &[Unsupported] = &[Unsupported::ignored(
+    "nonce",
+    "the ciphertext contains its nonce",
+)];
+const VERIFY: &[Unsupported] = &[
+    Unsupported::refused("cmac", "CMAC keys are not available"),
+    Unsupported::ignored(
+        "mac_length",
+        "it applies to CMAC keys, which are not available",
+    ),
+];
+const DRBG: &[Unsupported] =
+    &[
+        Unsupported::ignored("drbg", "all bytes come from the system's generator")
+            .default_is("auto"),
+    ];
+
 #[rustfmt::skip]
 fn key_rows() -> impl IntoIterator<Item = Endpoint> {
     [
         list  ("keys",                             names::<Key>,               "Names of all keys"),
         read  ("keys/{name}",                      keys::show,                 "A key, without its secrets"),
-        write ("keys/{name}",                      keys::make,                 "Makes a key, if there is none of this name"),
+        write ("keys/{name}",                      keys::make,                 "Makes a key, if there is none of this name").gives::<keys::View>().unsupported(CREATE_KEY),
         delete("keys/{name}",                      keys::remove,               "Removes a key that may be removed, for ever"),
         write ("keys/{name}/config",               keys::configure,            "Changes what may be done with a key"),
-        write ("keys/{name}/rotate",               keys::rotate,               "Makes a new version of a key"),
+        write ("keys/{name}/rotate",               keys::rotate,               "Makes a new version of a key").unsupported(&[EXTERNAL_KEY]),
         write ("keys/{name}/trim",                 keys::trim,                 "Removes old versions of a key, for ever"),
         delete("keys/{name}/soft-delete",          keys::soft_delete,          "Has a key refuse everything, until it is restored"),
         write ("keys/{name}/soft-delete-restore",  keys::restore_soft_deleted, "Restores a soft-deleted key"),
@@ -77,7 +113,7 @@ fn key_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("restore",                          backup::restore,            "Brings a key back from its backup"),
         write ("restore/{name}",                   backup::restore,            "The same, under another name"),
         read  ("wrapping_key",                     import::wrapping_key,       "The public key that keys are encrypted for on their way here"),
-        write ("keys/{name}/import",               import::import,             "Takes a key in that was made elsewhere"),
+        write ("keys/{name}/import",               import::import,             "Takes a key in that was made elsewhere").unsupported(&[CONTEXT]),
         write ("keys/{name}/import_version",       import::import_version,     "Takes in another version of such a key"),
         read  ("byok-export/{destination}/{source}",           import::byok_export, "A key, encrypted for another server's wrapping key"),
         read  ("byok-export/{destination}/{source}/{version}", import::byok_export, "One version of it, or the `latest`"),
@@ -92,19 +128,19 @@ fn key_rows() -> impl IntoIterator<Item = Endpoint> {
 #[rustfmt::skip]
 fn use_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write("encrypt/{name}",                  ciphers::encrypt,   "Encrypts; makes the key if there is none").only_reads().creates_unless(exists::<Key>),
-        write("decrypt/{name}",                  ciphers::decrypt,   "Decrypts").only_reads(),
-        write("rewrap/{name}",                   ciphers::rewrap,    "Encrypts anew what an older version has encrypted, without showing it").only_reads(),
-        write("datakey/{form}/{name}",           ciphers::data_key,  "A new key for use elsewhere, encrypted (`wrapped`), or as it is too (`plaintext`)").only_reads(),
+        write("encrypt/{name}",                  ciphers::encrypt,   "Encrypts; makes the key if there is none").only_reads().creates_unless(exists::<Key>).unsupported(ENCRYPT),
+        write("decrypt/{name}",                  ciphers::decrypt,   "Decrypts").only_reads().unsupported(DECRYPT),
+        write("rewrap/{name}",                   ciphers::rewrap,    "Encrypts anew what an older version has encrypted, without showing it").only_reads().unsupported(&[NONCE]),
+        write("datakey/{form}/{name}",           ciphers::data_key,  "A new key for use elsewhere, encrypted (`wrapped`), or as it is too (`plaintext`)").only_reads().unsupported(&[NONCE]),
         write("sign/{name}",                     signatures::sign,   "Signs").only_reads(),
         write("sign/{name}/{urlalgorithm}",      signatures::sign,   "Signs a hash by an algorithm").only_reads(),
-        write("verify/{name}",                   signatures::verify, "Whether a signature or an HMAC is right").only_reads(),
-        write("verify/{name}/{urlalgorithm}",    signatures::verify, "The same for a hash by an algorithm").only_reads(),
+        write("verify/{name}",                   signatures::verify, "Whether a signature or an HMAC is right").only_reads().unsupported(VERIFY),
+        write("verify/{name}/{urlalgorithm}",    signatures::verify, "The same for a hash by an algorithm").only_reads().unsupported(VERIFY),
         write("hmac/{name}",                     signatures::hmac,   "An HMAC").only_reads(),
         write("hmac/{name}/{urlalgorithm}",      signatures::hmac,   "An HMAC by an algorithm").only_reads(),
-        write("random",                          tools::random,      "Random bytes").only_reads(),
-        write("random/{urlbytes}",               tools::random,      "So many random bytes").only_reads(),
-        write("random/{source}/{urlbytes}",      tools::random,      "So many random bytes from a source").only_reads(),
+        write("random",                          tools::random,      "Random bytes").only_reads().unsupported(DRBG),
+        write("random/{urlbytes}",               tools::random,      "So many random bytes").only_reads().unsupported(DRBG),
+        write("random/{source}/{urlbytes}",      tools::random,      "So many random bytes from a source").only_reads().unsupported(DRBG),
         write("hash",                            tools::hash,        "The hash of some bytes").only_reads(),
         write("hash/{urlalgorithm}",             tools::hash,        "The hash of some bytes by an algorithm").only_reads(),
     ]
@@ -115,17 +151,7 @@ fn bytes(text: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if text.is_empty() {
         return Ok(Zeroizing::default());
     }
-    let decoded = if memchr::memchr2(b'\n', b'\r', text.as_bytes()).is_some() {
-        let joined = Zeroizing::new(text.replace(['\r', '\n'], ""));
-        BASE64_STANDARD.decode(&*joined)
-    } else {
-        BASE64_STANDARD.decode(text)
-    };
-    decoded.map(Zeroizing::new).map_err(|_| {
-        let is_wrong = |byte: u8| !(byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));
-        let at = text.bytes().position(is_wrong).unwrap_or(text.len());
-        Failure::BadRequest(format!("illegal base64 data at input byte {at}"))
-    })
+    encoding::base64(text).map_err(|invalid| Failure::BadRequest(invalid.to_string()))
 }
 
 /// The same for what is signed or hashed.
@@ -140,10 +166,21 @@ fn first<'t>(texts: &[&'t str], otherwise: &'t str) -> &'t str {
     said.copied().unwrap_or(otherwise)
 }
 
+/// The status of a batch with an item that cannot be encrypted or decrypted, unless the request names another.
+const BAD_REQUEST: u16 = 400;
+
 /// What came of the items of a batch, or of the one that a request without a batch is.
 #[derive(Serialize, JsonSchema)]
 struct Results<T> {
     batch_results: Vec<T>,
+}
+
+/// The successful result for one item.
+trait ItemResult: Serialize + Sized {
+    /// What a failed item has beside its error.
+    fn on_error() -> Option<Self> {
+        None
+    }
 }
 
 /// One item of a batch.
@@ -193,8 +230,12 @@ impl<I> Items<I> {
         self.items.iter().map(|(item, _)| item)
     }
 
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut I> {
+        self.items.iter_mut().map(|(item, _)| item)
+    }
+
     /// As [`Items::answer`] for work in an HSM: one item after the other, so that a batch leaves its sessions to others, too.
-    async fn answer_in_turn<T: Serialize, F: Future<Output = Result<T, Failure>>>(
+    async fn answer_in_turn<T: ItemResult, F: Future<Output = Result<T, Failure>>>(
         self,
         partly: Option<u16>,
         work: impl Fn(I) -> F,
@@ -210,8 +251,8 @@ impl<I> Items<I> {
         Items { items, is_batch }.answer(partly, |done| done)
     }
 
-    /// Does it with each. `partly`: the status when an item of a batch has failed.
-    fn answer<T: Serialize>(
+    /// Does it with each. `partly`: the status when some items of a batch have failed; it is 400 when all have. `None`: always 200.
+    fn answer<T: ItemResult>(
         self,
         partly: Option<u16>,
         mut work: impl FnMut(I) -> Result<T, Failure>,
@@ -221,7 +262,7 @@ impl<I> Items<I> {
             let (done, error) = match work(item) {
                 Ok(done) if !self.is_batch => return Answer::of(&done),
                 Ok(done) => (Some(done), None),
-                Err(Failure::BadRequest(why)) if self.is_batch => (None, Some(why)),
+                Err(Failure::BadRequest(why)) if self.is_batch => (T::on_error(), Some(why)),
                 Err(other) => return Err(other),
             };
             results.push(Outcome {
@@ -230,13 +271,26 @@ impl<I> Items<I> {
                 reference,
             });
         }
-        let failed = results.iter().any(|result| result.error.is_some());
+        let failed = results
+            .iter()
+            .filter(|result| result.error.is_some())
+            .count();
+        let status = match failed {
+            0 => None,
+            failed if failed == results.len() => partly.map(|_| BAD_REQUEST),
+            _ => partly,
+        };
         let answer = Answer::of(&Results {
             batch_results: results,
         })?;
-        Ok(Answer {
-            status: partly.filter(|_| failed),
-            ..answer
+        Ok(match status {
+            None | Some(200..=599) => Answer { status, ..answer },
+            Some(_) => Answer {
+                status: Some(BAD_REQUEST),
+                ..answer.warn(
+                    "partial_failure_response_code is ignored: it must be between 200 and 599",
+                )
+            },
         })
     }
 }

@@ -9,13 +9,16 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, Seconds, Secret, Transaction, aside::aside, made};
+use strongroom_kit::{
+    Cx, Failure, Kept, Seconds, Secret, Transaction, aside::aside, encoding, made,
+};
 
 use super::{
     bytes,
-    kind::{Family, Kind},
+    kind::{Family, Kind, ML_DSA},
     material::{self, Bytes, Derivation, EcdsaPairs, Material},
     recent::Recent,
+    rsa_encryption::Padding,
 };
 
 /// Of a whole mount.
@@ -72,6 +75,9 @@ pub(super) struct Key {
     /// For the type `managed_key`: the id of each version's.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) managed: BTreeMap<u32, String>,
+    /// It was created as `ml-dsa` with a `parameter_set`, and reads back so: Terraform would replace a key whose type differs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_parameter_set: bool,
 }
 
 impl Kept for Key {
@@ -120,6 +126,20 @@ fn place(name: &str, version: u32) -> String {
 }
 
 impl Key {
+    /// Its type as it was requested.
+    pub(super) fn type_name(&self) -> &'static str {
+        if self.has_parameter_set {
+            ML_DSA
+        } else {
+            self.kind.name()
+        }
+    }
+
+    /// What goes with the type `ml-dsa`.
+    pub(super) fn parameter_set(&self) -> Option<&'static str> {
+        self.kind.parameter_set().filter(|_| self.has_parameter_set)
+    }
+
     pub(super) fn latest(&self) -> u32 {
         self.made.keys().next_back().copied().unwrap_or_default()
     }
@@ -203,7 +223,7 @@ impl Key {
     /// `vault:vN:…` as a version that may be used, and what follows.
     pub(super) fn parse<'t>(&self, text: &'t str, what: &str) -> Result<(u32, &'t str), Failure> {
         let invalid = |why: &str| Failure::BadRequest(format!("invalid {what}: {why}"));
-        let rest = text.strip_prefix("vault:v");
+        let rest = encoding::trimmed(text).strip_prefix("vault:v");
         let rest = rest.ok_or_else(|| invalid("no prefix"))?;
         let parts = rest.split_once(':');
         let (number, body) = parts.ok_or_else(|| invalid("wrong number of fields"))?;
@@ -327,6 +347,7 @@ impl Ring {
             context: None,
             derivation: self.key.derivation,
             convergent: false,
+            padding: Padding::default(),
         })
     }
 

@@ -8,12 +8,12 @@ use base64::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Failure, Secret,
+    Answer, Cx, Failure, Secret, encoding,
     managed::{ManagedKey, Reference},
 };
 
 use super::{
-    Items, bytes, first, input,
+    ItemResult, Items, bytes, first, input,
     kind::{Family, Kind},
     managed,
     material::{Manner, mac},
@@ -36,6 +36,8 @@ pub(super) struct Item {
     signature: Option<String>,
     /// `verify`: as `hmac` has given it.
     hmac: Option<String>,
+    /// Not supported: an Ed25519 or ML-DSA key refuses it, and other keys ignore it.
+    signature_context: String,
     /// Comes back with the answer.
     reference: String,
 }
@@ -47,13 +49,15 @@ pub(super) struct Ask {
     /// The key's name.
     name: String,
     /// In base64.
-    input: Secret,
+    input: Option<Secret>,
     /// For derived keys, in base64.
     context: String,
     /// `verify`: as `sign` has given it.
     signature: Option<String>,
     /// `verify`: as `hmac` has given it.
     hmac: Option<String>,
+    /// Not supported: an Ed25519 or ML-DSA key refuses it, and other keys ignore it.
+    signature_context: String,
     /// Many at once, instead of all that.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Item>>,
@@ -84,7 +88,6 @@ impl Ask {
     }
 
     fn manner(&self, kind: Kind) -> Result<Manner, Failure> {
-        let is_hashed = matches!(kind.family(), Family::Rsa(_) | Family::Ec(_));
         let hash = self.hash();
         if !matches!(hash, "sha2-256" | "none") && mac(hash, &[0], &[]).is_none() {
             return Err(Failure::BadRequest(if hash == "mldsa-mu" {
@@ -94,7 +97,7 @@ impl Ask {
             }));
         }
         if hash == "none"
-            && is_hashed
+            && signs_hashes(kind)
             && !(self.prehashed && self.signature_algorithm == "pkcs1v15")
         {
             return Err(Failure::bad(
@@ -141,18 +144,56 @@ impl Ask {
         })
     }
 
+    /// Warnings for the fields that a signature by this type of key ignores.
+    fn warnings(&self, kind: Kind, items: &Items<Item>) -> Result<Vec<String>, Failure> {
+        check_context(kind, &self.signature_context)?;
+        let mut warnings = Vec::new();
+        let has_context = !self.signature_context.is_empty()
+            || items.iter().any(|item| !item.signature_context.is_empty());
+        if has_context && signs_hashes(kind) {
+            warnings.push(format!(
+                "signature_context is ignored: key type {} has none",
+                kind.name()
+            ));
+        }
+        // Vault refuses this, and OpenBao signs the input as a message.
+        if self.prehashed && !signs_hashes(kind) {
+            warnings.push(format!(
+                "prehashed is ignored: key type {} makes pure signatures, so the input is treated as the message",
+                kind.name()
+            ));
+        }
+        Ok(warnings)
+    }
+
     fn items(&mut self) -> Result<Items<Item>, Failure> {
         let alone = Item {
-            input: Some(std::mem::take(&mut self.input)),
+            input: Some(self.input.take().unwrap_or_default()),
             context: std::mem::take(&mut self.context),
             signature: self.signature.take(),
             hmac: self.hmac.take(),
+            signature_context: self.signature_context.clone(),
             reference: String::new(),
         };
         Items::of(self.batch_input.take(), alone, |item| {
             std::mem::take(&mut item.reference)
         })
     }
+}
+
+fn signs_hashes(kind: Kind) -> bool {
+    matches!(kind.family(), Family::Rsa(_) | Family::Ec(_))
+}
+
+/// A signature that ignored its context would be valid in every other.
+fn check_context(kind: Kind, signature_context: &str) -> Result<(), Failure> {
+    if signature_context.is_empty() || signs_hashes(kind) {
+        return Ok(());
+    }
+    Err(Failure::BadRequest(format!(
+        "only pure {} signatures are supported, signature_context must be empty",
+        kind.name()
+    )))
 }
 
 async fn ring(cx: Cx<'_>, name: &str, why: &str, is_new: bool) -> Result<Ring, Failure> {
@@ -181,7 +222,12 @@ struct Signed {
     /// Of a derived key.
     #[serde(skip_serializing_if = "Option::is_none")]
     public_key: Option<String>,
+    /// Vault's name for `public_key` in a batch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    publickey: Option<String>,
 }
+
+impl ItemResult for Signed {}
 
 /// Signs.
 pub(super) async fn sign(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
@@ -190,30 +236,44 @@ pub(super) async fn sign(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
     let manner = ask.manner(ring.key.kind)?;
     let items = ask.items()?;
     let number = ring.key.newest(ask.key_version, "signing")?;
-    if let Some(id) = ring.key.managed.get(&number) {
+    let warnings = ask.warnings(ring.key.kind, &items)?;
+    let answer = if let Some(id) = ring.key.managed.get(&number) {
         let key = cx.request.managed_keys.find(Reference::Id(id)).await?;
-        return Box::pin(sign_in_hsm(&key, number, items, &manner)).await;
-    }
-    ring.load(cx, &ask.name, vec![number]).await?;
-    let count = items.len();
-    ring.at_work(count, move |ring| {
-        items.answer(None, |item| {
-            let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
-            let (message, context) = (input(message.reveal())?, bytes(&item.context)?);
-            let material = ring.material(number, &context)?;
-            let signature = material.sign(&message, &manner)?;
-            Ok(Signed {
-                signature: text(number, &signature, &manner),
-                key_version: number,
-                public_key: if ring.key.derived {
-                    material.public()?
-                } else {
-                    None
-                },
-            })
+        Box::pin(sign_in_hsm(&key, number, items, &manner)).await?
+    } else {
+        ring.load(cx, &ask.name, vec![number]).await?;
+        let count = items.len();
+        ring.at_work(count, move |ring| sign_items(ring, number, items, &manner))
+            .await??
+    };
+    Ok(warnings.into_iter().fold(answer, Answer::warn))
+}
+
+fn sign_items(
+    ring: &Ring,
+    number: u32,
+    items: Items<Item>,
+    manner: &Manner,
+) -> Result<Answer, Failure> {
+    let is_batch = items.is_batch;
+    items.answer(None, |item| {
+        check_context(ring.key.kind, &item.signature_context)?;
+        let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
+        let (message, context) = (input(message.reveal())?, bytes(&item.context)?);
+        let material = ring.material(number, &context)?;
+        let signature = material.sign(&message, manner)?;
+        let public_key = if ring.key.derived {
+            material.public()?
+        } else {
+            None
+        };
+        Ok(Signed {
+            signature: text(number, &signature, manner),
+            key_version: number,
+            publickey: public_key.clone().filter(|_| is_batch),
+            public_key,
         })
     })
-    .await?
 }
 
 async fn sign_in_hsm(
@@ -229,6 +289,7 @@ async fn sign_in_hsm(
             signature: text(number, &signature, manner),
             key_version: number,
             public_key: None,
+            publickey: None,
         })
     };
     asked.answer_in_turn(None, work).await
@@ -247,6 +308,12 @@ fn text(number: u32, signature: &[u8], manner: &Manner) -> String {
 #[derive(Serialize, JsonSchema)]
 struct Verdict {
     valid: bool,
+}
+
+impl ItemResult for Verdict {
+    fn on_error() -> Option<Self> {
+        Some(Self { valid: false })
+    }
 }
 
 /// Verifies.
@@ -270,9 +337,12 @@ pub(super) async fn verify(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> 
         "encryption key not found"
     };
     let mut ring = ring(cx, &ask.name, why, false).await?;
-    if by_signature {
+    let warnings = if by_signature {
         check_kind(&ring.key, "verification")?;
-    }
+        ask.warnings(ring.key.kind, &items)?
+    } else {
+        Vec::new()
+    };
     let manner = ask.manner(ring.key.kind)?;
     let texts = items.iter().filter_map(|item| {
         let text = item.signature.as_ref().or(item.hmac.as_ref())?;
@@ -281,17 +351,18 @@ pub(super) async fn verify(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> 
     let wanted: Vec<_> = texts.collect();
     ring.load(cx, &ask.name, wanted).await?;
     let count = items.len();
-    ring.at_work(count, move |ring| {
+    let answer = ring.at_work(count, move |ring| {
         items.answer(None, |item| {
             let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
             let message = input(message.reveal())?;
             let valid = match (item.signature, item.hmac) {
                 (Some(signature), _) => {
+                    check_context(ring.key.kind, &item.signature_context)?;
                     let (number, body) = ring.key.parse(&signature, "signature")?;
                     let body = if manner.jws {
-                        BASE64_URL_SAFE_NO_PAD.decode(body)
+                        encoding::base64_url(body)
                     } else {
-                        BASE64_STANDARD.decode(body)
+                        encoding::base64(body)
                     };
                     let body = body.map_err(|_| Failure::bad("invalid base64 signature value"))?;
                     let context = bytes(&item.context)?;
@@ -308,8 +379,8 @@ pub(super) async fn verify(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> 
             };
             Ok(Verdict { valid })
         })
-    })
-    .await?
+    });
+    Ok(warnings.into_iter().fold(answer.await??, Answer::warn))
 }
 
 fn hashed(ring: &Ring, number: u32, hash: &str, message: &[u8]) -> Result<Vec<u8>, Failure> {
@@ -325,9 +396,11 @@ struct Hashed {
     hmac: String,
 }
 
+impl ItemResult for Hashed {}
+
 /// Makes an HMAC.
 pub(super) async fn hmac(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
-    if ask.batch_input.is_none() && ask.input == Secret::default() {
+    if ask.batch_input.is_none() && ask.input.is_none() {
         return Err(Failure::bad("missing input for HMAC"));
     }
     let hash = ask.hash().to_owned();
@@ -354,13 +427,17 @@ pub(super) async fn hmac(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
         ));
     }
     ring.load(cx, &ask.name, vec![number]).await?;
-    items.answer(None, |item| {
-        let message = item
-            .input
-            .ok_or_else(|| Failure::bad("missing input for HMAC"))?;
-        let made = hashed(&ring, number, &hash, &input(message.reveal())?)?;
-        Ok(Hashed {
-            hmac: format!("vault:v{number}:{}", BASE64_STANDARD.encode(made)),
+    let count = items.len();
+    ring.at_work(count, move |ring| {
+        items.answer(None, |item| {
+            let message = item
+                .input
+                .ok_or_else(|| Failure::bad("missing input for HMAC"))?;
+            let made = hashed(ring, number, &hash, &input(message.reveal())?)?;
+            Ok(Hashed {
+                hmac: format!("vault:v{number}:{}", BASE64_STANDARD.encode(made)),
+            })
         })
     })
+    .await?
 }

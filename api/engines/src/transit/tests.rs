@@ -203,7 +203,9 @@ async fn a_public_key_is_completed_by_its_private_one() {
                 let raw = BASE64_STANDARD.decode(public.as_str().unwrap()).unwrap();
                 let head = [0x30, 0x2a, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 3, 0x21, 0];
                 let der = [&head[..], &raw].concat();
-                crate::pem::write("PUBLIC KEY", &der).as_str().into()
+                strongroom_kit::pem::encode("PUBLIC KEY", &der)
+                    .as_str()
+                    .into()
             }
             _ => public,
         };
@@ -380,7 +382,7 @@ fn keys_have_certificates() {
 
     for template in [&Value::Null, &recorded["template"]] {
         let made = write("keys/tls/csr", json!({"csr": template}));
-        let der = crate::pem::read(made["csr"].as_str().unwrap()).unwrap();
+        let der = strongroom_kit::pem::first(made["csr"].as_str().unwrap()).unwrap();
         let (rest, request) = X509CertificationRequest::from_der(&der).unwrap();
         assert!(rest.is_empty());
         let subject = request.certification_request_info.subject.to_string();

@@ -1,0 +1,77 @@
+//! RSA encryption (RFC 8017 §7). aws-lc-rs checks both paddings in constant time.
+
+use aws_lc_rs::rsa::{
+    OAEP_SHA256_MGF1SHA256, OaepPrivateDecryptingKey, OaepPublicEncryptingKey,
+    Pkcs1PrivateDecryptingKey, Pkcs1PublicEncryptingKey, PrivateDecryptingKey, PublicEncryptingKey,
+};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use strongroom_kit::Failure;
+use zeroize::Zeroizing;
+
+use super::material::{Bytes, failed};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Padding {
+    #[default]
+    #[serde(alias = "")]
+    Oaep,
+    Pkcs1v15,
+}
+
+/// Encrypts for a `SubjectPublicKeyInfo`.
+pub(super) fn encrypt(
+    public: &[u8],
+    plaintext: &[u8],
+    padding: Padding,
+) -> Result<Vec<u8>, Failure> {
+    let key = PublicEncryptingKey::from_der(public).map_err(failed)?;
+    let check_length = |longest| {
+        if plaintext.len() > longest {
+            return Err(Failure::bad(
+                "failed to RSA encrypt the plaintext: message too long for RSA key size",
+            ));
+        }
+        Ok(())
+    };
+    let mut out = vec![0; key.key_size_bytes()];
+    let ciphertext = match padding {
+        Padding::Oaep => {
+            let key = OaepPublicEncryptingKey::new(key).map_err(failed)?;
+            check_length(key.max_plaintext_size(&OAEP_SHA256_MGF1SHA256))?;
+            key.encrypt(&OAEP_SHA256_MGF1SHA256, plaintext, &mut out, None)
+        }
+        Padding::Pkcs1v15 => {
+            let key = Pkcs1PublicEncryptingKey::new(key).map_err(failed)?;
+            check_length(key.max_plaintext_size())?;
+            key.encrypt(plaintext, &mut out)
+        }
+    };
+    Ok(ciphertext.map_err(failed)?.to_vec())
+}
+
+/// Decrypts with a key in PKCS #8. Every invalid ciphertext gives the same error.
+///
+/// OAEP is accepted whatever `padding` says: version 0.1.0 used it for requests that named PKCS #1 v1.5, and their senders name that again
+/// to decrypt. It is tried first, because about one OAEP block in 400 is valid in PKCS #1 v1.5 as well.
+pub(super) fn decrypt(
+    private: &[u8],
+    ciphertext: &[u8],
+    padding: Padding,
+) -> Result<Bytes, Failure> {
+    let key = PrivateDecryptingKey::from_pkcs8(private).map_err(failed)?;
+    let mut out = Zeroizing::new(vec![0; key.key_size_bytes()]);
+    let oaep = OaepPrivateDecryptingKey::new(key.clone()).map_err(failed)?;
+    let plaintext = oaep.decrypt(&OAEP_SHA256_MGF1SHA256, ciphertext, &mut out, None);
+    let mut len = plaintext.map(|plaintext| plaintext.len());
+    if len.is_err() && padding == Padding::Pkcs1v15 {
+        let key = Pkcs1PrivateDecryptingKey::new(key).map_err(failed)?;
+        len = key
+            .decrypt(ciphertext, &mut out)
+            .map(|plaintext| plaintext.len());
+    }
+    let invalid = |_| Failure::bad("failed to RSA decrypt the ciphertext: decryption error");
+    out.truncate(len.map_err(invalid)?);
+    Ok(out)
+}
