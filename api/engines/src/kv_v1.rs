@@ -126,6 +126,7 @@ mod tests {
         for (json, want) in [
             (r#"{"a":"b"}"#, None),
             (r#"{"ttl":"1h"}"#, Some(3600)),
+            (r#"{"ttl":"1.5h"}"#, Some(5400)),
             (r#"{"ttl":90}"#, Some(90)),
             (r#"{"lease":"3m"}"#, Some(180)),
             (r#"{"ttl":"1m","lease":"3m"}"#, Some(60)),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Kept, Seconds, duration};
+use strongroom_kit::{Cx, Data, Failure, Feature, Kept, Seconds, duration};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -17,6 +17,9 @@ pub(super) struct Config {
     delete_version_after: Seconds,
     /// Versions are never deleted by time, whatever a secret says.
     never_delete: bool,
+    /// See `attribution.rs`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) record_attribution: bool,
 }
 
 impl Kept for Config {
@@ -48,6 +51,9 @@ pub(super) struct Shown {
     max_versions: u32,
     /// Whether every change of a secret's settings must say which it replaces.
     metadata_cas_required: bool,
+    /// Whether metadata has `created_by`, `deleted_by` and `last_updated_by`. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    record_attribution: bool,
 }
 
 pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
@@ -62,6 +68,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
         },
         max_versions: config.max_versions,
         metadata_cas_required: config.metadata_cas_required,
+        record_attribution: config.record_attribution,
     }))
 }
 
@@ -76,6 +83,8 @@ pub(super) struct Changes {
     max_versions: Option<u32>,
     /// Whether every change of a secret's settings must say which it replaces.
     metadata_cas_required: Option<bool>,
+    /// Records who writes and deletes each version, as `created_by`, `deleted_by` and `last_updated_by` in metadata. Cannot be disabled later.
+    record_attribution: Option<bool>,
 }
 
 pub(super) async fn change(cx: Cx<'_>, new: Changes) -> Result<(), Failure> {
@@ -94,6 +103,17 @@ pub(super) async fn change(cx: Cx<'_>, new: Changes) -> Result<(), Failure> {
     config.max_versions = new.max_versions.unwrap_or(config.max_versions);
     let required = new.metadata_cas_required;
     config.metadata_cas_required = required.unwrap_or(config.metadata_cas_required);
+    if let Some(records) = new.record_attribution {
+        if config.record_attribution && !records {
+            return Err(Failure::bad("record_attribution cannot be disabled"));
+        }
+        Feature::VaultSettings.require_for(
+            "record_attribution",
+            records,
+            cx.store.feature_level(),
+        )?;
+        config.record_attribution = records;
+    }
     cx.store.put("", &config)
 }
 

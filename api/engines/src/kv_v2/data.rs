@@ -8,7 +8,12 @@ use serde_json::{Map, Value};
 use strongroom_kit::{Answer, Any, Cx, Failure, Fields, Seconds, Text, answer};
 
 use super::{
-    Chosen, Config, Key, Place, VersionInfo, is_secret, key::Found, parse, versions::Version,
+    Chosen, Config, Key, Place, VersionInfo,
+    attribution::{self, Event},
+    is_secret,
+    key::Found,
+    parse,
+    versions::Version,
 };
 
 type Object = Map<String, Value>;
@@ -110,6 +115,8 @@ pub(super) struct Sent {
     data: Object,
     /// How to write it.
     options: Option<Options>,
+    /// Ignored with a warning; `options.cas` names the version to replace.
+    version: Option<u64>,
 }
 
 /// How to write.
@@ -122,23 +129,33 @@ struct Options {
 
 /// What is in the body besides, for a warning.
 fn unknown(cx: Cx<'_>) -> Vec<String> {
-    let known = ["data", "options", "path", "version"];
-    let names = cx.request.fields.keys();
-    names
-        .filter(|name| !known.contains(&name.as_str()))
-        .cloned()
-        .collect()
+    let is_known = |name: &str, value| match name {
+        "data" | "options" | "path" => true,
+        "version" => integer(value) == Some(0),
+        _ => false,
+    };
+    let fields = cx.request.fields.iter();
+    let unknown = fields.filter(|(name, value)| !is_known(name, value));
+    unknown.map(|(name, _)| name.clone()).collect()
 }
 
-/// A field of the body that is an object, or `null`.
+/// A field of the body that is an object, `null`, or a list of objects: PHP and Lua encode an empty object as `[]`, and HCL 1 wraps an
+/// object in a list.
 fn object<'a>(cx: Cx<'a>, name: &str) -> Result<Option<&'a Value>, Failure> {
-    let value = cx.request.fields.get(name);
-    if value.is_some_and(|value| !value.is_object() && !value.is_null()) {
-        return Err(Failure::BadRequest(format!(
+    match cx.request.fields.get(name) {
+        value @ (None | Some(Value::Object(_) | Value::Null)) => Ok(value),
+        Some(list @ Value::Array(items)) if items.iter().all(Value::is_object) => Ok(Some(list)),
+        Some(_) => Err(Failure::BadRequest(format!(
             "error converting input for field \"{name}\": expected an object"
-        )));
+        ))),
     }
-    Ok(value)
+}
+
+/// The fields of a list of objects; of two with the same name the last counts.
+fn flattened(objects: &[Value]) -> Fields {
+    let fields = objects.iter().filter_map(Value::as_object).flatten();
+    let fields = fields.map(|(name, value)| (name.clone(), value.clone()));
+    fields.collect::<Object>().into()
 }
 
 fn sent(cx: Cx<'_>) -> Result<&Value, Failure> {
@@ -147,8 +164,11 @@ fn sent(cx: Cx<'_>) -> Result<&Value, Failure> {
 
 /// Checks that the request knows which version it follows, if it says so or must.
 fn check(cx: Cx<'_>, config: &Config, key: &Key) -> Result<(), Failure> {
-    let options = object(cx, "options")?;
-    let Some(cas) = options.and_then(|options| options.get("cas")) else {
+    let cas = match object(cx, "options")? {
+        Some(Value::Array(list)) => list.iter().rev().find_map(|options| options.get("cas")),
+        options => options.and_then(|options| options.get("cas")),
+    };
+    let Some(cas) = cas else {
         if config.cas_required || key.settings.cas_required {
             return Err(Failure::bad(
                 "check-and-set parameter required for this call",
@@ -182,11 +202,18 @@ pub(super) async fn put(cx: Cx<'_>, Any { path, .. }: Any<Place, Sent>) -> Resul
     if !is_secret(&path) {
         return Err(Failure::bad("missing path"));
     }
-    let data = answer::value_text(sent(cx)?)?;
+    let data = sent(cx)?;
+    let data = match data.as_array() {
+        Some(list) => answer::object_text(&flattened(list))?,
+        None => answer::value_text(data)?,
+    };
     let config = Config::of(cx).await?;
     let key = Key::find(cx, &path).await?.unwrap_or_default();
     check(cx, &config, &key)?;
     let info = key.add(cx, &config, &path, data)?;
+    if config.record_attribution {
+        Box::pin(attribution::record(cx, &path, Event::Created)).await?;
+    }
     Ok(Answer::of(&info)?.warn_of(&unknown(cx)))
 }
 
@@ -205,7 +232,8 @@ pub(super) async fn patch(
             ..Answer::of(&info)?
         });
     };
-    let data = match changes.as_object() {
+    let list = changes.as_array().map(|list| flattened(list));
+    let data = match list.as_deref().or(changes.as_object()) {
         Some(changes) => {
             let new = Fields::from(merged(&*parse(&old)?, changes));
             answer::object_text(&new)?
@@ -213,6 +241,9 @@ pub(super) async fn patch(
         None => answer::text(changes)?,
     };
     let info = Arc::unwrap_or_clone(key).add(cx, &config, &path, data)?;
+    if config.record_attribution {
+        Box::pin(attribution::record(cx, &path, Event::Created)).await?;
+    }
     Ok(Answer::of(&info)?.warn_of(&unknown(cx)))
 }
 
@@ -240,8 +271,11 @@ pub(super) async fn delete(cx: Cx<'_>, Place { path }: Place) -> Result<(), Fail
     let Some(latest) = key.get_mut(key.current_version) else {
         return Ok(());
     };
-    latest.delete(cx.request.now_ms);
-    key.save(cx, &path)
+    let deleted = latest
+        .delete(cx.request.now_ms)
+        .then_some(key.current_version);
+    key.save(cx, &path)?;
+    attribute(cx, &path, deleted.as_slice(), Event::Deleted).await
 }
 
 pub(super) async fn delete_some(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failure> {
@@ -249,7 +283,8 @@ pub(super) async fn delete_some(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failur
         return Err(Failure::bad("No version number provided"));
     }
     let change = |_, _, version: &mut Version| version.delete(cx.request.now_ms);
-    change_each(cx, &chosen, change).await
+    let changed = change_each(cx, &chosen, change).await?;
+    attribute(cx, &chosen.path, &changed, Event::Deleted).await
 }
 
 pub(super) async fn undelete(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failure> {
@@ -258,9 +293,12 @@ pub(super) async fn undelete(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failure> 
     }
     let config = Config::of(cx).await?;
     let change = |after, _, version: &mut Version| {
+        let was_deleted = version.is_deleted(cx.request.now_ms);
         version.undelete(config.deletion(cx.request.now_ms, after));
+        was_deleted
     };
-    change_each(cx, &chosen, change).await
+    let changed = change_each(cx, &chosen, change).await?;
+    attribute(cx, &chosen.path, &changed, Event::Undeleted).await
 }
 
 pub(super) async fn destroy(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failure> {
@@ -270,25 +308,42 @@ pub(super) async fn destroy(cx: Cx<'_>, chosen: Chosen) -> Result<(), Failure> {
     let change = |_, number, version: &mut Version| {
         version.destroyed = true;
         Key::forget(cx, &chosen.path, number, version);
+        true
     };
-    change_each(cx, &chosen, change).await
+    change_each(cx, &chosen, change).await.map(drop)
 }
 
 /// Changes those of the chosen versions that are there and not destroyed. `change` gets the secret's `delete_version_after`, and a number.
+/// Returns the numbers for which it has returned true.
 async fn change_each(
     cx: Cx<'_>,
     chosen: &Chosen,
-    change: impl Fn(Seconds, u64, &mut Version),
-) -> Result<(), Failure> {
+    change: impl Fn(Seconds, u64, &mut Version) -> bool,
+) -> Result<Vec<u64>, Failure> {
+    let mut changed = Vec::new();
     let Some(mut key) = Key::find(cx, &chosen.path).await? else {
-        return Ok(());
+        return Ok(changed);
     };
     let (numbers, after) = (chosen.versions.iter(), key.settings.delete_version_after);
     for number in numbers.filter_map(|number| u64::try_from(*number).ok()) {
         let version = key.get_mut(number);
-        if let Some(version) = version.filter(|version| !version.destroyed) {
-            change(after, number, version);
+        if version.is_some_and(|version| !version.destroyed && change(after, number, version)) {
+            changed.push(number);
         }
     }
-    key.save(cx, &chosen.path)
+    key.save(cx, &chosen.path)?;
+    Ok(changed)
+}
+
+/// Records who has `changed` these versions, if the mount records that.
+async fn attribute<'a>(
+    cx: Cx<'_>,
+    path: &str,
+    changed: &'a [u64],
+    event: impl FnOnce(&'a [u64]) -> Event<'a>,
+) -> Result<(), Failure> {
+    if changed.is_empty() || !Config::of(cx).await?.record_attribution {
+        return Ok(());
+    }
+    attribution::record(cx, path, event(changed)).await
 }

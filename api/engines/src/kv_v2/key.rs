@@ -219,7 +219,7 @@ impl Key {
         usize::try_from(number.checked_sub(self.first())?).ok()
     }
 
-    fn get(&self, number: u64) -> Option<&Version> {
+    pub(super) fn get(&self, number: u64) -> Option<&Version> {
         self.versions.get(self.position(number)?)
     }
 

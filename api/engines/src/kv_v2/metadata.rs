@@ -9,7 +9,12 @@ use strongroom_kit::{
     Answer, Cx, Data, Failure, Keys, Operation, Seconds, duration, fields::Texts,
 };
 
-use super::{Config, Key, Place, is_secret, key::Settings};
+use super::{
+    Config, Key, Place,
+    attribution::{Attribution, Attributions},
+    is_secret,
+    key::Settings,
+};
 use crate::time;
 
 /// Secrets that a detailed listing shows at once: each takes a read.
@@ -30,6 +35,9 @@ pub(super) struct Metadata {
     custom_metadata: Option<Texts>,
     /// Time after which a version is deleted; `0s`: none.
     delete_version_after: String,
+    /// Who last wrote, deleted or undeleted a version; `null` if that is unknown. Only in a mount with `record_attribution`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_updated_by: Option<Option<Attribution>>,
     /// How many versions are kept; 0: as many as the mount says.
     max_versions: u32,
     /// Whether every change of the settings must say which it replaces.
@@ -45,19 +53,35 @@ pub(super) struct Metadata {
 /// What is known of a version.
 #[derive(Serialize, JsonSchema)]
 struct Times {
+    /// Who wrote it; `null` if that is unknown. Only in a mount with `record_attribution`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    created_by: Option<Option<Attribution>>,
     /// When it was written.
     created_time: String,
+    /// Who deleted it; `null` if that is unknown. Only in a mount with `record_attribution`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deleted_by: Option<Option<Attribution>>,
     /// When it was or will be deleted; empty: never.
     deletion_time: String,
     /// Whether its data are gone for ever.
     destroyed: bool,
 }
 
-impl From<Key> for Metadata {
-    fn from(key: Key) -> Self {
+impl Metadata {
+    async fn find(cx: Cx<'_>, config: &Config, path: &str) -> Result<Option<Self>, Failure> {
+        let Some(key) = Key::find(cx, path).await? else {
+            return Ok(None);
+        };
+        let attributions = Attributions::of(cx, config, path).await?;
+        Ok(Some(Self::new(&key, attributions.as_ref())))
+    }
+
+    pub(super) fn new(key: &Key, attributions: Option<&Attributions>) -> Self {
         let versions = key.versions().map(|(number, version)| {
             let times = Times {
+                created_by: attributions.map(|all| all.created_by.get(&number).cloned()),
                 created_time: time(version.created),
+                deleted_by: attributions.map(|all| all.deleted_by.get(&number).cloned()),
                 deletion_time: version.deletion.map(time).unwrap_or_default(),
                 destroyed: version.destroyed,
             };
@@ -72,6 +96,7 @@ impl From<Key> for Metadata {
             current_version: key.current_version,
             custom_metadata: settings.custom_metadata(),
             delete_version_after: duration::go(after),
+            last_updated_by: attributions.map(|all| all.last_updated_by.clone()),
             max_versions: settings.max_versions,
             metadata_cas_required: settings.metadata_cas_required,
             oldest_version: key.oldest_version,
@@ -82,13 +107,17 @@ impl From<Key> for Metadata {
 }
 
 pub(super) async fn show(cx: Cx<'_>, Place { path }: Place) -> Result<Data<Metadata>, Failure> {
-    let key = Key::find(cx, &path).await?.ok_or(Failure::NotFound)?;
-    Ok(Data(key.into()))
+    let config = Config::of(cx).await?;
+    let metadata = Metadata::find(cx, &config, &path).await?;
+    metadata.map(Data).ok_or(Failure::NotFound)
 }
 
 pub(super) async fn remove(cx: Cx<'_>, Place { path }: Place) -> Result<(), Failure> {
     if let Some(key) = Key::find(cx, &path).await? {
         key.remove(cx, &path);
+        if Config::of(cx).await?.record_attribution {
+            cx.store.remove::<Attributions>(&path);
+        }
     }
     Ok(())
 }
@@ -105,6 +134,9 @@ pub(super) struct Folder {
     /// How many names at most; 0: all.
     #[serde(default)]
     limit: i64,
+    /// Omits secrets whose current version is deleted.
+    #[serde(default)]
+    exclude_deleted: bool,
 }
 
 impl Folder {
@@ -116,10 +148,31 @@ impl Folder {
         names.sort_unstable();
         names.dedup();
         names.retain(|name| *name > self.after);
-        if let Ok(limit @ 1..) = usize::try_from(self.limit) {
+        let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0);
+        let limit = limit.unwrap_or(usize::MAX);
+        if !self.exclude_deleted {
             names.truncate(limit);
+            return Ok(names);
         }
-        Ok(names)
+        let mut live = Vec::new();
+        for name in names {
+            if live.len() == limit {
+                break;
+            }
+            let key = Key::find(cx, &self.path_of(&name)).await?;
+            let current = key.as_ref().and_then(|key| key.get(key.current_version));
+            if !current.is_some_and(|version| version.is_deleted(cx.request.now_ms)) {
+                live.push(name);
+            }
+        }
+        Ok(live)
+    }
+
+    fn path_of(&self, name: &str) -> String {
+        match self.path.as_str() {
+            "" => name.to_owned(),
+            folder => [folder, "/", name].concat(),
+        }
     }
 }
 
@@ -154,13 +207,12 @@ pub(super) async fn detailed(cx: Cx<'_>, folder: Folder) -> Result<Data<Detailed
         )));
     }
     let mut key_info = BTreeMap::new();
+    let config = Config::of(cx).await?;
     for name in &keys {
-        let path = match folder.path.as_str() {
-            "" => name.clone(),
-            folder => [folder, "/", name].concat(),
-        };
-        let key = Key::find(cx, &path).await?;
-        let entry = key.map_or(Entry::Folder {}, |key| Entry::Secret(Box::new(key.into())));
+        let metadata = Metadata::find(cx, &config, &folder.path_of(name)).await?;
+        let entry = metadata.map_or(Entry::Folder {}, |metadata| {
+            Entry::Secret(Box::new(metadata))
+        });
         key_info.insert(name.clone(), entry);
     }
     Ok(Data(Detailed { key_info, keys }))

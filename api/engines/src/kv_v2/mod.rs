@@ -3,13 +3,15 @@
 //! Stored in the folder `.` of the mount, which no client can name:
 //! - `./config`: [`Config`];
 //! - `./keys/<path>`: [`Key`], all that is known of a secret but its data;
-//! - `./versions/<path>.<slot>`: the data of a version (`versions.rs`), wrapped by the HSM where that was asked for.
+//! - `./versions/<path>.<slot>`: the data of a version (`versions.rs`), wrapped by the HSM where that was asked for;
+//! - `./attribution/<path>`: who wrote and deleted the versions, if the mount records that.
 //!
 //! Invariants
 //! - Exactly the versions that a key names and that are not destroyed have data.
 //! - What version 1 of the engine has stored, at `<path>`, is the first version of that secret. The first change of the secret moves it.
 //!   So a mount changes over at once, however much it holds.
 
+mod attribution;
 mod config;
 mod data;
 mod key;
@@ -19,7 +21,8 @@ mod versions;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use strongroom_kit::{
-    Answer, Any, Cx, Endpoints, Failure, Operation, Write, delete, list, patch, read, write,
+    Answer, Any, Cx, Endpoints, Failure, Operation, Unsupported, Write, delete, list, patch, read,
+    write,
 };
 
 use self::{
@@ -28,6 +31,14 @@ use self::{
     key::{Key, Upgraded, VersionInfo},
 };
 use super::kv_v1::{Place, WRAPPED, is_secret, parse};
+
+const OF_LIST: &str = "it applies to listing";
+const LIST_FIELDS: &[Unsupported] = &[
+    Unsupported::ignored("after", OF_LIST),
+    Unsupported::ignored("exclude_deleted", OF_LIST),
+    Unsupported::ignored("limit", OF_LIST),
+];
+const NO_SCAN: &str = "listings are not recursive; list each folder";
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
@@ -42,12 +53,12 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("delete/{*path}",            data::delete_some,  "Deletes versions; that can be undone"),
         write ("undelete/{*path}",          data::undelete,     "Undoes the deletion of versions"),
         write ("destroy/{*path}",           data::destroy,      "Removes the data of versions for ever"),
-        read  ("metadata/{*path}",          metadata::show,     "What is known of a secret and its versions").looks_up(),
+        read  ("metadata/{*path}",          metadata::show,     "What is known of a secret and its versions").looks_up().unsupported(&[Unsupported::refused("scan", NO_SCAN)]),
         list  ("metadata/{*path}",          metadata::names,    "Names in a folder"),
-        write ("metadata/{*path}",          metadata::change,   "Changes settings of a secret").creates_unless(exists),
-        patch ("metadata/{*path}",          metadata::change,   "The same, and keeps custom metadata that are not sent"),
+        write ("metadata/{*path}",          metadata::change,   "Changes settings of a secret").creates_unless(exists).unsupported(LIST_FIELDS),
+        patch ("metadata/{*path}",          metadata::change,   "The same, and keeps custom metadata that are not sent").unsupported(LIST_FIELDS),
         delete("metadata/{*path}",          metadata::remove,   "Removes a secret with all its versions for ever"),
-        list  ("detailed-metadata/{*path}", metadata::detailed, "Names in a folder, and what is known of each secret"),
+        list  ("detailed-metadata/{*path}", metadata::detailed, "Names in a folder, and what is known of each secret").unsupported(&[Unsupported::ignored("scan", NO_SCAN)]),
         read  ("{*path}",                   nowhere,            "Says where secrets are").unlisted(),
         list  ("{*path}",                   nowhere,            "Says where secrets are").unlisted(),
         write ("{*path}",                   nowhere,            "Says where secrets are").unlisted(),

@@ -132,7 +132,7 @@ fn keys_of_earlier_builds_are_read_and_written_on() {
 
 /// What [`Key`] makes of `stored`, as clients see it.
 fn shown(stored: &[u8]) -> Option<Value> {
-    let metadata = metadata::Metadata::from(Key::decode(stored)?);
+    let metadata = metadata::Metadata::new(&Key::decode(stored)?, None);
     Some(serde_json::to_value(metadata).unwrap())
 }
 
@@ -435,4 +435,194 @@ fn mounts_get_the_version_they_ask_for() {
     assert!(!is_second(Some(&options("1"))));
     assert!(!is_second(None));
     assert!(crate::table("nosuch", None).is_none());
+}
+
+#[test]
+fn a_list_of_objects_is_an_object() {
+    let mount = TestMount::new(&KV_V2);
+    let read = |path| mount.data(Read, path, "{}").unwrap();
+    mount
+        .ask(Write, "data/a", r#"{"data":[],"options":[]}"#)
+        .unwrap();
+    assert_eq!(read("data/a")["data"], json!({}));
+    mount
+        .ask(
+            Write,
+            "data/a",
+            r#"{"data":[{"a":1},{"b":2}],"options":[{"cas":1}]}"#,
+        )
+        .unwrap();
+    mount
+        .ask(Patch, "data/a", r#"{"data":[{"a":null}],"options":[]}"#)
+        .unwrap();
+    for refused in [
+        r#"{"data":{},"options":[{"cas":1}]}"#,
+        r#"{"data":[1]}"#,
+        r#"{"data":{},"options":["cas=1"]}"#,
+    ] {
+        assert!(
+            matches!(
+                mount.ask(Write, "data/a", refused),
+                Err(Failure::BadRequest(_))
+            ),
+            "{refused}"
+        );
+    }
+    assert_eq!(read("data/a")["data"], json!({"b": 2}));
+    mount
+        .ask(Write, "metadata/a", r#"{"custom_metadata":[{"a":"b"}]}"#)
+        .unwrap();
+    assert_eq!(read("metadata/a")["custom_metadata"], json!({"a": "b"}));
+}
+
+#[test]
+fn a_version_in_a_write_gives_a_warning() {
+    let mount = TestMount::new(&KV_V2);
+    for (version, warnings) in [(0, 0), (3, 1)] {
+        let answer = mount.ask(Write, "data/a", json!({"data": {}, "version": version}));
+        assert_eq!(answer.unwrap().warnings.len(), warnings);
+    }
+}
+
+#[test]
+fn a_listing_can_exclude_deleted_secrets() {
+    let mut mount = TestMount::new(&KV_V2);
+    mount
+        .ask(
+            Write,
+            "metadata/x/expiring",
+            r#"{"delete_version_after":"1h"}"#,
+        )
+        .unwrap();
+    for name in ["deleted", "destroyed", "expiring", "folder/deleted", "live"] {
+        mount
+            .ask(Write, &format!("data/x/{name}"), r#"{"data":{}}"#)
+            .unwrap();
+    }
+    for path in ["data/x/deleted", "data/x/folder/deleted"] {
+        mount.ask(Delete, path, "{}").unwrap();
+    }
+    mount
+        .ask(Write, "destroy/x/destroyed", r#"{"versions":1}"#)
+        .unwrap();
+    let names = |mount: &TestMount<'_>, limit: u8| {
+        let query = json!({"exclude_deleted": "true", "limit": limit});
+        mount.data(List, "metadata/x/", query).unwrap()["keys"].take()
+    };
+    assert_eq!(
+        names(&mount, 0),
+        json!(["destroyed", "expiring", "folder/", "live"])
+    );
+    mount.now_ms += 3_600_000;
+    assert_eq!(names(&mount, 2), json!(["destroyed", "folder/"]));
+}
+
+#[test]
+fn a_mount_can_record_who_changes_a_secret() {
+    let mut mount = TestMount::new(&KV_V2);
+    let enable = r#"{"record_attribution":true,"max_versions":3}"#;
+    mount.data.set_feature_level(1);
+    assert!(mount.ask(Write, "config", enable).is_err());
+    mount.data.set_feature_level(2);
+    mount.ask(Write, "data/old", r#"{"data":{}}"#).unwrap();
+    assert_eq!(mount.data.all().len(), 2);
+    mount.ask(Write, "config", enable).unwrap();
+    assert!(
+        mount
+            .ask(Write, "config", r#"{"record_attribution":false}"#)
+            .is_err()
+    );
+    let old = mount.data(Read, "metadata/old", "{}").unwrap();
+    assert_eq!(old["versions"]["1"].get("created_by"), Some(&Value::Null));
+
+    let by = |entity, operation| json!({"actor": "somebody", "client_id": entity, "entity_id": entity, "operation": operation});
+    let (secret, first) = (r#"{"data":{}}"#, r#"{"versions":1}"#);
+    for (entity, operation, path, body, field, want, last) in [
+        (
+            "a",
+            Write,
+            "data/s",
+            secret,
+            "/1/created_by",
+            by("a", "create"),
+            by("a", "create"),
+        ),
+        (
+            "b",
+            Patch,
+            "data/s",
+            secret,
+            "/2/created_by",
+            by("b", "patch"),
+            by("b", "patch"),
+        ),
+        (
+            "c",
+            Delete,
+            "data/s",
+            "{}",
+            "/2/deleted_by",
+            by("c", "delete"),
+            by("c", "delete"),
+        ),
+        (
+            "d",
+            Delete,
+            "data/s",
+            "{}",
+            "/2/deleted_by",
+            by("c", "delete"),
+            by("c", "delete"),
+        ),
+        (
+            "e",
+            Write,
+            "delete/s",
+            first,
+            "/1/deleted_by",
+            by("e", "update"),
+            by("e", "update"),
+        ),
+        (
+            "f",
+            Write,
+            "undelete/s",
+            first,
+            "/1/deleted_by",
+            Value::Null,
+            by("f", "undelete"),
+        ),
+        (
+            "g",
+            Write,
+            "data/s",
+            secret,
+            "/3/created_by",
+            by("g", "update"),
+            by("g", "update"),
+        ),
+        (
+            "h",
+            Write,
+            "data/s",
+            secret,
+            "/2/created_by",
+            by("b", "patch"),
+            by("h", "update"),
+        ),
+    ] {
+        mount.entity_id = entity;
+        mount.ask(operation, path, body).unwrap();
+        let metadata = mount.data(Read, "metadata/s", "{}").unwrap();
+        assert_eq!(metadata["versions"].pointer(field), Some(&want), "{entity}");
+        assert_eq!(metadata["last_updated_by"], last, "{entity}");
+    }
+    mount.ask(Delete, "metadata/s", "{}").unwrap();
+    assert!(
+        mount
+            .data
+            .all()
+            .iter()
+            .all(|(path, _)| !path.starts_with("./attribution"))
+    );
 }

@@ -120,15 +120,22 @@ impl Version {
 
     /// Whether it is not to be read.
     pub(super) fn is_gone(&self, now_ms: u64) -> bool {
-        let is_late = self.deletion.is_some_and(|deletion| deletion <= now_ms);
-        self.destroyed || self.deleted || is_late
+        self.destroyed || self.is_deleted(now_ms)
     }
 
-    pub(super) fn delete(&mut self, now_ms: u64) {
-        if !self.is_gone(now_ms) {
+    /// Whether a request or `delete_version_after` has deleted it.
+    pub(super) fn is_deleted(&self, now_ms: u64) -> bool {
+        self.deleted || self.deletion.is_some_and(|deletion| deletion <= now_ms)
+    }
+
+    /// Returns whether that has changed it.
+    pub(super) fn delete(&mut self, now_ms: u64) -> bool {
+        let is_live = !self.is_gone(now_ms);
+        if is_live {
             self.deletion = Some(now_ms);
             self.deleted = true;
         }
+        is_live
     }
 
     /// `deletion`: when it is deleted next.

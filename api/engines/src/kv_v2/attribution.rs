@@ -1,0 +1,106 @@
+//! Who wrote and deleted the versions of a secret: `created_by`, `deleted_by` and `last_updated_by` in its metadata.
+//!
+//! It costs a read and a write for each change, so it is a record of its own, which only mounts with `record_attribution` have.
+//!
+//! Invariant: that setting is never turned off, so a record misses no change that came after it.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Cx, Failure, Kept, Operation};
+
+use super::{Config, Key};
+
+/// Who made a change.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub(super) struct Attribution {
+    /// The display name of the token.
+    actor: String,
+    /// The entity ID, if the token has one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    client_id: String,
+    /// The entity ID, if the token has one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    entity_id: String,
+    /// `create`, `update`, `patch`, `delete` or `undelete`.
+    operation: String,
+}
+
+/// The attributions of one secret; the maps are by version.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Attributions {
+    pub(super) last_updated_by: Option<Attribution>,
+    pub(super) created_by: BTreeMap<u64, Attribution>,
+    pub(super) deleted_by: BTreeMap<u64, Attribution>,
+}
+
+impl Kept for Attributions {
+    const FOLDER: &str = "./attribution";
+}
+
+/// What a request has done to a secret.
+#[derive(Clone, Copy)]
+pub(super) enum Event<'a> {
+    /// It has added the current version.
+    Created,
+    Deleted(&'a [u64]),
+    Undeleted(&'a [u64]),
+}
+
+impl Attributions {
+    /// `None`: the mount does not record them.
+    pub(super) async fn of(
+        cx: Cx<'_>,
+        config: &Config,
+        path: &str,
+    ) -> Result<Option<Self>, Failure> {
+        if !config.record_attribution {
+            return Ok(None);
+        }
+        Ok(Some(cx.store.get(path).await?.unwrap_or_default()))
+    }
+}
+
+/// Attributes `event` to the caller. The request has saved the key already.
+pub(super) async fn record(cx: Cx<'_>, path: &str, event: Event<'_>) -> Result<(), Failure> {
+    let key: Key = cx.store.need(path).await?;
+    let mut all: Attributions = cx.store.get(path).await?.unwrap_or_default();
+    let is_new = key.current_version == 1 && key.settings_version == 0;
+    let operation = match (event, cx.request.operation) {
+        (Event::Undeleted(_), _) => "undelete",
+        (_, Operation::Patch) => "patch",
+        (_, Operation::Delete) => "delete",
+        (Event::Created, _) if is_new => "create",
+        _ => "update",
+    };
+    let caller = cx.request.caller;
+    let entity_id = caller.map_or("", |caller| caller.entity_id);
+    let attribution = Attribution {
+        actor: caller.map_or("", |caller| caller.display_name).to_owned(),
+        client_id: entity_id.to_owned(),
+        entity_id: entity_id.to_owned(),
+        operation: operation.to_owned(),
+    };
+    match event {
+        Event::Created => {
+            all.created_by
+                .insert(key.current_version, attribution.clone());
+        }
+        Event::Deleted(numbers) => {
+            all.deleted_by
+                .extend(numbers.iter().map(|number| (*number, attribution.clone())));
+        }
+        Event::Undeleted(numbers) => {
+            for number in numbers {
+                all.deleted_by.remove(number);
+            }
+        }
+    }
+    all.last_updated_by = Some(attribution);
+    for by_version in [&mut all.created_by, &mut all.deleted_by] {
+        by_version.retain(|number, _| *number >= key.oldest_version);
+    }
+    cx.store.put(path, &all)
+}
