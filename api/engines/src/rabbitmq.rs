@@ -245,8 +245,13 @@ async fn set_role(cx: Cx<'_>, ask: NewRole) -> Result<(), Failure> {
     cx.store.put(&ask.name, &role)
 }
 
-fn parsed<T: DeserializeOwned>(field: &str, json: &str) -> Result<T, Failure> {
-    serde_json::from_str(if json.is_empty() { "{}" } else { json })
+/// Go clients encode an empty map as `null`.
+fn parsed<T: DeserializeOwned + Default>(field: &str, json: &str) -> Result<T, Failure> {
+    if json.trim().is_empty() {
+        return Ok(T::default());
+    }
+    serde_json::from_str(json)
+        .map(Option::unwrap_or_default)
         .map_err(|error| Failure::BadRequest(format!("failed to unmarshal {field}: {error}")))
 }
 
@@ -303,5 +308,23 @@ async fn revoke(cx: Cx<'_>, made: Made) -> Result<(), Failure> {
         // It is gone only if it is the broker that says so.
         NOT_FOUND => broker.check().await,
         status => succeeded("delete the user", status),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strongroom_kit::{Operation, testing::TestMount};
+
+    use super::*;
+
+    #[test]
+    fn permissions_may_be_null_or_blank() {
+        let mount = TestMount::new(&crate::RABBITMQ);
+        let role = json!({"tags": "management", "vhosts": "null", "vhost_topics": "\n"});
+        mount.ask(Operation::Write, "roles/r", role).unwrap();
+        assert_eq!(
+            mount.data(Operation::Read, "roles/r", "{}").unwrap(),
+            json!({"tags": "management", "vhosts": {}, "vhost_topics": {}})
+        );
     }
 }

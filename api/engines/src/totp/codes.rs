@@ -1,13 +1,15 @@
 //! Time-based one-time codes (RFC 6238), and what authenticator apps are set up with.
 
+use std::sync::LazyLock;
+
 use aws_lc_rs::{constant_time, hmac};
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use data_encoding::BASE32_NOPAD;
+use data_encoding::{BASE32_NOPAD, Encoding};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use qrcode::{Color, QrCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Secret};
+use strongroom_kit::{Failure, Secret, encoding};
 use zeroize::Zeroizing;
 
 /// What codes are made by.
@@ -61,10 +63,21 @@ pub(crate) struct Manner {
     pub(crate) skew: u64,
 }
 
+/// Many services generate a key as random characters, so the spare bits of the last one are not zero.
+static BASE32: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut specification = BASE32_NOPAD.specification();
+    specification.check_trailing_bits = false;
+    specification.encoding().unwrap_or(BASE32_NOPAD)
+});
+
 /// The bytes of a key as apps show it; `None`: it is none.
 pub(crate) fn decode(key: &str) -> Option<Zeroizing<Vec<u8>>> {
-    let key = Zeroizing::new(key.trim_end_matches('=').to_ascii_uppercase());
-    let bytes = BASE32_NOPAD.decode(key.as_bytes()).ok()?;
+    let key = Zeroizing::new(
+        encoding::trimmed(key)
+            .trim_end_matches('=')
+            .to_ascii_uppercase(),
+    );
+    let bytes = BASE32.decode(key.as_bytes()).ok()?;
     Some(Zeroizing::new(bytes)).filter(|bytes| !bytes.is_empty())
 }
 

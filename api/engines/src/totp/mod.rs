@@ -12,12 +12,19 @@ use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Data, Endpoint, Endpoints, Failure, Kept, Seconds, Secret, delete, list, made,
-    names, read, write,
+    Answer, Cx, Data, Endpoint, Endpoints, Failure, Kept, Seconds, Secret, Unsupported, delete,
+    encoding, list, made, names, read, write,
 };
 
 use crate::check_name_with_at as check_name;
 use codes::{Algorithm, Manner};
+
+const OF_RESPONSE: &str = "it is a field of the response to a read";
+const VALIDATE: &[Unsupported] = &[
+    Unsupported::ignored("expire_time", OF_RESPONSE),
+    Unsupported::ignored("generated", OF_RESPONSE),
+    Unsupported::ignored("period", OF_RESPONSE),
+];
 
 /// The table.
 #[rustfmt::skip]
@@ -28,7 +35,7 @@ pub(super) fn endpoints() -> Endpoints {
         write ("keys/{+name}", make,         "Makes a key, or takes one in; in the place of one of this name"),
         delete("keys/{+name}", remove,       "Removes a key"),
         read  ("code/{+name}", code,         "The code of now"),
-        write ("code/{+name}", validate,     "Whether a code is right; it is used up then"),
+        write ("code/{+name}", validate,     "Whether a code is right; it is used up then").unsupported(VALIDATE),
     ] as [Endpoint; 6])
 }
 
@@ -159,7 +166,7 @@ impl NewKey {
     /// Takes over what stands in `url`.
     fn read_url(&mut self) -> Result<(), Failure> {
         let url = self.url.clone();
-        let url = url.reveal();
+        let url = encoding::trimmed(url.reveal());
         let decoded = |text: &str| {
             let text = text.replace('+', " ");
             percent_decode_str(&text).decode_utf8_lossy().into_owned()
@@ -279,11 +286,11 @@ async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure
     if ask.key == nothing {
         return Err(Failure::bad("the key value is required"));
     }
-    if codes::decode(ask.key.reveal()).is_none() {
-        return Err(Failure::bad("invalid key value: illegal base32 data"));
-    }
+    let secret = codes::decode(ask.key.reveal());
+    let secret = secret.ok_or_else(|| Failure::bad("invalid key value: illegal base32 data"))?;
     let key = Key {
-        key: ask.key,
+        // In the canonical form: version 0.1.0 reads no other.
+        key: codes::encode(&secret).into(),
         issuer: ask.issuer,
         account_name: ask.account_name,
         manner,
@@ -336,7 +343,7 @@ struct Verdict {
 }
 
 async fn validate(cx: Cx<'_>, ask: Shown) -> Result<Answer, Failure> {
-    let code = ask.code.reveal();
+    let code = encoding::trimmed(ask.code.reveal());
     if code.is_empty() {
         return Err(Failure::bad("the code value is required"));
     }

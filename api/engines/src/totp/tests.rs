@@ -49,3 +49,20 @@ fn the_barcode_is_a_picture_of_the_url() {
     assert_eq!(image[0], 0xff);
     assert!(codes::barcode("otpauth://totp/a:b?secret=GGGG", 10).is_err());
 }
+
+#[test]
+fn a_key_may_have_spare_bits_and_a_line_end() {
+    let mount = TestMount::new(&super::super::TOTP);
+    let write = |path: &str, body: Value| mount.data(Operation::Write, path, body).unwrap();
+    write("keys/canonical", json!({"key": "JBSWY3DPEHPK3PXPAA"}));
+    let code = mount.data(Operation::Read, "code/canonical", "{}").unwrap()["code"].take();
+    for key in [
+        json!({"key": "JBSWY3DPEHPK3PXPAB"}),
+        json!({"key": "jbswy3dpehpk3pxpad======\r\n"}),
+        json!({"url": "otpauth://totp/a?secret=JBSWY3DPEHPK3PXPAB&digits=6\n"}),
+    ] {
+        write("keys/k", key);
+        let line = format!("{}\n", code.as_str().unwrap());
+        assert_eq!(write("code/k", json!({"code": line}))["valid"], true);
+    }
+}
