@@ -4,14 +4,17 @@
 
 use strongroom_kit::{Answer, Any, Cx, Data, Endpoints, Failure, Keys, delete, list, read, write};
 
-use super::kv_v1::{self, Place, is_secret};
+use super::{
+    READ_SNAPSHOT, RECOVER_SNAPSHOT,
+    kv_v1::{self, Place, is_secret},
+};
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("cubbyhole", "Secrets that only the token sees which wrote them", [
-        read  ("{*path}", show,   "A secret"),
-        list  ("{*path}", names,  "Names in a folder"),
-        write ("{*path}", put,    "Writes a secret; all that is sent belongs to it").creates_unless(exists),
+        read  ("{*path}", show,   "A secret").unsupported(READ_SNAPSHOT),
+        list  ("{*path}", names,  "Names in a folder").unsupported(READ_SNAPSHOT),
+        write ("{*path}", put,    "Writes a secret; all that is sent belongs to it").creates_unless(exists).unsupported(RECOVER_SNAPSHOT),
         delete("{*path}", remove, "Removes a secret"),
     ])
 }

@@ -16,7 +16,6 @@ mod cubbyhole;
 pub mod identity;
 mod kv_v1;
 mod kv_v2;
-mod pem;
 mod rabbitmq;
 mod ssh;
 mod totp;
@@ -25,7 +24,7 @@ mod transit;
 use std::{collections::BTreeMap, sync::LazyLock};
 
 use jiff::Timestamp;
-use strongroom_kit::{Endpoints, Failure, table::is_name};
+use strongroom_kit::{Endpoints, Failure, Unsupported, table::is_name};
 
 pub use self::kv_v2::kv_upgrade;
 
@@ -38,6 +37,11 @@ static SSH: LazyLock<Endpoints> = LazyLock::new(ssh::endpoints);
 static TOTP: LazyLock<Endpoints> = LazyLock::new(totp::endpoints);
 static TRANSIT: LazyLock<Endpoints> = LazyLock::new(transit::endpoints);
 static PKI: LazyLock<Endpoints> = LazyLock::new(strongroom_pki::endpoints);
+
+const NO_SNAPSHOTS: &str = "snapshots cannot be loaded for reading";
+const READ_SNAPSHOT: &[Unsupported] = &[Unsupported::refused("read_snapshot_id", NO_SNAPSHOTS)];
+const RECOVER_SNAPSHOT: &[Unsupported] =
+    &[Unsupported::refused("recover_snapshot_id", NO_SNAPSHOTS)];
 
 /// The table for a mount of type `kind` with these options; `None` if there is no such engine.
 #[must_use]

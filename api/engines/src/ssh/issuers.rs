@@ -11,7 +11,7 @@ use strongroom_kit::{
 };
 
 use super::{
-    keys::{Private, Wanted},
+    keys::{Private, Wanted, parse_public},
     managed,
     roles::Role,
 };
@@ -165,8 +165,8 @@ async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
             ));
         }
     };
-    let parsed = PublicKey::from_openssh(public.trim());
-    let parsed = parsed.map_err(|_| Failure::bad("could not parse public_key provided value"))?;
+    let parsed = parse_public(public);
+    let parsed = parsed.ok_or_else(|| Failure::bad("could not parse public_key provided value"))?;
     let key = Private::parse(private.reveal())
         .ok_or_else(|| Failure::bad("could not parse private_key provided value"))?;
     if key.public()?.key_data() != parsed.key_data() {
@@ -174,7 +174,11 @@ async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
             "public_key and private_key do not belong together",
         ));
     }
-    Ok((key, public.clone()))
+    // It reads back as it was written, unless sshd could not read that.
+    if PublicKey::from_openssh(public.trim()).is_ok() {
+        return Ok((key, public.clone()));
+    }
+    Ok((key, line(&parsed)?))
 }
 
 /// A public key as a line for `authorized_keys`.
@@ -241,14 +245,27 @@ pub(super) async fn make(cx: Cx<'_>, ask: NewIssuer) -> Result<Answer, Failure> 
     })
 }
 
-/// The same for the one that signs if a role does not say who.
-pub(super) async fn make_default(cx: Cx<'_>, ask: NewIssuer) -> Result<Answer, Failure> {
-    let ask = NewIssuer {
-        set_default: true,
-        issuer_name: String::new(),
-        ..ask
-    };
-    make(cx, ask).await
+/// Creates or imports the default issuer. As in OpenBao an existing default is replaced and kept, where Vault refuses the request.
+pub(super) async fn make_default(cx: Cx<'_>, mut ask: NewIssuer) -> Result<Answer, Failure> {
+    let mut warnings = Vec::new();
+    match check_name(cx.store, &ask.issuer_name, "").await {
+        Err(Failure::BadRequest(why)) => {
+            ask.issuer_name.clear();
+            warnings.push(format!("issuer_name is ignored: {why}"));
+        }
+        other => other?,
+    }
+    ask.set_default = true;
+    let previous = default_id(cx.store).await?;
+    let answer = make(cx, ask).await?;
+    let current = default_id(cx.store).await?;
+    if let Some(previous) = previous.filter(|previous| Some(previous) != current.as_ref()) {
+        warnings.push(format!(
+            "A CA was already configured, and this request has replaced it: hosts that trust only the previous key will reject new \
+             certificates. Vault refuses such a request. To undo it, write default={previous} to config/issuers."
+        ));
+    }
+    Ok(warnings.into_iter().fold(answer, Answer::warn))
 }
 
 /// `{issuer_ref}` of the path.
@@ -266,7 +283,10 @@ pub(super) async fn show(cx: Cx<'_>, ask: Reference) -> Result<Data<Issuer>, Fai
 
 /// Shows the default.
 pub(super) async fn show_default(cx: Cx<'_>, (): ()) -> Result<Data<Issuer>, Failure> {
-    find(cx.store, DEFAULT).await.map(Data)
+    // Terraform recognizes a deleted CA by this text.
+    let missing = || Failure::bad("keys haven't been configured yet");
+    let id = default_id(cx.store).await?.ok_or_else(missing)?;
+    cx.store.need(&id).await.map(Data)
 }
 
 /// What it is to be called.

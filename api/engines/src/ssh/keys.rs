@@ -20,10 +20,8 @@ use ssh_key::{
     private::{Ed25519Keypair, Ed25519PrivateKey, KeypairData},
     public::{EcdsaPublicKey, Ed25519PublicKey, KeyData, RsaPublicKey},
 };
-use strongroom_kit::{Failure, Kept, Secret, aside::aside, made};
+use strongroom_kit::{Failure, Kept, Secret, aside::aside, encoding, made, pem};
 use zeroize::Zeroizing;
-
-use crate::pem;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Kind {
@@ -55,20 +53,17 @@ pub(super) struct Wanted {
     kind: Kind,
     /// RSA's.
     size: KeySize,
-    /// How `issue` calls it.
-    pub(super) name: &'static str,
 }
 
 impl Wanted {
     /// `rsa` if nothing is said.
     pub(super) fn of(name: &str, bits: u32) -> Result<Self, Failure> {
-        let curve = |kind| Ok((kind, "ec"));
-        let (kind, called) = match (name, bits) {
-            ("" | "rsa" | "ssh-rsa", _) => Ok((Kind::Rsa, "rsa")),
-            ("ed25519" | "ssh-ed25519", _) => Ok((Kind::Ed25519, "ed25519")),
-            ("ecdsa-sha2-nistp256", _) | ("ec", 0 | 256) => curve(Kind::P256),
-            ("ecdsa-sha2-nistp384", _) | ("ec", 384) => curve(Kind::P384),
-            ("ecdsa-sha2-nistp521", _) | ("ec", 521) => curve(Kind::P521),
+        let kind = match (name, bits) {
+            ("" | "rsa" | "ssh-rsa", _) => Ok(Kind::Rsa),
+            ("ed25519" | "ssh-ed25519", _) => Ok(Kind::Ed25519),
+            ("ecdsa-sha2-nistp256", _) | ("ec", 0 | 256) => Ok(Kind::P256),
+            ("ecdsa-sha2-nistp384", _) | ("ec", 384) => Ok(Kind::P384),
+            ("ecdsa-sha2-nistp521", _) | ("ec", 521) => Ok(Kind::P521),
             ("ec", bits) => Err(format!(
                 "unknown ECDSA key pair algorithm and bits: ec / {bits}"
             )),
@@ -91,11 +86,7 @@ impl Wanted {
                 return Err(Failure::bad("RSA keys have 2048, 3072, 4096 or 8192 bits"));
             }
         };
-        Ok(Self {
-            kind,
-            size,
-            name: called,
-        })
+        Ok(Self { kind, size })
     }
 
     /// Makes one.
@@ -118,6 +109,16 @@ impl Wanted {
         };
         Ok(Private::new(self.kind, &key))
     }
+}
+
+/// A public key as `ssh-keygen` writes it, or its base64 alone.
+pub(super) fn parse_public(text: &str) -> Option<PublicKey> {
+    let text = encoding::trimmed(text);
+    let decode = |text| PublicKey::from_bytes(&encoding::base64(text).ok()?).ok();
+    PublicKey::from_openssh(text)
+        .ok()
+        .or_else(|| decode(text))
+        .or_else(|| decode(text.split_whitespace().nth(1)?))
 }
 
 fn pkcs8_of(pair: &rsa::KeyPair) -> Result<Zeroizing<Vec<u8>>, Failure> {
@@ -161,11 +162,12 @@ impl Private {
     /// One from elsewhere: in OpenSSH's format, in PKCS#8, or in that of its own standard. `None`: it is none, has a passphrase, or is of a type
     /// that does not sign here.
     pub(super) fn parse(text: &str) -> Option<Self> {
-        if text.contains("BEGIN OPENSSH PRIVATE KEY") {
-            let key = PrivateKey::from_openssh(text.trim()).ok()?;
-            return Self::of_openssh(key.key_data());
+        let mut blocks = pem::blocks(text).ok()?.into_iter();
+        let pem::Block { label, der } =
+            blocks.find(|block| block.label.ends_with("PRIVATE KEY"))?;
+        if label == "OPENSSH PRIVATE KEY" {
+            return Self::of_openssh(PrivateKey::from_bytes(&der).ok()?.key_data());
         }
-        let der = pem::read(text)?;
         let rsa = rsa::KeyPair::from_der(&der).or_else(|_| rsa::KeyPair::from_pkcs8(&der));
         if let Ok(pair) = rsa {
             return Some(Self::new(Kind::Rsa, &pkcs8_of(&pair).ok()?));
@@ -265,13 +267,13 @@ impl Private {
             Kind::Rsa => {
                 let inside = key.get(26..).ok_or(()).map_err(failed)?;
                 rsa::KeyPair::from_der(inside).map_err(failed)?;
-                pem::write("RSA PRIVATE KEY", inside)
+                pem::encode("RSA PRIVATE KEY", inside)
             }
             kind @ (Kind::P256 | Kind::P384 | Kind::P521) => {
                 let pair = EcdsaKeyPair::from_pkcs8(curve(kind)?, &key).map_err(failed)?;
                 let der: EcPrivateKeyRfc5915Der<'_> =
                     pair.private_key().as_der().map_err(failed)?;
-                pem::write("EC PRIVATE KEY", der.as_ref())
+                pem::encode("EC PRIVATE KEY", der.as_ref())
             }
         };
         Ok(Secret::from(text))

@@ -21,7 +21,11 @@ mod sign;
 #[cfg(test)]
 mod tests;
 
-use strongroom_kit::{Endpoint, Endpoints, delete, list, read, remove, write};
+use schemars::JsonSchema;
+use serde::Serialize;
+use strongroom_kit::{Cx, Data, Endpoint, Endpoints, Failure, delete, list, read, remove, write};
+
+use crate::{READ_SNAPSHOT, RECOVER_SNAPSHOT};
 
 /// The table.
 pub(super) fn endpoints() -> Endpoints {
@@ -33,8 +37,8 @@ pub(super) fn endpoints() -> Endpoints {
 #[rustfmt::skip]
 fn issuer_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        read  ("config/ca",                    issuers::show_default,    "The default issuer's public key"),
-        write ("config/ca",                    issuers::make_default,    "Makes a key, or takes one in, and signs with it unless a role says otherwise"),
+        read  ("config/ca",                    issuers::show_default,    "The default issuer's public key").unsupported(READ_SNAPSHOT),
+        write ("config/ca",                    issuers::make_default,    "Makes a key, or takes one in, and signs with it unless a role says otherwise").unsupported(RECOVER_SNAPSHOT),
         delete("config/ca",                    issuers::remove_all,      "Removes all issuers"),
         read  ("config/issuers",               issuers::settings,        "Which issuer signs if a role does not say"),
         write ("config/issuers",               issuers::set_default,     "Changes that"),
@@ -64,5 +68,18 @@ fn role_rows() -> impl IntoIterator<Item = Endpoint> {
         read  ("config/zeroaddress", otp::zero_address,   "Roles that give passwords for any host").sudo(),
         write ("config/zeroaddress", otp::set_zero_address, "Changes that").sudo(),
         delete("config/zeroaddress", remove::<otp::ZeroAddress>, "Has no role do so").sudo(),
+        delete("tidy/dynamic-keys",  tidy_dynamic_keys,   "Removes the host keys of dynamic roles, of which there are never any"),
     ]
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TidyResponse {
+    message: &'static str,
+}
+
+/// Vault cleans up after a role type that it has removed. Strongroom never had that type, so there is nothing to remove.
+async fn tidy_dynamic_keys(_: Cx<'_>, (): ()) -> Result<Data<TidyResponse>, Failure> {
+    Ok(Data(TidyResponse {
+        message: "Removed 0 of 0 host keys.",
+    }))
 }

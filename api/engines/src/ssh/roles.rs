@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Change, Cx, Data, Failure, Kept, Seconds, addresses,
+    Change, Cx, Data, Failure, Feature, Kept, Seconds, addresses,
     fields::{self, Texts},
 };
 
@@ -22,7 +22,7 @@ pub(super) struct Role {
     pub(super) algorithm_signer: String,
     /// `ca`: whether hosts may have the names in `allowed_domains` themselves.
     pub(super) allow_bare_domains: bool,
-    /// `ca`: whether what is known of an entity may hold commas, and so add names to a list.
+    /// `ca`: whether the value of an identity template may be a comma-separated list. If omitted, only metadata that operators write may be.
     pub(super) allow_commas_in_identity_templates: bool,
     /// `ca`: whether there may be certificates for everybody.
     pub(super) allow_empty_principals: bool,
@@ -76,6 +76,10 @@ pub(super) struct Role {
     pub(super) exclude_cidr_list: String,
     /// `otp`: where the hosts listen for SSH. Only told.
     pub(super) port: u16,
+    /// The role was written without `allow_commas_in_identity_templates`, and has a template that [`is_metadata_template`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[schemars(skip)]
+    splits_metadata: bool,
 }
 
 impl Default for Role {
@@ -111,11 +115,13 @@ impl Default for Role {
             cidr_list: String::new(),
             exclude_cidr_list: String::new(),
             port: 22,
+            splits_metadata: false,
         }
     }
 }
 
 const DEFAULT: &str = "default";
+const ALLOW_COMMAS: &str = "allow_commas_in_identity_templates";
 /// What is shown of a role that gives out passwords.
 const OF_OTP: [&str; 6] = [
     "allowed_users",
@@ -135,6 +141,18 @@ impl Kept for Role {
 impl Role {
     pub(super) fn is_ca(&self) -> bool {
         self.key_type == "ca"
+    }
+
+    /// Whether the value of `template`, an item of `allowed_users` or `allowed_domains`, may be a list.
+    pub(super) fn allows_commas_in(&self, template: &str) -> bool {
+        self.allow_commas_in_identity_templates
+            || self.splits_metadata && is_metadata_template(template)
+    }
+
+    fn has_metadata_template(&self) -> bool {
+        let has = |list| split(list).iter().any(|item| is_metadata_template(item));
+        self.allowed_users_template && has(&self.allowed_users)
+            || self.allowed_domains_template && has(&self.allowed_domains)
     }
 
     /// Whether there are passwords for the host at this address.
@@ -198,6 +216,23 @@ impl Role {
     }
 }
 
+/// Whether `item` is nothing but one metadata value that operators write. Whoever writes it can name any principal already, so a list gives them
+/// nothing more. That is not so for a name or an alias's metadata, which users may choose at their identity provider, or beside a prefix.
+fn is_metadata_template(item: &str) -> bool {
+    let inside = item
+        .strip_prefix("{{")
+        .and_then(|rest| rest.strip_suffix("}}"));
+    let Some(path) = inside.filter(|path| !path.contains(['{', '}'])) else {
+        return false;
+    };
+    matches!(
+        path.trim().split('.').collect::<Vec<_>>().as_slice(),
+        ["identity", "entity", "metadata", _, ..]
+            | ["identity", "entity", "aliases", _, "custom_metadata", _, ..]
+            | ["identity", "groups", "ids" | "names", _, "metadata", _, ..]
+    )
+}
+
 /// The items of a list with commas.
 pub(super) fn split(list: &str) -> Vec<String> {
     let items = list.split(',').map(str::trim);
@@ -218,6 +253,9 @@ pub(super) async fn set(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failure>
     check_name(&change.name)?;
     let mut role = change.onto(None)?;
     role.settle()?;
+    role.splits_metadata = !change.names(ALLOW_COMMAS)
+        && role.has_metadata_template()
+        && cx.store.feature_level() >= Feature::VaultSettings.level();
     cx.store.put(&change.name, &role)
 }
 
@@ -229,6 +267,10 @@ pub(super) async fn show(
     check_name(&role)?;
     let role: Role = cx.store.need(&role).await?;
     let mut shown = fields::json(&role)?;
+    // Neither true nor false describes such a role, and writing either back would change it.
+    if shown.remove("splits_metadata").is_some() {
+        shown.remove(ALLOW_COMMAS);
+    }
     shown.retain(|name, _| {
         let name = name.as_str();
         if role.is_ca() {

@@ -16,7 +16,7 @@ use crate::check_name_with_at as check_name;
 
 use super::{
     issuers,
-    keys::Wanted,
+    keys::{Wanted, parse_public},
     managed::Presigned,
     roles::{self, Role},
 };
@@ -76,7 +76,7 @@ struct Signed {
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key: Option<Secret>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    private_key_type: Option<&'static str>,
+    private_key_type: Option<String>,
 }
 
 async fn role(cx: Cx<'_>, name: &str) -> Result<Role, Failure> {
@@ -92,7 +92,7 @@ pub(super) async fn sign(cx: Cx<'_>, ask: Sign) -> Result<Answer, Failure> {
     if ask.public_key.is_empty() {
         return Err(Failure::bad("missing public_key"));
     }
-    let key = PublicKey::from_openssh(ask.public_key.trim()).map_err(|_| {
+    let key = parse_public(&ask.public_key).ok_or_else(|| {
         Failure::bad("failed to parse public_key as SSH key: it is none as ssh-keygen writes them")
     })?;
     let (called, bits) = measure(key.key_data());
@@ -125,6 +125,12 @@ pub(super) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
             Failure::bad("provided key_bits value not in list of role's allowed_user_key_types")
         }
     })?;
+    // As in Vault, it is spelled as in the request.
+    let private_key_type = if ask.key_type.is_empty() {
+        "rsa".to_owned()
+    } else {
+        ask.key_type
+    };
     let ask = Sign {
         role: ask.role,
         public_key: String::new(),
@@ -138,7 +144,7 @@ pub(super) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
     let (signed, warning) = certify(cx, &role, &ask, &public).await?;
     let signed = Signed {
         private_key: Some(key.text()?),
-        private_key_type: Some(wanted.name),
+        private_key_type: Some(private_key_type),
         ..signed
     };
     finish(&signed, warning)
@@ -240,7 +246,7 @@ async fn allowed(cx: Cx<'_>, role: &Role, is_host: bool) -> Result<(Vec<String>,
         if name == "*" && role.allow_wildcards_in_identity_templates {
             return Ok((Vec::new(), true));
         }
-        if role.allow_commas_in_identity_templates {
+        if role.allows_commas_in(&item) {
             names.extend(roles::split(&name));
         } else {
             names.push(name);
@@ -256,16 +262,15 @@ async fn principals(
     ask: &Sign,
     is_host: bool,
 ) -> Result<Vec<String>, Failure> {
-    let usual = match is_host {
-        true => String::new(),
-        false => filled(cx, &role.default_user, role.default_user_template).await?,
-    };
-    let mut wanted = roles::split(ask.valid_principals.as_ref().unwrap_or(&usual));
+    let mut wanted = roles::split(ask.valid_principals.as_deref().unwrap_or_default());
+    if wanted.is_empty() && !is_host {
+        wanted = roles::split(&filled(cx, &role.default_user, role.default_user_template).await?);
+    }
     wanted.sort();
     wanted.dedup();
     let (allowed, is_all) = allowed(cx, role, is_host).await?;
     if wanted.is_empty() {
-        if role.allow_empty_principals || is_all {
+        if role.allow_empty_principals {
             return Ok(wanted);
         }
         return Err(Failure::bad(

@@ -139,7 +139,24 @@ async fn a_role_says_who_gets_what() {
             json!({}),
             "*",
         ),
-        (people(json!({"allowed_users": "*"})), json!({}), "*"),
+        (people(json!({"allowed_users": "*"})), json!({}), none),
+        (
+            hosts(json!({"allowed_domains": "*", "default_user": "a"})),
+            host(""),
+            none,
+        ),
+        (
+            people(json!({"allowed_users": "*", "default_user": "a"})),
+            names(""),
+            "a",
+        ),
+        (
+            people(
+                json!({"allowed_users": "a", "default_user": "a", "allow_empty_principals": true}),
+            ),
+            names(" , "),
+            "a",
+        ),
         (
             people(json!({})),
             names("ann"),
@@ -178,17 +195,17 @@ async fn a_role_says_who_gets_what() {
         ),
         (
             people(json!({"allowed_users": "*"})),
-            json!({"extensions": {"permit-pty": ""}}),
+            json!({"valid_principals": "a", "extensions": {"permit-pty": ""}}),
             "extensions [permit-pty] are not on allowed list",
         ),
         (
             people(json!({"allowed_users": "*", "allowed_critical_options": "b"})),
-            json!({"critical_options": {"a": ""}}),
+            json!({"valid_principals": "a", "critical_options": {"a": ""}}),
             "critical options not on allowed list: [a]",
         ),
         (
             people(json!({"allowed_users": "*", "max_ttl": "1h"})),
-            json!({"ttl": "2h"}),
+            json!({"valid_principals": "a", "ttl": "2h"}),
             "ttl is larger than maximum allowed 3600",
         ),
         (
@@ -377,7 +394,7 @@ fn issuers_answer_as_the_real_server() {
     let read = |path: &str| mount.data(Operation::Read, path, "{}");
     assert_eq!(
         read("config/ca").unwrap_err(),
-        Failure::bad("no default issuer currently configured")
+        Failure::bad("keys haven't been configured yet")
     );
     let given = json!({"private_key": a["private"], "public_key": a["public"]});
     assert!(write("config/ca", given.clone()).warnings.is_empty());
@@ -408,4 +425,126 @@ fn issuers_answer_as_the_real_server() {
         ["Deleted 1 issuers, including default issuer if configured."]
     );
     assert!(mount.data.all().is_empty());
+}
+
+#[test]
+fn replacing_the_ca_gives_a_warning_that_says_how_to_undo_it() {
+    let mount = TestMount::new(&super::super::SSH);
+    let read = || mount.data(Operation::Read, "config/ca", "{}").unwrap();
+    let configure = |body: Value| {
+        mount
+            .ask(Operation::Write, "config/ca", body)
+            .unwrap()
+            .warnings
+    };
+    let named = json!({"key_type": "ed25519", "issuer_name": "first"});
+    assert!(configure(named.clone()).is_empty());
+    let first = read();
+    assert_eq!(first["issuer_name"], "first");
+    let warnings = configure(named);
+    assert_eq!(
+        warnings[0],
+        "issuer_name is ignored: issuer name already in use"
+    );
+    let id = first["issuer_id"].as_str().unwrap();
+    assert!(warnings[1].contains(&format!("write default={id} to config/issuers")));
+    mount
+        .ask(Operation::Write, "config/issuers", json!({"default": id}))
+        .unwrap();
+    assert_eq!(read(), first);
+}
+
+#[tokio::test]
+async fn keys_and_roles_are_read_as_users_write_them() {
+    let mount = TestMount::new(&super::super::SSH);
+    let role = json!({
+        "key_type": "ca", "allow_user_certificates": true, "allowed_users": "a", "default_user": "a",
+        "default_extensions": [{"permit-pty": ""}],
+    });
+    write(&mount, "roles/r", role).await;
+    for key in serde_json::from_str::<Vec<Value>>(KEYS).unwrap() {
+        let indented = format!(
+            "  {}",
+            key["private"].as_str().unwrap().replace('\n', "\r\n  ")
+        );
+        let public = key["public"].as_str().unwrap();
+        let words: Vec<_> = public.split_whitespace().collect();
+        let issuer = write(
+            &mount,
+            "config/ca",
+            json!({"private_key": indented, "public_key": words[1]}),
+        )
+        .await;
+        assert_eq!(issuer["public_key"], format!("{} {}\n", words[0], words[1]));
+        for text in [format!("{}\n", words[1]), words.join("\t")] {
+            let signed = write(&mount, "sign/r", json!({"public_key": text})).await;
+            assert!(look(&signed["signed_key"]).contains("permit-pty"));
+        }
+    }
+    for name in ["ed25519", "ssh-ed25519", "ecdsa-sha2-nistp256"] {
+        let issued = write(&mount, "issue/r", json!({"key_type": name})).await;
+        assert_eq!(issued["private_key_type"], name);
+    }
+    let tidied = mount
+        .data(Operation::Delete, "tidy/dynamic-keys", "{}")
+        .unwrap();
+    assert_eq!(tidied["message"], "Removed 0 of 0 host keys.");
+}
+
+#[tokio::test]
+async fn only_metadata_that_operators_write_is_a_list_by_default() {
+    const METADATA: &str = "{{identity.entity.metadata.users}}";
+    let mount = TestMount::new(&super::super::SSH);
+    for (template, setting, level, want) in [
+        (METADATA, None, 2, true),
+        (METADATA, None, 1, false),
+        (METADATA, Some(false), 2, false),
+        (
+            "{{identity.groups.names.ops.metadata.users}}",
+            None,
+            2,
+            true,
+        ),
+        (
+            "{{identity.entity.aliases.a.custom_metadata.users}}",
+            None,
+            2,
+            true,
+        ),
+        (
+            "{{identity.entity.aliases.a.metadata.users}}",
+            None,
+            2,
+            false,
+        ),
+        ("{{identity.entity.name}}", None, 2, false),
+        ("{{identity.entity.name}}", Some(true), 2, true),
+        ("a-{{identity.entity.metadata.users}}", None, 2, false),
+        (
+            "{{identity.entity.metadata.users}}{{identity.entity.name}}",
+            None,
+            2,
+            false,
+        ),
+    ] {
+        mount.data.set_feature_level(level);
+        let mut role = json!({
+            "key_type": "ca", "allow_user_certificates": true, "allowed_users_template": true,
+            "allowed_users": format!("{template},{METADATA}"),
+        });
+        if let Some(setting) = setting {
+            role["allow_commas_in_identity_templates"] = setting.into();
+        }
+        write(&mount, "roles/r", role).await;
+        // Writing back what was read changes nothing.
+        let shown = mount.data(Operation::Read, "roles/r", "{}").unwrap();
+        write(&mount, "roles/r", shown).await;
+        let store = strongroom_kit::Transaction::new(&mount.data);
+        let role: super::roles::Role = store.need("r").await.unwrap();
+        assert_eq!(
+            role.allows_commas_in(template),
+            want,
+            "{template} {setting:?} {level}"
+        );
+    }
 }
