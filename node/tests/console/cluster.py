@@ -53,6 +53,7 @@ class Api:
 class Node(Api):
     def __init__(self, home, tls=None, raft=(), **settings):
         self.home, self.name, self.port, self.process = home, home.name, free_port(), None
+        self.env = {"SOFTHSM2_CONF": f"{home}/hsm.conf"}
         super().__init__(f"{'https' if tls else 'http'}://127.0.0.1:{self.port}", ca=f"{tls}/ca" if tls else True)
         listener = {"tls_cert_file": f"{tls}/cert", "tls_key_file": f"{tls}/key"} if tls else {"tls_disable": True}
         balancer = {"x_forwarded_for_authorized_addrs": "127.0.0.1", "x_forwarded_for_client_cert_header": "Client-Cert"}
@@ -74,7 +75,7 @@ class Node(Api):
     def start(self):
         with open(self.home / "log", "ab") as log:
             command = [os.environ["STRONGROOM_BIN"], "server", f"-config={self.home}/node.json"]
-            self.process = subprocess.Popen(command, cwd=self.home, stdout=log, stderr=log, env={"SOFTHSM2_CONF": f"{self.home}/hsm.conf"})
+            self.process = subprocess.Popen(command, cwd=self.home, stdout=log, stderr=log, env=self.env)
         wait_for(lambda: self.process.poll() is not None or (listens(self.port) and self.http("GET", "/v1/sys/init").ok))
         assert self.process.poll() is None, (self.home / "log").read_text()
         return self
