@@ -9,7 +9,10 @@ Needs helm-python-sdk and kubernetes-validate.
 """
 
 import pathlib
+import re
+import shutil
 import sys
+import tempfile
 
 import helm_python
 import kubernetes_validate
@@ -53,19 +56,60 @@ REFUSED = {
 }
 
 
-def render(values):
-    chart = helm_python.Chart.load(CHART)
+def render(values, path=CHART):
+    chart = helm_python.Chart.load(path)
     chart.validate_schema(values)
     rendered = chart.render(values, name="strongroom", namespace="vault")
     manifests = [text for path, text in rendered.items() if path.endswith(".yaml")]
     return [manifest for text in manifests for manifest in yaml.safe_load_all(text) if manifest]
 
 
+def check_pod_access(manifests: list[dict]) -> None:
+    """HOME is writable, and the service account may read namespaces."""
+    by_kind = {manifest["kind"]: manifest for manifest in manifests}
+    pod = by_kind["StatefulSet"]["spec"]["template"]["spec"]
+    container = pod["containers"][0]
+    home = next(variable["value"] for variable in container["env"] if variable["name"] == "HOME")
+    assert any(mount["mountPath"] == home and not mount.get("readOnly") for mount in container["volumeMounts"]), home
+    role = by_kind["ClusterRole"]
+    assert role["rules"] == [{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["get"]}], role
+    subjects = [manifest["subjects"] for manifest in manifests if manifest.get("roleRef", {}).get("name") == role["metadata"]["name"]]
+    assert subjects == [[{"kind": "ServiceAccount", "name": pod["serviceAccountName"], "namespace": "vault"}]], subjects
+
+
+def scaling_error(replicas: int, ready: list[bool]) -> str:
+    """The error of an upgrade to `replicas` while pods in these states exist, or "". In a copy of the chart, `lookup` reads them from the values."""
+    objects = {"StatefulSet/strongroom": {"spec": {"replicas": len(ready)}}}
+    for ordinal, is_ready in enumerate(ready):
+        conditions = [{"type": "Initialized", "status": "True"}, {"type": "Ready", "status": str(is_ready)}]
+        objects[f"Pod/strongroom-{ordinal}"] = {"status": {"conditions": conditions}}
+    with tempfile.TemporaryDirectory() as directory:
+        chart = shutil.copytree(CHART, pathlib.Path(directory, CHART.name))
+        helpers = chart / "templates/_helpers.tpl"
+        lookup = r'get $.Values.objects (print "\1/" \2)'
+        helpers.write_text(re.sub(r'lookup "\S+" "(\w+)" \S+ (\S+)', lookup, helpers.read_text()))
+        try:
+            render(SETS["hsm"] | {"replicas": replicas, "objects": objects}, chart)
+        except helm_python.HelmError as error:
+            return str(error)
+    return ""
+
+
+def check_scaling() -> None:
+    assert "remove-peer` for strongroom-3, strongroom-4 " in scaling_error(3, [True] * 5)
+    assert "remove-peer` for strongroom-3 " in scaling_error(3, [True] * 4 + [False])
+    for replicas, ready in [(3, [True] * 3 + [False] * 2), (3, [True] * 3), (5, [True] * 3)]:
+        assert not (error := scaling_error(replicas, ready)), error
+    print("scaling down: refused until the surplus nodes are removed")
+
+
 def main(directory):
+    check_scaling()
     for name, values in SETS.items():
         manifests = render(values)
         kinds = sorted(manifest["kind"] for manifest in manifests)
         assert "StatefulSet" in kinds and "PodDisruptionBudget" in kinds, kinds
+        check_pod_access(manifests)
         for manifest in manifests:
             if manifest["kind"] in OTHERS:
                 continue

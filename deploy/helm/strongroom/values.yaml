@@ -9,6 +9,7 @@ image:
   pullSecrets: []
 
 # Three tolerate the loss of one node, five that of two. One is for trying.
+# Before lowering it, remove the surplus nodes from the cluster: see "Scaling" in docs/containers.md.
 replicas: 3
 
 clusterName: ""

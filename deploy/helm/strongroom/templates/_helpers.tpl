@@ -22,3 +22,22 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- define "strongroom.hcl" -}}
 {{- if kindIs "string" . }}{{ . | quote }}{{ else }}{{ . | toJson }}{{ end }}
 {{- end }}
+
+{{/*
+Refuses to delete a pod that is still a cluster member: it would remain a voter and count against the quorum. A node that was removed from the
+cluster is not ready. Without an API server, as in `helm template`, `lookup` finds nothing and nothing is checked.
+*/}}
+{{- define "strongroom.checkScaleDown" -}}
+{{- $name := include "strongroom.name" . }}
+{{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "replicas" 0 | int }}
+{{- $members := list }}
+{{- range $ordinal := untilStep (int .Values.replicas) $current 1 }}
+{{- $pod := printf "%s-%d" $name $ordinal }}
+{{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "conditions" list }}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $members = append $members $pod }}{{ end }}
+{{- end }}
+{{- end }}
+{{- if $members }}
+{{- fail (printf "scaling down would leave dead voters: first run `strongroom operator raft remove-peer` for %s (see docs/containers.md)" (join ", " $members)) }}
+{{- end }}
+{{- end }}

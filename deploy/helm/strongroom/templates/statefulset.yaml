@@ -1,5 +1,6 @@
 {{- $name := include "strongroom.name" . }}
 {{- $seal := get .Values.seal .Values.seal.type }}
+{{- include "strongroom.checkScaleDown" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -100,6 +101,9 @@ spec:
               value: "https://$(STRONGROOM_RAFT_NODE_ID).{{ $name }}-peers.$(POD_NAMESPACE).svc:8200"
             - name: STRONGROOM_CACERT
               value: /run/strongroom/tls/ca.crt
+            # `strongroom login` stores its token here. The root is read-only, and /tmp is in memory.
+            - name: HOME
+              value: /tmp
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
