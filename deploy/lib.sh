@@ -18,6 +18,8 @@ HVAC_VERSION=2.4.0
 HVAC_SOURCE=$STRONGROOM_CACHE/hvac-$HVAC_VERSION
 # The test oracle; the same as `VERSION` in api/tests/oracle/harness/vault.rs.
 VAULT_VERSION=2.0.1
+TERRAFORM_VERSION=1.15.5
+TERRAFORM_PROVIDER_VERSION=5.9.0
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
 # The one that is installed where there is none: the lints are those of this version.
@@ -218,6 +220,19 @@ ensure_vault() {
     micromamba create -q -y -p "$prefix" -c conda-forge "vault=$VAULT_VERSION" >&2 || return 1
   fi
   export STRONGROOM_TEST_VAULT=$prefix/bin/vault
+}
+
+# Exports $STRONGROOM_TEST_TERRAFORM, a prefix with bin/terraform and a filesystem mirror of its Vault provider in plugins/: the one that is set
+# already, or conda-forge's. Fails if there is neither.
+ensure_terraform() {
+  local prefix=$STRONGROOM_TOOLS/terraform-$TERRAFORM_VERSION-$TERRAFORM_PROVIDER_VERSION
+  [ -z "${STRONGROOM_TEST_TERRAFORM:-}" ] || return 0
+  if [ ! -x "$prefix/bin/terraform" ]; then
+    command -v micromamba >/dev/null || return 1
+    say "installing Terraform $TERRAFORM_VERSION and its Vault provider $TERRAFORM_PROVIDER_VERSION into $prefix"
+    micromamba create -q -y -p "$prefix" -c conda-forge "terraform=$TERRAFORM_VERSION" "terraform-provider-vault=$TERRAFORM_PROVIDER_VERSION" >&2 || return 1
+  fi
+  export STRONGROOM_TEST_TERRAFORM=$prefix
 }
 
 # What it takes to compile (RocksDB: a C++ compiler and libclang), and to have an HSM in software.

@@ -62,6 +62,7 @@ STAGES = (
     Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, full=True, alone=True),
     Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, full=True, alone=True),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, full=True),
+    Stage("clients", CLIENTS, "Terraform and Vault's agent, proxy and CLI against three nodes; needs conda-forge", BUILD, full=True),
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", full=True, alone=True),
     Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, full=True),
     Stage("helm", DEPLOYMENT, "the Helm chart", BUILD, full=True),

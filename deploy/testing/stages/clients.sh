@@ -92,6 +92,21 @@ prepare_peers() {
 }
 run_peers() { python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=180 node/tests/peers; }
 
+prepare_clients() {
+  ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
+  ensure_terraform || skip 'needs Terraform and its Vault provider: micromamba and conda-forge, or their prefix in STRONGROOM_TEST_TERRAFORM'
+  ensure_packages "${RUN_PACKAGES[@]}" postgresql
+  need_pytest
+}
+run_clients() {
+  local code=0
+  ensure_vault
+  ensure_terraform
+  python_tests pytest -- -p no:warnings --timeout=600 -k "${CLIENT_TESTS:-}" node/tests/clients | tee "$WORK/output" || code=$?
+  if grep -aq '^Terraform: ' "$WORK/output"; then record summary "$(grep -a '^Terraform: ' "$WORK/output")"; fi
+  return $code
+}
+
 prepare_acme() {
   require_namespaces
   ensure_packages curl iproute2 jq openssl python3 python3-venv

@@ -1,0 +1,144 @@
+"""Vault's own clients against three nodes behind HAProxy. With STRONGROOM_TEST_CONTROL=1, against a Vault development server instead."""
+
+import json
+import os
+import subprocess
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from cluster import HSM, MODULE, Api, Cluster, run
+from servers import free_port, running, stand_in
+
+CONTROL = os.environ.get("STRONGROOM_TEST_CONTROL") == "1"
+
+
+def pytest_runtest_setup(item):
+    if CONTROL and item.get_closest_marker("no_control"):
+        pytest.skip("the control has neither Enterprise features nor Raft storage")
+
+
+def pytest_terminal_summary(terminalreporter):
+    def resource_types(*outcomes):
+        reports = [report for outcome in outcomes for report in terminalreporter.stats.get(outcome, [])]
+        return {value for report in reports for name, value in report.user_properties if name == "resource_type"}
+
+    passed, failed = resource_types("passed"), resource_types("failed", "error")
+    if passed or failed:
+        terminalreporter.write_line(f"Terraform: {len(passed - failed)} of {len(passed | failed)} resource types passed")
+
+
+class ClientCluster(Cluster):
+    """A cluster whose HSM also holds the key pair `signing`, for managed keys."""
+
+    def __init__(self, home, env):
+        super().__init__(home)
+        self.env = env
+
+    def node(self, name, **raft):
+        node = super().node(name, **raft)
+        node.env |= self.env
+        config = node.home / "node.json"
+        config.write_text(json.dumps(json.loads(config.read_text()) | {"kms_library": {"pkcs11": {"name": "hsm", "library": MODULE}}}))
+        return node
+
+    def start(self):
+        super().start()
+        login = f"--module {MODULE} --token-label {HSM['token_label']} --login --pin {HSM['pin']}"
+        run(f"pkcs11-tool {login} --keypairgen --key-type EC:prime256v1 --label signing --id 51", self.nodes[0].home)
+        self.replicate_keys()
+
+
+def no_egress(mock):
+    """Azure's endpoints cannot be configured. With this environment, a server that called one would reach the mock, which is no proxy."""
+    return {"HTTPS_PROXY": mock, "NO_PROXY": "127.0.0.1,localhost", "AWS_EC2_METADATA_DISABLED": "true"}
+
+
+@contextmanager
+def vault_dev_server(binary, mock):
+    port = free_port()
+    token = f"root-{port}"
+    command = [binary, "server", "-dev", "-dev-no-store-token", f"-dev-root-token-id={token}", f"-dev-listen-address=127.0.0.1:{port}"]
+    with running(command, port, "Root Token:", no_egress(mock)):
+        yield Api(f"http://127.0.0.1:{port}", token)
+
+
+@pytest.fixture(scope="session")
+def vault_binary():
+    return os.environ.get("STRONGROOM_TEST_VAULT") or pytest.skip("needs Vault's path in STRONGROOM_TEST_VAULT")
+
+
+@pytest.fixture(scope="session")
+def mock():
+    """The URL of every outside service. It serves OIDC discovery and a key set, which are fetched when a configuration is written."""
+
+    def respond(request):
+        url = f"http://{request.headers['Host']}"
+        discovery = {"issuer": url, "jwks_uri": f"{url}/keys", "authorization_endpoint": f"{url}/authorize", "token_endpoint": f"{url}/token"}
+        # The public key of RFC 7515, appendix A.3.
+        key = {"kty": "EC", "crv": "P-256", "kid": "1", "x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU", "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0"}
+        pages = {"/.well-known/openid-configuration": discovery | {"id_token_signing_alg_values_supported": ["ES256"]}, "/keys": {"keys": [key]}}
+        return (200, pages[request.path]) if request.path in pages else (404, {})
+
+    with stand_in(respond) as url:
+        yield url
+
+
+@pytest.fixture(scope="session")
+def real_vault(vault_binary, mock):
+    with vault_dev_server(vault_binary, mock) as vault:
+        yield vault
+
+
+@pytest.fixture(scope="session")
+def server(request, tmp_path_factory, mock):
+    if CONTROL:
+        with vault_dev_server(request.getfixturevalue("vault_binary"), mock) as vault:
+            yield vault
+        return
+    cluster = ClientCluster(tmp_path_factory.mktemp("cluster"), no_egress(mock))
+    try:
+        cluster.start()
+        yield cluster
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def client_env(server, tmp_path):
+    """The whole environment of a client. CHECKPOINT_DISABLE turns off HashiCorp's check for new versions."""
+    env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "CHECKPOINT_DISABLE": "1", "VAULT_ADDR": server.address, "VAULT_TOKEN": server.token}
+    return env if server.ca is True else env | {"VAULT_CACERT": server.ca}
+
+
+@pytest.fixture(scope="session")
+def material(tmp_path_factory, mock):
+    """A CA certificate with its keys, a CSR, and a Google service account key."""
+    home = tmp_path_factory.mktemp("material")
+    run("openssl req -x509 -newkey rsa:2048 -noenc -subj /CN=Imported -addext keyUsage=keyCertSign,cRLSign -keyout private_key -out certificate", home)
+    run("openssl pkey -in private_key -pubout -out public_key", home)
+    run("openssl req -new -key private_key -subj /CN=csr.example.com -out csr", home)
+    files = {path.name: path.read_text() for path in home.iterdir()}
+    account = {"type": "service_account", "project_id": "shop", "client_id": "1", "client_email": "vault@shop.iam.gserviceaccount.com"}
+    account |= {"private_key_id": "1", "private_key": files["private_key"], "token_uri": f"{mock}/token"}
+    return SimpleNamespace(**files, google_credentials=json.dumps(account))
+
+
+@pytest.fixture(scope="session")
+def postgres():
+    """The address of a PostgreSQL server that trusts every user. Creating a static role changes a password, so it needs one."""
+    programs = max(Path("/usr/lib/postgresql").glob("*/bin"), default=None) or pytest.skip("needs PostgreSQL")
+    # PostgreSQL refuses to run as root.
+    user = ["/usr/bin/setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups"] if os.geteuid() == 0 else []
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        os.chmod(home, 0o777)
+        data, port = f"{home}/data", free_port()
+        subprocess.run([*user, programs / "initdb", "--no-sync", "--no-locale", "-A", "trust", "-U", "admin", data], cwd=home, check=True, capture_output=True)
+        # The timeout lets it shut down although the server under test keeps connections open.
+        options = ["-p", str(port), "-h", "127.0.0.1", "-k", "", "-F", "-c", "idle_session_timeout=5s"]
+        with running([*user, programs / "postgres", "-D", data, *options], port, "ready to accept connections"):
+            users = "CREATE USER periodic; CREATE USER scheduled; CREATE USER oracle"
+            subprocess.run([programs / "psql", f"postgresql://admin@127.0.0.1:{port}/postgres", "-c", users], check=True, capture_output=True)
+            yield f"127.0.0.1:{port}"
