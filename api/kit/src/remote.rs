@@ -5,7 +5,7 @@
 //!   operator trusts. No client of ours names an address.
 //! - A server shows a certificate that the call's [`Trust`] covers; there is no switch that takes any.
 //! - A redirect is followed on the same server only, so that neither secrets nor questions go elsewhere.
-//! - Every call ends by [`LONGEST`], and takes an answer of bounded size.
+//! - Every attempt ends by [`LONGEST`], and takes an answer of bounded size. A call is repeated only if it has a [`Retry`].
 //! - Proxies are those of the environment: `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`. As in Go, a loopback address is never
 //!   reached through one.
 //!
@@ -20,6 +20,7 @@ use std::{
 
 use reqwest::{Client, Method, Url, redirect};
 use rustls::{ClientConfig, client::danger::ServerCertVerifier};
+use tokio::time::{Instant, sleep};
 use zeroize::Zeroizing;
 
 use super::{
@@ -35,6 +36,11 @@ const MAX_ANSWER: usize = 1 << 20;
 const MAX_REDIRECTS: usize = 5;
 /// Sets of certificate authorities for which connections are kept.
 const MAX_CLIENTS: usize = 64;
+/// Before the first retry, at most. It doubles up to [`MAX_BACKOFF`].
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
+/// No retry starts later than this after the first attempt, so a call ends well before its client's request does.
+const RETRY_WINDOW: Duration = Duration::from_secs(12);
 
 /// Why there is no answer. The texts are for operators; they hold nothing of what was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -68,6 +74,28 @@ pub struct Trust {
     pub server_names: Vec<String>,
 }
 
+/// When a call is repeated: after a connection error, a timeout or a transient response. Only for calls that are safe to repeat.
+#[derive(Clone, Copy, Debug)]
+pub struct Retry {
+    /// Attempts after the first.
+    pub max_retries: u32,
+    /// Whether another attempt may get a better response.
+    pub is_transient: fn(&Response) -> bool,
+}
+
+impl Retry {
+    /// Three retries, for [`Response::is_transient`].
+    pub const DEFAULT: Self = Self {
+        max_retries: 3,
+        is_transient: Response::is_transient,
+    };
+    /// A single attempt.
+    pub const NEVER: Self = Self {
+        max_retries: 0,
+        ..Self::DEFAULT
+    };
+}
+
 /// What is asked.
 pub struct Call<'a> {
     method: Method,
@@ -77,6 +105,8 @@ pub struct Call<'a> {
     basic: Option<(&'a str, &'a str)>,
     body: Text,
     most: usize,
+    retry: Retry,
+    is_direct: bool,
 }
 
 /// What was answered.
@@ -94,6 +124,12 @@ impl Response {
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
+
+    /// Whether the status reports an outage or a rate limit, and says nothing about the request.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self.status, 408 | 429 | 500 | 502..=599)
+    }
 }
 
 impl<'a> Call<'a> {
@@ -108,6 +144,8 @@ impl<'a> Call<'a> {
             basic: None,
             body: Text::default(),
             most: MAX_ANSWER,
+            retry: Retry::NEVER,
+            is_direct: false,
         }
     }
 
@@ -167,7 +205,21 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Sends it.
+    /// With retries, after an exponential backoff.
+    #[must_use]
+    pub fn retrying(mut self, retry: Retry) -> Self {
+        self.retry = retry;
+        self
+    }
+
+    /// Never through a proxy: for link-local services, such as a cloud's instance metadata.
+    #[must_use]
+    pub fn direct(mut self) -> Self {
+        self.is_direct = true;
+        self
+    }
+
+    /// Sends it, and returns the outcome of the last attempt.
     ///
     /// # Errors
     /// See [`CallError`]. An answer, whatever its status, is no error.
@@ -176,7 +228,26 @@ impl<'a> Call<'a> {
         if !matches!(url.scheme(), "http" | "https") {
             return Err(CallError::Address);
         }
-        let mut request = client(self.trust, is_loopback(&url))?.request(self.method, url);
+        let client = client(self.trust, self.is_direct || is_loopback(&url))?;
+        let deadline = Instant::now() + RETRY_WINDOW;
+        let (mut retries, mut backoff) = (0, FIRST_BACKOFF);
+        loop {
+            let outcome = self.attempt(&client, url.clone()).await;
+            let is_transient = match &outcome {
+                Ok(response) => (self.retry.is_transient)(response),
+                Err(error) => matches!(error, CallError::Broken(_) | CallError::Timeout),
+            };
+            let is_last = retries >= self.retry.max_retries || Instant::now() + backoff > deadline;
+            if !is_transient || is_last {
+                return outcome;
+            }
+            sleep(with_jitter(backoff)).await;
+            (retries, backoff) = (retries + 1, MAX_BACKOFF.min(backoff * 2));
+        }
+    }
+
+    async fn attempt(&self, client: &Client, url: Url) -> Result<Response, CallError> {
+        let mut request = client.request(self.method.clone(), url);
         for (name, value) in &self.headers {
             request = request.header(*name, value.as_str());
         }
@@ -197,6 +268,11 @@ impl<'a> Call<'a> {
         }
         Ok(Response { status, body })
     }
+}
+
+/// Between half and all of `backoff`, so that calls which failed together are not repeated together.
+fn with_jitter(backoff: Duration) -> Duration {
+    backoff / 100 * (50 + getrandom::u32().unwrap_or_default() % 51)
 }
 
 /// What went wrong, with its causes and without the URL, in which there may be secrets.

@@ -179,3 +179,25 @@ fn loopback_addresses_are_recognized() {
         );
     }
 }
+
+#[tokio::test]
+async fn only_transient_failures_are_retried_and_only_on_request() {
+    let once = Retry {
+        max_retries: 1,
+        ..Retry::DEFAULT
+    };
+    for (statuses, retry, status, attempts) in [
+        ([503, 429, 200], Retry::DEFAULT, 200, 3),
+        ([503, 502, 200], once, 502, 2),
+        ([503, 200, 200], Retry::NEVER, 503, 1),
+        ([403, 200, 200], Retry::DEFAULT, 403, 1),
+    ] {
+        let left = Mutex::new(statuses.into_iter());
+        let server = StandIn::start(move |_| Said::new(left.lock().unwrap().next().unwrap(), ""));
+        let (server, trust) = (server.await.unwrap(), Trust::default());
+        let call = Call::post(&server.url, &trust, "text/plain", b"a".to_vec().into());
+        assert_eq!(call.retrying(retry).send().await.unwrap().status, status);
+        let bodies = server.asked().into_iter().map(|request| request.body);
+        assert_eq!(bodies.collect::<String>(), "a".repeat(attempts));
+    }
+}
