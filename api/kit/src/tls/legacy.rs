@@ -81,13 +81,23 @@ pub(super) fn version_1_key<'c>(
     Some(parsed.tbs_certificate.subject_pki.raw.into())
 }
 
+/// The public key of a certificate that webpki does not parse: version 1, or with an unknown critical extension, as in `tls-alpn-01`.
+/// It only proves possession. Whether the certificate is trusted is decided elsewhere.
+fn raw_key<'c>(certificate: &'c CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'c>> {
+    let error = EndEntityCert::try_from(certificate).err();
+    if matches!(error, Some(webpki::Error::UnsupportedCriticalExtension)) {
+        return Some(parse(certificate)?.tbs_certificate.subject_pki.raw.into());
+    }
+    version_1_key(certificate)
+}
+
 pub(super) fn verify_tls12_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let supported = &PROVIDER.signature_verification_algorithms;
-    let Some(key) = version_1_key(certificate) else {
+    let Some(key) = raw_key(certificate) else {
         return crypto::verify_tls12_signature(message, certificate, signed, supported);
     };
     let found = supported
@@ -108,7 +118,7 @@ pub(super) fn verify_tls13_signature(
     signed: &DigitallySignedStruct,
 ) -> Result<HandshakeSignatureValid, Error> {
     let supported = &PROVIDER.signature_verification_algorithms;
-    match version_1_key(certificate) {
+    match raw_key(certificate) {
         Some(key) => crypto::verify_tls13_signature_with_raw_key(message, &key, signed, supported),
         None => crypto::verify_tls13_signature(message, certificate, signed, supported),
     }
