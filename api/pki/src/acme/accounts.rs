@@ -5,6 +5,7 @@ use serde_json::json;
 use strongroom_kit::{Answer, Cx, Failure, Kept, made};
 
 use super::{
+    from_level_2,
     jws::{Jwk, Jws},
     request::{
         Directory, Kind, Outcome, Problem, Refused, account_of, by_account, by_key, finish,
@@ -19,11 +20,34 @@ pub(super) struct Account {
     pub(super) key: Jwk,
     /// `valid`, `deactivated` or `revoked`.
     pub(super) status: String,
-    contact: Vec<String>,
+    pub(super) contact: Vec<String>,
     /// Id of the binding that it was made by.
     pub(super) eab: Option<String>,
     /// Milliseconds since the Unix epoch.
-    created_ms: u64,
+    pub(super) created_ms: u64,
+    /// The only directory that it is valid in, as `roles/web/acme/`. `None`: it was created at feature level 1, and is valid in all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) directory: Option<String>,
+    /// When its binding was created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) eab_created_ms: Option<u64>,
+    /// When an operator revoked it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) revoked_ms: Option<u64>,
+}
+
+impl Account {
+    pub(super) fn check_directory(&self, directory: &Directory) -> Result<(), Problem> {
+        if self
+            .directory
+            .as_ref()
+            .is_none_or(|own| *own == directory.path)
+        {
+            return Ok(());
+        }
+        let why = "the account belongs to a different ACME directory";
+        Err(Problem::new(Kind::Malformed, why))
+    }
 }
 
 impl Kept for Account {
@@ -88,6 +112,7 @@ async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let wanted: Wanted = signed.said()?;
     if let Some(id) = account_of(cx, &key).await? {
         let account = cx.store.need::<Account>(&id).await?;
+        account.check_directory(directory)?;
         return answer(directory, 200, &id, &account);
     }
     if wanted.only_return_existing {
@@ -103,6 +128,7 @@ async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
             return Err(Problem::new(Kind::ExternalAccountRequired, why).into());
         }
     };
+    let (eab, eab_created_ms) = eab.unzip();
     let id = made::uuid().map_err(Failure::from)?;
     let name = name_of(&key)?;
     let account = Account {
@@ -111,6 +137,9 @@ async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
         contact,
         eab,
         created_ms: cx.request.now_ms,
+        directory: from_level_2(cx, directory.path.clone()),
+        eab_created_ms: from_level_2(cx, eab_created_ms).flatten(),
+        revoked_ms: None,
     };
     cx.store.put(&id, &account)?;
     let account_key = AccountKey {
@@ -120,13 +149,13 @@ async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
     answer(directory, 201, &id, &account)
 }
 
-/// Takes the binding that a request shows, which is good once. Returns its id.
+/// Takes the binding that a request shows, which is good once. Returns its ID and its creation time.
 async fn bind(
     cx: Cx<'_>,
     directory: &Directory,
     shown: &Jws,
     key: &Jwk,
-) -> Result<String, Refused> {
+) -> Result<(String, u64), Refused> {
     let refuse = |why: &str| Refused::from(Problem::new(Kind::Unauthorized, why));
     let header = shown.header()?;
     let id = header
@@ -154,8 +183,13 @@ async fn bind(
     if bound.thumbprint()? != key.thumbprint()? {
         return Err(refuse("the binding is of another account's key"));
     }
+    if binding.directory.strip_suffix("directory") != Some(directory.path.as_str()) {
+        return Err(refuse(
+            "the binding was created for a different ACME directory",
+        ));
+    }
     cx.store.remove::<Binding>(&id);
-    Ok(id)
+    Ok((id, binding.created_ms))
 }
 
 /// `acme/account/{kid}`.
@@ -233,19 +267,4 @@ async fn key_changed(cx: Cx<'_>, jws: &Jws) -> Outcome {
     account.key = key;
     cx.store.put(&id, &account)?;
     answer(&signed.directory, 200, &id, &account)
-}
-
-/// Removes an account that is older than `buffer` seconds. Whoever comes back with its key makes a new one.
-pub(super) async fn forget(cx: Cx<'_>, id: &str, buffer: u64) -> Result<bool, Failure> {
-    let Some(account) = cx.store.get::<Account>(id).await? else {
-        return Ok(false);
-    };
-    if (account.created_ms / 1000).saturating_add(buffer) >= cx.now() {
-        return Ok(false);
-    }
-    if let Ok(name) = name_of(&account.key) {
-        cx.store.remove::<AccountKey>(&name);
-    }
-    cx.store.remove::<Account>(id);
-    Ok(true)
 }

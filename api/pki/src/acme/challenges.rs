@@ -1,21 +1,25 @@
 //! Validates that an account controls a name: HTTP, DNS and TLS-ALPN challenges (RFC 8555 §8, RFC 8737).
 //!
 //! Invariants
-//! - Looking is bounded: in time, in bytes, in how many do it at once. It goes on while its request waits, so nothing is left behind.
-//! - A proof that is wrong ends the authorization; one that cannot be reached is looked for again a few times before that.
+//! - Validation is bounded in time, in bytes and in concurrency. It runs while a request waits, so a change of leader loses nothing.
+//! - After a failed attempt the challenge is `processing` (RFC 8555 §8.2). Each poll of the challenge, its authorization or its order
+//!   makes another attempt. Only one that fails after [`RETRY_WINDOW_MS`] makes it `invalid`; a full queue never does.
 
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use serde_json::{Value, json};
 use strongroom_kit::{Answer, Cx, Failure};
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 
 use super::{
+    accounts::Account,
     jws::{Jws, encode},
-    orders::{authorization_of, challenge_of, id_in_path},
+    orders::{Authorization, Order, authorization_of, challenge_of, id_in_path},
     reach::Reach,
-    request::{Kind, Outcome, Problem, by_account, finish, json_answer},
+    request::{Directory, Kind, Outcome, Problem, Refused, by_account, finish, json_answer},
     settings::Settings,
 };
 use crate::{
@@ -23,14 +27,17 @@ use crate::{
     x509,
 };
 
-/// Proofs that are checked at once.
-static PLACES: Semaphore = Semaphore::const_new(32);
-/// For one check.
-const LONGEST: Duration = Duration::from_secs(8);
-/// Attempts to check a proof that cannot be reached.
-const TIMES: u32 = 3;
-/// Between them.
-const PAUSE: Duration = Duration::from_secs(1);
+/// Attempts that run at once in this process.
+static RUNNING: Semaphore = Semaphore::const_new(64);
+/// Attempts that run or wait.
+pub(super) static QUEUE: Semaphore = Semaphore::const_new(QUEUE_SIZE as usize);
+pub(super) const QUEUE_SIZE: u32 = 512;
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
+/// From the first failed attempt. About as long as Vault retries.
+const RETRY_WINDOW_MS: u64 = 60_000;
+/// Seconds between polls that clients are asked for.
+const RETRY_AFTER: &str = "3";
 
 /// `acme/challenge/{auth_id}/{challenge_type}`.
 pub(crate) async fn answer(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
@@ -39,32 +46,104 @@ pub(crate) async fn answer(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
 
 async fn answered(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let (signed, account, owner) = by_account(cx, jws).await?;
+    let directory = &signed.directory;
     let id = id_in_path(cx);
     let kind = cx.request.path.rsplit('/').next().unwrap_or_default();
     let (place, mut authorization) = authorization_of(cx, &account, id).await?;
-    let is_open = authorization.status == "pending" && authorization.expires >= super::now(cx);
-    let name = authorization.identifier.value.clone();
+    let is_open = authorization.is_open(cx);
     let challenge = challenge_of(&mut authorization, kind)?;
-    if signed.payload.is_some() && is_open && challenge.status == "pending" {
-        let thumbprint = owner.key.thumbprint()?;
+    if signed.payload.is_some() && is_open && challenge.validated_ms == 0 {
+        challenge.validated_ms = cx.request.now_ms;
+        cx.store.put(&place, &authorization)?;
+    }
+    validate(cx, directory, &owner, &place, &mut authorization).await?;
+    let body = challenge_of(&mut authorization, kind)?.json(directory, id);
+    let mut answer = json_answer(200, &body)?;
+    let up = directory.url(&format!("authorization/{id}"));
+    answer.headers.push(("link", format!("<{up}>;rel=\"up\"")));
+    Ok(with_retry_after(answer, authorization.is_processing(cx)))
+}
+
+/// Tells the client when to poll again, if a challenge `is_processing`.
+pub(super) fn with_retry_after(mut response: Answer, is_processing: bool) -> Answer {
+    if is_processing {
+        let header = ("retry-after", RETRY_AFTER.to_owned());
+        response.headers.push(header);
+    }
+    response
+}
+
+/// Makes one attempt for each `processing` challenge of the authorization stored at `place`, until one decides it.
+pub(super) async fn validate(
+    cx: Cx<'_>,
+    directory: &Directory,
+    account: &Account,
+    place: &str,
+    authorization: &mut Authorization,
+) -> Result<(), Refused> {
+    if !authorization.is_processing(cx) {
+        return Ok(());
+    }
+    let (thumbprint, now_ms) = (account.key.thumbprint()?, cx.request.now_ms);
+    let mut is_changed = false;
+    let challenges = authorization.challenges.iter_mut();
+    for challenge in challenges.filter(|challenge| challenge.is_processing()) {
         let proof = Proof {
-            name: &name,
+            name: &authorization.identifier.value,
             token: &challenge.token,
             thumbprint: &thumbprint,
         };
-        let seen = proof.seen(kind, &signed.directory.settings).await;
-        let status = if seen.is_ok() { "valid" } else { "invalid" };
-        challenge.status = status.to_owned();
-        challenge.validated_ms = cx.request.now_ms;
-        challenge.error = seen.err().map(|problem| problem.json());
-        authorization.status = status.to_owned();
-        cx.store.put(&place, &authorization)?;
+        let Some(result) = proof.attempt(&challenge.kind, &directory.settings).await else {
+            break;
+        };
+        let error = result.err().map(|problem| problem.json());
+        let has_failed_before = challenge.error.is_some();
+        let is_late = now_ms.saturating_sub(challenge.validated_ms) >= RETRY_WINDOW_MS;
+        let status = match error {
+            None => "valid",
+            Some(_) if has_failed_before && is_late => "invalid",
+            Some(_) => "pending",
+        };
+        is_changed |= challenge.error != error;
+        challenge.error = error;
+        if status != "pending" || !has_failed_before {
+            challenge.validated_ms = now_ms;
+        }
+        if status != "pending" {
+            status.clone_into(&mut challenge.status);
+            status.clone_into(&mut authorization.status);
+            is_changed = true;
+            break;
+        }
     }
-    let body: Value = challenge_of(&mut authorization, kind)?.json(&signed.directory, id);
-    let mut answer = json_answer(200, &json!(body))?;
-    let up = signed.directory.url(&format!("authorization/{id}"));
-    answer.headers.push(("link", format!("<{up}>;rel=\"up\"")));
-    Ok(answer)
+    if is_changed {
+        cx.store.put(place, &*authorization)?;
+    }
+    Ok(())
+}
+
+/// Validates an order's authorizations, for clients that poll only the order. Returns whether one is still being processed.
+pub(super) async fn retry_order(
+    cx: Cx<'_>,
+    directory: &Directory,
+    (account_id, account): (&str, &Account),
+    order: &Order,
+) -> Result<bool, Refused> {
+    if order.serial.is_some() {
+        return Ok(false);
+    }
+    let deadline = Instant::now() + ATTEMPT_TIMEOUT;
+    for id in &order.authorizations {
+        let (place, mut authorization) = authorization_of(cx, account_id, id).await?;
+        if Instant::now() < deadline {
+            validate(cx, directory, account, &place, &mut authorization).await?;
+        }
+        // The order cannot become ready before this one is valid.
+        if authorization.is_processing(cx) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// What must be found.
@@ -76,26 +155,14 @@ struct Proof<'a> {
 }
 
 impl Proof<'_> {
-    async fn seen(&self, kind: &str, settings: &Settings) -> Result<(), Problem> {
-        let busy = |_| {
-            let why = "too many proofs are looked at; ask for another authorization";
-            Problem::new(Kind::Connection, why)
-        };
-        let _place = PLACES.try_acquire().map_err(busy)?;
+    /// `None`: too many are running, so none was made.
+    async fn attempt(&self, kind: &str, settings: &Settings) -> Option<Result<(), Problem>> {
+        let _queued = QUEUE.try_acquire().ok()?;
+        let _running = timeout(QUEUE_TIMEOUT, RUNNING.acquire()).await.ok()?.ok()?;
         let reach = Reach::of(settings);
-        let mut last = Problem::new(Kind::Connection, "it took too long");
-        for time in 0..TIMES {
-            if time > 0 {
-                tokio::time::sleep(PAUSE).await;
-            }
-            match timeout(LONGEST, self.look(kind, &reach)).await {
-                Ok(Ok(())) => return Ok(()),
-                Ok(Err(problem)) if problem.may_pass() => last = problem,
-                Ok(Err(problem)) => return Err(problem),
-                Err(_) => {}
-            }
-        }
-        Err(last)
+        let result = timeout(ATTEMPT_TIMEOUT, Box::pin(self.look(kind, &reach))).await;
+        let timed_out = |_| Err(Problem::new(Kind::Connection, "the validation timed out"));
+        Some(result.unwrap_or_else(timed_out))
     }
 
     /// What only who has the account's key can say.
@@ -154,6 +221,17 @@ fn shows(der: &[u8], name: &str, hash: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use rustls::{
+        ServerConfig,
+        pki_types::PrivateKeyDer,
+        sign::{CertifiedKey, SingleCertAndKey},
+        version::{TLS12, TLS13},
+    };
+    use tokio::net::TcpListener;
+    use tokio_rustls::TlsAcceptor;
+
     use super::*;
     use crate::{
         asn1::{AltNames, Extension},
@@ -161,32 +239,77 @@ mod tests {
     };
 
     #[tokio::test]
+    async fn tls_alpn_01_works_with_tls_1_2_and_1_3() {
+        let proof = Proof {
+            name: "127.0.0.1",
+            token: "token",
+            thumbprint: "thumbprint",
+        };
+        let key = PrivateKey::make(KeyKind::Ec(256)).await.unwrap();
+        let names = AltNames {
+            ips: vec![proof.name.parse().unwrap()],
+            ..AltNames::default()
+        };
+        let hash = digest(&SHA256, proof.key_authorization().as_bytes());
+        let der = certificate(&key, &names, hash.as_ref(), true).await;
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+        let other = PrivateKey::make(KeyKind::Ec(256)).await.unwrap();
+        for version in [&TLS12, &TLS13] {
+            for (key, is_valid) in [(&key, true), (&other, false)] {
+                let key = PrivateKeyDer::try_from(key.pkcs8().unwrap().to_vec()).unwrap();
+                let key = provider.key_provider.load_private_key(key).unwrap();
+                let identity = CertifiedKey::new(vec![der.clone().into()], key);
+                let mut config = ServerConfig::builder_with_provider(Arc::clone(&provider))
+                    .with_protocol_versions(&[version])
+                    .unwrap()
+                    .with_no_client_auth()
+                    .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+                config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
+                let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+                let mut reach = Reach::of(&Settings::default());
+                reach.ports.1 = listener.local_addr().unwrap().port();
+                let serve = async {
+                    let (stream, _) = listener.accept().await.unwrap();
+                    TlsAcceptor::from(Arc::new(config)).accept(stream).await
+                };
+                let (result, _) = tokio::join!(proof.look("tls-alpn-01", &reach), serve);
+                assert_eq!(result.is_ok(), is_valid, "{version:?}: {result:?}");
+            }
+        }
+    }
+
+    async fn certificate(
+        key: &PrivateKey,
+        names: &AltNames,
+        hash: &[u8],
+        critical: bool,
+    ) -> Vec<u8> {
+        let value = yasna::construct_der(|der| der.write_bytes(hash));
+        let extensions = [
+            names.extension(false).unwrap().unwrap(),
+            Extension::new(ACME_IDENTIFIER, critical, value),
+        ];
+        let certificate = x509::Certificate {
+            serial: &[1],
+            issuer: &crate::asn1::sequence(|_| {}),
+            subject: &crate::asn1::sequence(|_| {}),
+            not_before: 0,
+            not_after: 1,
+            public: &key.public().unwrap(),
+            extensions: &extensions,
+        };
+        certificate.signed(key, key.scheme(0, false)).await.unwrap()
+    }
+
+    #[tokio::test]
     async fn a_certificate_proves_one_name() {
         let key = PrivateKey::make(KeyKind::Ec(256)).await.unwrap();
-        let public = key.public().unwrap();
         let make = async |names: &[&str], hash: &[u8], critical| {
             let names = AltNames {
                 dns: names.iter().map(|name| (*name).to_owned()).collect(),
                 ..AltNames::default()
             };
-            let value = yasna::construct_der(|der| der.write_bytes(hash));
-            let extensions = [
-                names.extension(false).unwrap().unwrap(),
-                Extension::new(ACME_IDENTIFIER, critical, value),
-            ];
-            let certificate = x509::Certificate {
-                serial: &[1],
-                issuer: &crate::asn1::sequence(|_| {}),
-                subject: &crate::asn1::sequence(|_| {}),
-                not_before: 0,
-                not_after: 1,
-                public: &public,
-                extensions: &extensions,
-            };
-            certificate
-                .signed(&key, key.scheme(0, false))
-                .await
-                .unwrap()
+            certificate(&key, &names, hash, critical).await
         };
         assert!(shows(
             &make(&["a.test"], b"hash", true).await,

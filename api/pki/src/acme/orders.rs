@@ -7,7 +7,7 @@ use x509_parser::certificate::X509Certificate;
 use zeroize::Zeroizing;
 
 use super::{
-    accounts::Account,
+    challenges, from_level_2,
     jws::{Jws, decode, encode},
     now,
     request::{
@@ -32,8 +32,6 @@ use crate::{
 const ORDER_LIFE: i64 = 24 * 3600;
 /// Names in an order.
 const MOST_NAMES: usize = 100;
-/// Seconds that a certificate is valid for at most, as in Vault.
-const LONGEST: u64 = 90 * 24 * 3600;
 
 /// A name that is asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,16 +43,19 @@ pub(super) struct Identifier {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-struct Order {
-    identifiers: Vec<Identifier>,
+pub(super) struct Order {
+    pub(super) identifiers: Vec<Identifier>,
     /// Ids.
-    authorizations: Vec<String>,
+    pub(super) authorizations: Vec<String>,
     /// Seconds since the Unix epoch.
-    expires: i64,
+    pub(super) expires: i64,
     /// Of the certificate, once there is one.
-    serial: Option<String>,
+    pub(super) serial: Option<String>,
     /// Id of who has signed it.
     issuer: String,
+    /// When the certificate expires. Not recorded at feature level 1: see [`Order::certificate_expiry`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    not_after: Option<i64>,
 }
 
 impl Kept for Order {
@@ -74,6 +75,16 @@ pub(super) struct Authorization {
     pub(super) challenges: Vec<Challenge>,
 }
 
+impl Authorization {
+    pub(super) fn is_open(&self, cx: Cx<'_>) -> bool {
+        self.status == "pending" && self.expires >= now(cx)
+    }
+
+    pub(super) fn is_processing(&self, cx: Cx<'_>) -> bool {
+        self.is_open(cx) && self.challenges.iter().any(Challenge::is_processing)
+    }
+}
+
 impl Kept for Authorization {
     const FOLDER: &str = "acme/authorization";
 }
@@ -84,17 +95,17 @@ pub(super) struct Challenge {
     /// `http-01`, `dns-01` or `tls-alpn-01`.
     pub(super) kind: String,
     pub(super) token: String,
-    /// `pending`, `valid` or `invalid`.
+    /// `pending`, `valid` or `invalid`. See also [`Challenge::is_processing`].
     pub(super) status: String,
-    /// When it was looked at, in milliseconds since the Unix epoch.
+    /// When its validation ended or, until then, began, in milliseconds since the Unix epoch; 0: the client has not requested it.
     pub(super) validated_ms: u64,
     pub(super) error: Option<Value>,
 }
 
 /// Which account a certificate belongs to.
 #[derive(Serialize, Deserialize)]
-struct Owner {
-    account: String,
+pub(super) struct Owner {
+    pub(super) account: String,
 }
 
 impl Kept for Owner {
@@ -102,12 +113,17 @@ impl Kept for Owner {
 }
 
 impl Challenge {
+    /// Whether validation was requested and has no final result. Stored as `pending`, which every feature level can read.
+    pub(super) fn is_processing(&self) -> bool {
+        self.status == "pending" && self.validated_ms != 0
+    }
+
     pub(super) fn json(&self, directory: &Directory, authorization: &str) -> Value {
         let url = directory.url(&format!("challenge/{authorization}/{}", self.kind));
         let mut body = json!({
             "type": self.kind,
             "url": url,
-            "status": self.status,
+            "status": if self.is_processing() { "processing" } else { self.status.as_str() },
             "token": self.token,
         });
         if let Value::Object(fields) = &mut body {
@@ -138,6 +154,7 @@ async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
     };
     let mut role = match name {
         Some(name) => {
+            directory.check_role(name)?;
             let role = cx.store.get::<Role>(name).await?;
             let role = role.ok_or_else(|| Problem::new(Kind::Malformed, "role does not exist"))?;
             role.for_caller(cx).await?
@@ -158,7 +175,7 @@ async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
         role.ext_key_usage_oids.clear();
     }
     let most = role.max_ttl.or(cx.request.mount.max_lease_ttl);
-    role.max_ttl = Seconds(most.min(LONGEST));
+    role.max_ttl = Seconds(most.min(directory.settings.max_ttl.0));
     role.ttl = Seconds(
         role.ttl
             .or(cx.request.mount.default_lease_ttl)
@@ -174,14 +191,19 @@ async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
     } else if role.issuer_ref.is_empty() {
         DEFAULT.clone_into(&mut role.issuer_ref);
     }
+    directory.check_issuer(cx, &role.issuer_ref).await?;
     Ok(role)
 }
 
-fn place(account: &str, id: &str) -> String {
+pub(super) fn place(account: &str, id: &str) -> String {
     [account, "/", id].concat()
 }
 
-async fn status(cx: Cx<'_>, account: &str, order: &Order) -> Result<&'static str, Failure> {
+pub(super) async fn status(
+    cx: Cx<'_>,
+    account: &str,
+    order: &Order,
+) -> Result<&'static str, Failure> {
     if order.serial.is_some() {
         return Ok("valid");
     }
@@ -270,6 +292,7 @@ async fn made(cx: Cx<'_>, jws: &Jws) -> Outcome {
         expires,
         serial: None,
         issuer: String::new(),
+        not_after: None,
     };
     let id = made::uuid().map_err(Failure::from)?;
     cx.store.put(&place(&account, &id), &order)?;
@@ -358,9 +381,12 @@ pub(crate) async fn show(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
 }
 
 async fn shown(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, _) = by_account(cx, jws).await?;
+    let (signed, account, owner) = by_account(cx, jws).await?;
     let (id, order) = order_of(cx, &account).await?;
-    answer(cx, &signed.directory, 200, (&account, &id), &order).await
+    let directory = &signed.directory;
+    let is_processing = challenges::retry_order(cx, directory, (&account, &owner), &order).await?;
+    let response = answer(cx, directory, 200, (&account, &id), &order).await?;
+    Ok(challenges::with_retry_after(response, is_processing))
 }
 
 /// `acme/orders`.
@@ -402,7 +428,7 @@ pub(super) async fn authorization_of(
 }
 
 async fn authorized(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, _) = by_account(cx, jws).await?;
+    let (signed, account, owner) = by_account(cx, jws).await?;
     let id = id_in_path(cx);
     let (place, mut authorization) = authorization_of(cx, &account, id).await?;
     let wanted: Deactivation = signed.said()?;
@@ -411,6 +437,7 @@ async fn authorized(cx: Cx<'_>, jws: &Jws) -> Outcome {
         cx.store.put(&place, &authorization)?;
     }
     let directory = &signed.directory;
+    challenges::validate(cx, directory, &owner, &place, &mut authorization).await?;
     let challenges = authorization.challenges.iter();
     let challenges = challenges.map(|challenge| challenge.json(directory, id));
     let mut body = json!({
@@ -422,7 +449,11 @@ async fn authorized(cx: Cx<'_>, jws: &Jws) -> Outcome {
     if let (true, Value::Object(fields)) = (authorization.wildcard, &mut body) {
         fields.insert("wildcard".to_owned(), true.into());
     }
-    json_answer(200, &body)
+    let is_processing = authorization.is_processing(cx);
+    Ok(challenges::with_retry_after(
+        json_answer(200, &body)?,
+        is_processing,
+    ))
 }
 
 /// `acme/order/{order_id}/finalize`.
@@ -436,7 +467,7 @@ struct Finalize {
 }
 
 async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
-    let (signed, account, _) = by_account(cx, jws).await?;
+    let (signed, account, holder) = by_account(cx, jws).await?;
     let directory = &signed.directory;
     let (id, mut order) = order_of(cx, &account).await?;
     let status = status(cx, &account, &order).await?;
@@ -456,6 +487,11 @@ async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
     };
     let csr = Csr::read(&der).map_err(of_client)?;
     order.check(&csr).map_err(|why| bad(&why))?;
+    // RFC 8555 §11.1.
+    if holder.key.is(csr.public()) {
+        let why = "the certificate's public key must not be the account key";
+        return Err(Problem::new(Kind::BadCsr, why).into());
+    }
     let role = role_of(cx, directory).await?;
     check_key(&role, &csr).map_err(of_client)?;
     let signer = Signer::find(cx, &role.issuer_ref, "issuing-certificates").await?;
@@ -464,10 +500,15 @@ async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let behavior = NotAfter::Truncate;
     let wanted = Wanted::default();
     let template = Template::of(cx, &role, &wanted, Some(&csr), Some(&issuer), behavior);
+    let mut template = template.map_err(of_client)?;
+    // A role's `not_after` overrides its TTLs.
+    let latest = now(cx).saturating_add_unsigned(directory.settings.max_ttl.0);
+    template.not_after = template.not_after.min(latest);
+    order.not_after = from_level_2(cx, template.not_after);
     let made = Made {
         role: &role,
         signer: &signer,
-        template: template.map_err(of_client)?,
+        template,
         public: csr.public().raw,
         extra: Vec::new(),
         subject: None,
@@ -483,7 +524,24 @@ async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
     answer(cx, directory, 200, (&account, &id), &order).await
 }
 
+/// When a stored certificate expires, in seconds since the Unix epoch.
+pub(super) async fn expiry_of(cx: Cx<'_>, serial: &str) -> Result<Option<i64>, Failure> {
+    let Some(der) = certs::find(cx, serial).await? else {
+        return Ok(None);
+    };
+    let certificate = x509::certificate(&der).ok();
+    Ok(certificate.map(|certificate| certificate.validity().not_after.timestamp()))
+}
+
 impl Order {
+    /// `None`: it has no certificate, or that has expired and was removed before its expiry was recorded.
+    pub(super) async fn certificate_expiry(&self, cx: Cx<'_>) -> Result<Option<i64>, Failure> {
+        match (self.not_after, &self.serial) {
+            (None, Some(serial)) => expiry_of(cx, serial).await,
+            (recorded, _) => Ok(recorded),
+        }
+    }
+
     /// A request for a certificate holds the names of the order, all of them and no other.
     fn check(&self, csr: &Csr<'_>) -> Result<(), Failure> {
         let names = csr.names()?;
@@ -595,37 +653,6 @@ async fn revoked(cx: Cx<'_>, jws: &Jws) -> Outcome {
 fn serial_of(der: &[u8]) -> Result<String, Failure> {
     let certificate: X509Certificate<'_> = x509::certificate(der)?;
     Ok(x509::serial_of(&certificate))
-}
-
-/// Removes orders that have ended, and accounts that have none and are older than `buffer` seconds: up to `most` of each, and each by a
-/// command of its own. Returns how many.
-pub(crate) async fn tidy(cx: Cx<'_>, buffer: u64, most: u64) -> Result<(u64, u64), Failure> {
-    let (mut orders, mut accounts) = (0, 0);
-    for account in cx.store.names::<Account>("").await? {
-        let mut left = 0;
-        for id in cx.store.names::<Order>(&account).await? {
-            let place = place(&account, &id);
-            match cx.store.get::<Order>(&place).await? {
-                Some(order) if order.expires < now(cx) && orders < most => {
-                    for id in &order.authorizations {
-                        let place = self::place(&account, id);
-                        cx.store.remove::<Authorization>(&place);
-                    }
-                    cx.store.remove::<Order>(&place);
-                    orders += 1;
-                }
-                Some(_) => left += 1,
-                None => {}
-            }
-            // Also if nothing is removed: the next command must not depend on all that was read before.
-            cx.store.save().await?;
-        }
-        if left == 0 && accounts < most && super::accounts::forget(cx, &account, buffer).await? {
-            accounts += 1;
-        }
-        cx.store.save().await?;
-    }
-    Ok((orders, accounts))
 }
 
 /// The challenge of this kind.

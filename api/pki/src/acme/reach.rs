@@ -10,28 +10,25 @@ use http::{Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use ipnet::IpNet;
-use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, aws_lc_rs, verify_tls13_signature_with_raw_key},
-    pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime},
-    version::TLS13,
+use rustls::pki_types::ServerName;
+use strongroom_kit::{
+    Failure,
+    tls::{ServerVerifier, Verification, client_config},
 };
-use simple_dns::{CLASS, Name, Packet, PacketFlag, QTYPE, Question, TYPE, rdata::RData};
-use strongroom_kit::{Failure, made};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
-    net::{TcpStream, UdpSocket, lookup_host},
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
     time::timeout,
 };
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
+    dns,
     request::{Kind, Problem},
     settings::Settings,
 };
 
-/// For one connection, and one question to a DNS server.
+/// For one connection, or one TLS handshake.
 const STEP: Duration = Duration::from_secs(3);
 /// Addresses of a name that are tried.
 const ADDRESSES: usize = 4;
@@ -63,7 +60,7 @@ pub(super) struct Reach {
     permitted: Vec<IpNet>,
     excluded: Vec<IpNet>,
     /// For HTTP, and for HTTPS and TLS.
-    ports: (u16, u16),
+    pub(super) ports: (u16, u16),
 }
 
 impl Reach {
@@ -78,7 +75,12 @@ impl Reach {
     }
 
     fn may(&self, address: IpAddr) -> bool {
-        let is_in = |ranges: &[IpNet]| ranges.iter().any(|range| range.contains(&address));
+        // An IPv4-mapped IPv6 address connects to the IPv4 address.
+        let forms = [address, address.to_canonical()];
+        let is_in = |ranges: &[IpNet]| {
+            let mut ranges = ranges.iter();
+            ranges.any(|range| forms.iter().any(|address| range.contains(address)))
+        };
         !is_in(&self.excluded) && (self.permitted.is_empty() || is_in(&self.permitted))
     }
 
@@ -86,16 +88,7 @@ impl Reach {
         if let Ok(address) = name.trim_matches(['[', ']']).parse() {
             return Ok(vec![address]);
         }
-        if self.resolver.is_none() {
-            let found = lookup_host((name, 0)).await;
-            let found = found.map_err(|_| dns("the name has no address"))?;
-            return Ok(found.map(|address| address.ip()).collect());
-        }
-        let mut found = Vec::new();
-        for kind in [TYPE::A, TYPE::AAAA] {
-            found.extend(self.ask(name, kind, address_in).await?);
-        }
-        Ok(found)
+        dns::addresses(self.resolver, name).await
     }
 
     async fn connect(&self, name: &str, port: u16) -> Result<TcpStream, Problem> {
@@ -165,109 +158,8 @@ impl Reach {
 
     /// All texts of a name in DNS.
     pub(super) async fn texts(&self, name: &str) -> Result<Vec<Vec<u8>>, Problem> {
-        self.ask(name, TYPE::TXT, text_in).await
+        dns::texts(self.resolver, name).await
     }
-
-    async fn server(&self) -> Result<SocketAddr, Problem> {
-        if let Some(resolver) = self.resolver {
-            return Ok(resolver);
-        }
-        let text = tokio::fs::read_to_string("/etc/resolv.conf").await;
-        let text = text.unwrap_or_default();
-        let servers = text
-            .lines()
-            .filter_map(|line| line.strip_prefix("nameserver"));
-        let mut servers = servers.filter_map(|address| address.trim().parse::<IpAddr>().ok());
-        let first = servers.next();
-        first
-            .map(|address| SocketAddr::new(address, 53))
-            .ok_or_else(|| dns("no DNS server is configured"))
-    }
-
-    /// Asks a DNS server, which finds out by itself what it does not know.
-    async fn ask<T>(
-        &self,
-        name: &str,
-        kind: TYPE,
-        pick: fn(&RData<'_>) -> Option<T>,
-    ) -> Result<Vec<T>, Problem> {
-        let server = self.server().await?;
-        let id = made::bytes(2).ok().and_then(|id| id.first_chunk().copied());
-        let id = u16::from_be_bytes(id.ok_or_else(|| dns("no random numbers"))?);
-        let unusable = |_| dns("the name cannot be asked for");
-        let mut query = Packet::new_query(id);
-        query.set_flags(PacketFlag::RECURSION_DESIRED);
-        let asked = Name::new(name).map_err(unusable)?;
-        let question = Question::new(asked, QTYPE::TYPE(kind), CLASS::IN.into(), false);
-        query.questions.push(question);
-        let query = query.build_bytes_vec().map_err(unusable)?;
-        let answered = timeout(STEP, exchange(server, &query, id)).await;
-        let reply = answered
-            .ok()
-            .and_then(Result::ok)
-            .ok_or_else(|| dns("the DNS server does not answer"))?;
-        let packet =
-            Packet::parse(&reply).map_err(|_| dns("the DNS server's answer is unreadable"))?;
-        let answers = packet.answers.iter();
-        Ok(answers.filter_map(|record| pick(&record.rdata)).collect())
-    }
-}
-
-fn address_in(data: &RData<'_>) -> Option<IpAddr> {
-    if let RData::A(record) = data {
-        return Some(IpAddr::from(record.address.to_be_bytes()));
-    }
-    if let RData::AAAA(record) = data {
-        return Some(IpAddr::from(record.address.to_be_bytes()));
-    }
-    None
-}
-
-fn text_in(data: &RData<'_>) -> Option<Vec<u8>> {
-    let RData::TXT(record) = data else {
-        return None;
-    };
-    String::try_from(record.clone())
-        .ok()
-        .map(String::into_bytes)
-}
-
-/// One question and its answer: by UDP, or by TCP if it does not fit.
-async fn exchange(server: SocketAddr, query: &[u8], id: u16) -> std::io::Result<Vec<u8>> {
-    let any: IpAddr = match server {
-        SocketAddr::V4(_) => [0; 4].into(),
-        SocketAddr::V6(_) => [0_u16; 8].into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
-    socket.send(query).await?;
-    let mut reply = vec![0; 4096];
-    loop {
-        let len = socket.recv(&mut reply).await?;
-        let [high, low, flags, ..] = *reply.get(..len).unwrap_or_default() else {
-            continue;
-        };
-        // Whoever guesses at an answer must guess this too.
-        if u16::from_be_bytes([high, low]) != id {
-            continue;
-        }
-        if flags & 0x02 == 0 {
-            reply.truncate(len);
-            return Ok(reply);
-        }
-        break;
-    }
-    let mut stream = TcpStream::connect(server).await?;
-    let len = u16::try_from(query.len()).unwrap_or_default().to_be_bytes();
-    stream.write_all(&[len.as_slice(), query].concat()).await?;
-    let len = stream.read_u16().await?;
-    let mut reply = vec![0; len.into()];
-    stream.read_exact(&mut reply).await?;
-    Ok(reply)
-}
-
-fn dns(why: &str) -> Problem {
-    Problem::new(Kind::Dns, why)
 }
 
 fn wrong(why: &str) -> Problem {
@@ -333,64 +225,15 @@ async fn secured(
     name: &str,
     protocols: &[&[u8]],
 ) -> Result<TlsStream<TcpStream>, Problem> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let verifier = Arc::new(Anybody(Arc::clone(&provider)));
-    let config = ClientConfig::builder_with_provider(provider);
-    let config = config.with_protocol_versions(&[&TLS13]);
-    let config = config.map_err(|_| tls("there is no TLS"))?;
-    let mut config = config
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
+    // The host has no trusted certificate yet. That it has the key of the one that it presents is still verified.
+    let config = ServerVerifier::new(Verification::None, Vec::new())
+        .and_then(|verifier| client_config(Arc::new(verifier), None));
+    let mut config = config.map_err(|error| tls(&error.to_string()))?;
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     let name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned());
     let name = name.map_err(|_| tls("the name cannot be asked for"))?;
     let connector = TlsConnector::from(Arc::new(config));
     let connected = timeout(STEP, connector.connect(name, stream)).await;
-    let failed = || tls("the server does not speak TLS 1.3");
-    connected.map_err(|_| failed())?.map_err(|_| failed())
-}
-
-/// Takes any certificate: who looks for a proof does not know yet whom to believe. That the server has its key is checked all the same.
-#[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for Anybody {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("only TLS 1.3 is spoken here".to_owned()))
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let parsed = crate::x509::certificate(certificate)
-            .map_err(|_| Error::General("the certificate cannot be read".to_owned()))?;
-        // Not by the certificate: it has a critical extension that nobody else knows.
-        let key = SubjectPublicKeyInfoDer::from(parsed.public_key().raw);
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls13_signature_with_raw_key(message, &key, signed, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    let connected = connected.map_err(|_| tls("the TLS handshake timed out"))?;
+    connected.map_err(|error| tls(&format!("the TLS handshake failed: {error}")))
 }

@@ -73,11 +73,6 @@ impl Problem {
         Self { kind, detail }
     }
 
-    /// Whether it may be otherwise in a moment.
-    pub(super) fn may_pass(&self) -> bool {
-        matches!(self.kind, Kind::Connection | Kind::Dns)
-    }
-
     pub(super) fn json(&self) -> Value {
         let (name, status) = self.kind.told();
         let kind = format!("urn:ietf:params:acme:error:{name}");
@@ -130,6 +125,8 @@ fn named<'p>(path: &'p str, word: &str) -> (Option<String>, &'p str) {
 pub(super) struct Directory {
     /// Address of `acme/`, with the slash.
     pub(super) base: String,
+    /// The same inside the mount, as `roles/web/acme/`.
+    pub(super) path: String,
     pub(super) issuer: Option<String>,
     pub(super) role: Option<String>,
     pub(super) settings: Settings,
@@ -148,29 +145,34 @@ impl Directory {
         let (role, _) = named(below, "roles/");
         let directory = Self {
             base: format!("{}/{inside}acme/", cluster.path.trim_end_matches('/')),
+            path: format!("{inside}acme/"),
             issuer,
             role,
             settings,
         };
-        directory.check()?;
+        if let Some(role) = &directory.role {
+            directory.check_role(role)?;
+        }
+        if let Some(issuer) = &directory.issuer {
+            directory.check_issuer(cx, issuer).await?;
+        }
         Ok(directory)
     }
 
-    fn check(&self) -> Result<(), Refused> {
-        let is_in = |list: &[String], name: &String| {
-            list.iter().any(|allowed| allowed == "*" || allowed == name)
-        };
-        let settings = &self.settings;
-        for (name, list, what) in [
-            (&self.role, &settings.allowed_roles, "role"),
-            (&self.issuer, &settings.allowed_issuers, "issuer"),
-        ] {
-            if name.as_ref().is_some_and(|name| !is_in(list, name)) {
-                let why = format!("ACME is not allowed for this {what}");
-                return Err(Problem::new(Kind::Unauthorized, why).into());
-            }
+    pub(super) fn check_role(&self, name: &str) -> Result<(), Problem> {
+        if self.settings.allows_role(name) {
+            return Ok(());
         }
-        Ok(())
+        let why = "ACME is not allowed for this role: see allowed_roles";
+        Err(Problem::new(Kind::Unauthorized, why))
+    }
+
+    pub(super) async fn check_issuer(&self, cx: Cx<'_>, reference: &str) -> Result<(), Refused> {
+        if self.settings.allows_issuer(cx, reference).await? {
+            return Ok(());
+        }
+        let why = "ACME is not allowed for this issuer: see allowed_issuers";
+        Err(Problem::new(Kind::Unauthorized, why).into())
     }
 
     pub(super) fn url(&self, inside: &str) -> String {
@@ -309,8 +311,10 @@ pub(super) async fn by_account(
         account.ok_or_else(|| Problem::new(Kind::AccountDoesNotExist, "no such account"))?;
     let payload = jws.open(&header.alg, &account.key)?;
     check(cx, &directory, &header.url, &header.nonce).await?;
+    account.check_directory(&directory)?;
     if account.status != "valid" {
-        return Err(Problem::new(Kind::Unauthorized, "the account is not valid any more").into());
+        let why = format!("the account is {}", account.status);
+        return Err(Problem::new(Kind::Unauthorized, why).into());
     }
     if directory.settings.eab_policy == "always-required" && account.eab.is_none() {
         return Err(Problem::new(

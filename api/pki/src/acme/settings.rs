@@ -3,10 +3,14 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Secret, made};
+use strongroom_kit::{
+    Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, Secret, fields, made,
+};
 
 use super::{jws::encode, reach, request::keep_nonce_key};
-use crate::{config::Cluster, role::Role, time};
+use crate::{authorities::Register, config::Cluster, role::Role, time};
+
+const DEFAULT_MAX_TTL: Seconds = Seconds(90 * 24 * 3600);
 
 /// Settings of ACME. Names and defaults are Vault's.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -16,9 +20,9 @@ pub(crate) struct Settings {
     pub(super) enabled: bool,
     /// Whether certificates may have the role's uses; else they are for servers of TLS.
     pub(super) allow_role_ext_key_usage: bool,
-    /// Issuers with directories of their own; `*`: all.
+    /// Issuers that may sign through ACME, in any directory; `*`: all.
     pub(super) allowed_issuers: Vec<String>,
-    /// Roles with directories of their own; `*`: all.
+    /// Roles that may be used through ACME; `*`: all.
     pub(super) allowed_roles: Vec<String>,
     /// Networks that proofs may not be looked for in.
     pub(super) challenge_excluded_ip_ranges: Vec<String>,
@@ -30,6 +34,13 @@ pub(crate) struct Settings {
     pub(super) dns_resolver: String,
     /// Whether accounts must be bound: `not-required`, `new-account-required`, `always-required`.
     pub(super) eab_policy: String,
+    /// The longest validity of a certificate that is issued through ACME; 90 days by default.
+    #[serde(skip_serializing_if = "is_default_max_ttl")]
+    pub(super) max_ttl: Seconds,
+}
+
+fn is_default_max_ttl(max_ttl: &Seconds) -> bool {
+    *max_ttl == DEFAULT_MAX_TTL
 }
 
 impl Kept for Settings {
@@ -49,16 +60,52 @@ impl Default for Settings {
             default_directory_policy: "sign-verbatim".to_owned(),
             dns_resolver: String::new(),
             eab_policy: "not-required".to_owned(),
+            max_ttl: DEFAULT_MAX_TTL,
         }
     }
 }
 
+impl Settings {
+    pub(super) fn allows_role(&self, name: &str) -> bool {
+        let mut allowed = self.allowed_roles.iter();
+        allowed.any(|allowed| allowed == "*" || allowed == name)
+    }
+
+    /// Whether the issuer is allowed under any of its references: ID, name or `default`.
+    pub(super) async fn allows_issuer(&self, cx: Cx<'_>, reference: &str) -> Result<bool, Failure> {
+        if self.allowed_issuers.iter().any(|allowed| allowed == "*") {
+            return Ok(true);
+        }
+        let register = Register::load(cx).await?;
+        let is_allowed = |id| {
+            let mut allowed = self.allowed_issuers.iter();
+            allowed.any(|allowed| !allowed.is_empty() && register.issuer(allowed) == Ok(id))
+        };
+        Ok(register.issuer(reference).is_ok_and(is_allowed))
+    }
+
+    fn response(&self) -> Result<Answer, Failure> {
+        let mut data = fields::json(self)?;
+        data.insert("max_ttl".to_owned(), self.max_ttl.0.into());
+        Answer::of(&data)
+    }
+}
+
+/// Reads them.
+pub(crate) async fn read(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+    let settings = cx.store.get::<Settings>("").await?;
+    settings.unwrap_or_default().response()
+}
+
 /// Changes them.
-pub(crate) async fn change(
-    cx: Cx<'_>,
-    change: Change<Settings>,
-) -> Result<Data<Settings>, Failure> {
-    let settings = change.onto(cx.store.get("").await?)?;
+pub(crate) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
+    let old = cx.store.get::<Settings>("").await?.unwrap_or_default();
+    let old_max_ttl = old.max_ttl;
+    let mut settings = change.onto(Some(old))?;
+    let is_zero = settings.max_ttl.0 == 0;
+    settings.max_ttl = Seconds(settings.max_ttl.or(old_max_ttl.0));
+    let is_set = !is_default_max_ttl(&settings.max_ttl);
+    Feature::VaultSettings.require_for("max_ttl", is_set, cx.store.feature_level())?;
     if !matches!(
         settings.eab_policy.as_str(),
         "not-required" | "new-account-required" | "always-required"
@@ -80,6 +127,20 @@ pub(crate) async fn change(
             return Err(Failure::listed(&format!(
                 "allowed_role {name} is not a valid acme role: role does not exist"
             )));
+        }
+    }
+    let names_roles = change.names("allowed_roles") || change.names("default_directory_policy");
+    if names_roles && named.is_some_and(|name| !settings.allows_role(name)) {
+        return Err(Failure::listed(&format!(
+            "default directory policy {policy} was not specified in allowed_roles"
+        )));
+    }
+    if change.names("allowed_issuers") {
+        let register = Register::load(cx).await?;
+        for name in settings.allowed_issuers.iter().filter(|name| *name != "*") {
+            register.issuer(name).map_err(|why| {
+                Failure::listed(&format!("failed validating allowed_issuers: {why}"))
+            })?;
         }
     }
     if !settings.dns_resolver.is_empty()
@@ -104,7 +165,12 @@ pub(crate) async fn change(
         keep_nonce_key(cx).await?;
     }
     cx.store.put("", &settings)?;
-    Ok(Data(settings))
+    let response = settings.response()?;
+    Ok(if is_zero {
+        response.warn("max_ttl is unchanged: it must be greater than 0")
+    } else {
+        response
+    })
 }
 
 /// A key by which somebody can make one account.
@@ -112,9 +178,10 @@ pub(crate) async fn change(
 pub(super) struct Binding {
     /// Base64url.
     pub(super) key: Secret,
-    directory: String,
+    /// As `roles/web/acme/directory`.
+    pub(super) directory: String,
     /// Milliseconds since the Unix epoch.
-    created_ms: u64,
+    pub(super) created_ms: u64,
 }
 
 impl Kept for Binding {
