@@ -7,12 +7,117 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Change, Cx, Failure, Grant, Kept, Secret, TokenSettings, addresses, fields::Texts,
+    Answer, Change, Cx, Data, Failure, Feature, Grant, Kept, Name, Secret, TokenSettings,
+    Unsupported, addresses,
+    fields::{self, Texts},
 };
 
-use crate::{named, policies_as_text, require, texts};
+use crate::{
+    jose::{
+        Token,
+        keys::{self, Source},
+    },
+    named, policies_as_text, require, texts,
+};
+
+#[cfg(test)]
+pub(crate) mod tests;
+
+const NO_ROTATION: &str = "the mount's credentials are not rotated automatically";
+pub(crate) const NO_FEDERATION: &str = "there is no plugin workload identity federation";
+/// Vault Enterprise's settings for the credentials of the mount itself.
+pub(crate) const ENTERPRISE_SETTINGS: &[Unsupported] = &[
+    Unsupported::ignored("disable_automated_rotation", NO_ROTATION),
+    Unsupported::refused("identity_token_audience", NO_FEDERATION),
+    Unsupported::ignored("identity_token_ttl", NO_FEDERATION).default_is("1h"),
+    Unsupported::refused("rotation_period", NO_ROTATION),
+    Unsupported::refused("rotation_policy", NO_ROTATION),
+    Unsupported::refused("rotation_schedule", NO_ROTATION),
+    Unsupported::refused("rotation_window", NO_ROTATION),
+];
+/// An older name that Vault does not have on every role, and so never returns.
+pub(crate) const NUM_USES: &[(&str, &str)] = &[("num_uses", "token_num_uses")];
+
+/// As `renamed!`. The older names are stored, and so returned, from feature level 2 on.
+macro_rules! older_names {
+    ($cx:ident, $change:ident, $settings:ident: $($old:ident $new:ident),+) => {
+        renamed!($change, $settings: $($old $new),+);
+        let is_stored = $crate::cloud::is_level_2($cx);
+        $($settings.$old.take_if(|value| !is_stored || $crate::cloud::is_default(value));)+
+    };
+}
+pub(crate) use older_names;
+
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+pub(crate) fn is_level_2(cx: Cx<'_>) -> bool {
+    cx.store.feature_level() >= Feature::VaultSettings.level()
+}
+
+/// For a setting that restricts nothing and cannot be stored at feature level 1: there it is dropped with a warning.
+pub(crate) fn from_level_2<T>(
+    cx: Cx<'_>,
+    name: &str,
+    value: &mut Option<T>,
+    response: &mut Answer,
+) {
+    if !is_level_2(cx) && value.take().is_some() {
+        let warning = format!("{name} is ignored: it needs feature level 2");
+        response.warnings.push(warning);
+    }
+}
+
+/// The fields of `stored`, and those of the object `defaults` that it omits.
+pub(crate) fn with_defaults(
+    stored: &impl Serialize,
+    defaults: &Value,
+) -> Result<Map<String, Value>, Failure> {
+    let mut all = fields::json(defaults)?;
+    all.extend(fields::json(stored)?);
+    Ok(all)
+}
+
+/// The response to reading a mount's settings, with the defaults of [`ENTERPRISE_SETTINGS`].
+pub(crate) fn settings_response(settings: &Map<String, Value>) -> Result<Answer, Failure> {
+    let defaults = json!({
+        "disable_automated_rotation": false,
+        "identity_token_audience": "",
+        "identity_token_ttl": 0,
+        "rotation_period": 0,
+        "rotation_policy": "",
+        "rotation_schedule": "",
+        "rotation_window": 0,
+    });
+    Answer::of(&with_defaults(settings, &defaults)?)
+}
+
+/// Reads a role, with every field that Vault returns.
+pub(crate) async fn read_role<R: Bounds + JsonSchema>(
+    cx: Cx<'_>,
+    name: Name,
+) -> Result<Answer, Failure> {
+    let Data(role) = named::show::<R>(cx, name).await?;
+    Answer::of(&with_defaults(
+        &role.response()?,
+        &json!({"alias_metadata": {}}),
+    )?)
+}
+
+/// The claims of `token`, if a key of `source` has signed it. An outage is a 5xx.
+pub(crate) async fn verified(source: &Source<'_>, token: &Token<'_>) -> Result<Value, Failure> {
+    keys::verified(source, token)
+        .await
+        .map_err(|why| match why.as_str() {
+            KEYS_UNAVAILABLE => Failure::Away(why),
+            _ => Failure::BadRequest(why),
+        })
+}
+
+pub(crate) const KEYS_UNAVAILABLE: &str = "the keys cannot be fetched";
 
 /// A role of one of the clouds' methods.
 pub(crate) trait Bounds: Kept + Default {
@@ -24,6 +129,11 @@ pub(crate) trait Bounds: Kept + Default {
 
     /// How its tokens shall be.
     fn token(&self) -> TokenSettings;
+
+    /// Its fields as a read returns them.
+    fn response(&self) -> Result<Map<String, Value>, Failure> {
+        fields::json(self)
+    }
 }
 
 /// Who logs in with a signed token.
@@ -98,17 +208,13 @@ pub(crate) async fn renew<R: Bounds>(cx: Cx<'_>, kept: Renewal) -> Result<TokenS
     Ok(token)
 }
 
-/// Refuses a write that sets a `bound_*` field which the role has not, or one of the `others`. Unknown fields are ignored elsewhere; here that
-/// would admit more clients than was meant.
-pub(crate) fn refuse_unsupported<R: Bounds>(
+/// Refuses a `bound_*` field that neither this role nor Vault's has. A mere warning about a misspelled bound would leave the role open.
+pub(crate) fn refuse_unknown_bounds<R: Bounds>(
     cx: Cx<'_>,
     change: &Change<R>,
-    others: &[&str],
 ) -> Result<(), Failure> {
-    let matters = |name: &str| name.starts_with("bound_") || others.contains(&name);
-    cx.request
-        .fields
-        .refuse(|name| matters(name) && !change.names(name))
+    let is_unknown = |name: &str| name.starts_with("bound_") && !change.names(name);
+    cx.request.fields.refuse(is_unknown)
 }
 
 /// Whether there is no bound, or `value` is known and in it.

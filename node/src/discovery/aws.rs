@@ -1,28 +1,20 @@
 //! Lists the running EC2 instances that have a tag.
 //!
-//! Key and region come from the setting, else from the environment, else from the instance's metadata (IMDSv2), which is never asked
-//! through a proxy.
+//! The key comes from the setting, else from the machine's [`Credentials`]. The region comes from the setting, `AWS_REGION`, the
+//! instance's metadata or `AWS_DEFAULT_REGION`.
 
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr};
 
-use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Method};
 use roxmltree::{Document, Node};
-use serde::Deserialize;
-use strongroom_kit::Secret;
-use strongroom_methods::sigv4::Signer;
+use strongroom_methods::{
+    aws_credentials::{Credentials, instance_region},
+    aws_partition,
+};
 use url::form_urlencoded::Serializer;
-use zeroize::Zeroizing;
 
 use super::{Arguments, MAX_ANSWER};
-use crate::{
-    client::{Client, ClientSettings, TlsParameters},
-    clock,
-    config::Environment,
-    errors::chain,
-};
+use crate::{clock, config::Environment};
 
-const METADATA: &str = "http://169.254.169.254";
 /// The parser descends by recursion; EC2's answers are a dozen levels deep.
 const MAX_DEPTH: usize = 32;
 
@@ -35,14 +27,6 @@ pub(crate) struct Instances {
     region: Option<String>,
     endpoint: Option<String>,
     credentials: Option<Credentials>,
-}
-
-#[derive(Clone, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Credentials {
-    access_key_id: String,
-    secret_access_key: Secret,
-    token: Option<Secret>,
 }
 
 impl Instances {
@@ -81,37 +65,22 @@ impl Instances {
         &self,
         environment: &Environment,
     ) -> Result<BTreeSet<IpAddr>, String> {
-        let region = match self
-            .region
-            .clone()
-            .or_else(|| environment.get("AWS_REGION"))
-        {
+        let variable = |name: &str| environment.get(name);
+        let region = match self.region.clone().or_else(|| variable("AWS_REGION")) {
             Some(region) => region,
-            None => metadata(environment, "placement/region").await?.to_string(),
+            None => instance_region(&variable).await.or_else(|error| {
+                variable("AWS_DEFAULT_REGION")
+                    .ok_or_else(|| format!("no region is set, and {error}"))
+            })?,
         };
-        // It becomes part of a host name.
-        if !region
-            .chars()
-            .all(|c| c.is_ascii_alphanumeric() || c == '-')
-        {
-            return Err("the region is not a name such as eu-central-1".to_owned());
-        }
-        let credentials = match self
-            .credentials
-            .clone()
-            .or_else(|| Credentials::from_environment(environment))
-        {
+        let usual = aws_partition::endpoint("ec2", &region)?;
+        let credentials = match self.credentials.clone() {
             Some(credentials) => credentials,
-            None => Credentials::from_role(environment).await?,
+            None => Credentials::of_host(&variable)
+                .await
+                .map_err(|error| error.to_string())?,
         };
-        let signer = Signer {
-            access_key: &credentials.access_key_id,
-            secret_key: credentials.secret_access_key.reveal(),
-            session_token: credentials.token.as_ref().map(Secret::reveal),
-            region: &region,
-            service: "ec2",
-        };
-        let usual = format!("https://ec2.{region}.amazonaws.com");
+        let signer = credentials.signer(&region, "ec2");
         let url = self.endpoint.as_ref().unwrap_or(&usual);
         let answer = signer
             .post(url, self.form(), clock::now_ms() / 1000, MAX_ANSWER)
@@ -137,72 +106,6 @@ impl Instances {
             .append_pair("Filter.2.Value.1", "running")
             .finish()
     }
-}
-
-impl Credentials {
-    fn from_environment(environment: &Environment) -> Option<Self> {
-        Some(Self {
-            access_key_id: environment.get("AWS_ACCESS_KEY_ID")?,
-            secret_access_key: environment.get("AWS_SECRET_ACCESS_KEY")?.into(),
-            token: environment.get("AWS_SESSION_TOKEN").map(Secret::from),
-        })
-    }
-
-    async fn from_role(environment: &Environment) -> Result<Self, String> {
-        const ROLES: &str = "iam/security-credentials/";
-        let role = metadata(environment, ROLES).await?;
-        let json = metadata(environment, &[ROLES, &role].concat()).await?;
-        serde_json::from_str(&json).map_err(|_| "the instance's role has no key".to_owned())
-    }
-}
-
-/// One item of the instance's metadata.
-async fn metadata(environment: &Environment, item: &str) -> Result<Zeroizing<String>, String> {
-    let base = environment.get("AWS_EC2_METADATA_SERVICE_ENDPOINT");
-    let base = base.as_deref().unwrap_or(METADATA).trim_end_matches('/');
-    let failed = |why| format!("instance metadata {item}: {why}");
-    let url = format!("{base}/latest/api/token");
-    let token = fetch(
-        Method::PUT,
-        &url,
-        "x-aws-ec2-metadata-token-ttl-seconds",
-        "60",
-    )
-    .await
-    .map_err(failed)?;
-    let url = format!("{base}/latest/meta-data/{item}");
-    fetch(Method::GET, &url, "x-aws-ec2-metadata-token", &token)
-        .await
-        .map_err(failed)
-}
-
-async fn fetch(
-    method: Method,
-    url: &str,
-    header: &'static str,
-    value: &str,
-) -> Result<Zeroizing<String>, String> {
-    let mut client = Client::new(ClientSettings {
-        tls: TlsParameters::default(),
-        timeout: Duration::from_secs(5),
-        max_retries: 0,
-    });
-    let mut headers = HeaderMap::new();
-    headers.insert(
-        header,
-        HeaderValue::from_str(value).map_err(|error| error.to_string())?,
-    );
-    let answer = client
-        .send(&method, url, &headers, &Bytes::new())
-        .await
-        .map_err(|error| chain(&error))?;
-    if !answer.status().is_success() {
-        return Err(answer.status().to_string());
-    }
-    Ok(String::from_utf8_lossy(answer.body())
-        .trim()
-        .to_owned()
-        .into())
 }
 
 /// `field` of every instance that has it.

@@ -10,7 +10,7 @@ import hvac
 import pytest
 import requests
 from hvac.aws_utils import SigV4Auth, generate_sigv4_auth_request
-from hvac.exceptions import InvalidRequest
+from hvac.exceptions import InternalServerError, InvalidRequest
 from pytest import raises
 from servers import Refused, free_port, running, stand_in
 
@@ -94,7 +94,7 @@ def test_names_and_wildcards(vault, aws):
         raises(InvalidRequest, log_in, vault, aws.shop).match("does not belong")
     bind(vault, IAM + "role/test/*")
     vault.write("auth/aws/config/client", secret_key="wrong")
-    raises(InvalidRequest, log_in, vault, aws.shop).match("cannot be looked up")
+    raises(InternalServerError, log_in, vault, aws.shop).match("cannot be looked up")
 
 
 def test_namesakes_are_not_admitted(vault, aws):

@@ -8,37 +8,53 @@
 //! - There are no logins by EC2 identity documents, and a role with bounds on instances is refused.
 
 use strongroom_kit::{
-    Alias, Cx, Endpoints, Failure, Grant, delete, list, names, read, remove, show_or_default, write,
+    Alias, Cx, Endpoints, Failure, Grant, Unsupported, delete, list, names, read, remove,
+    show_or_default, write,
 };
 
 use self::{
     arn::Arn,
     config::{Client, Identity},
+    iam::LookupError,
     role::{Principal, Role},
 };
-use crate::{OLDER_NAMES, cloud, named, require, texts};
+use crate::{cloud, named, texts};
 
 mod arn;
 mod config;
+pub mod credentials;
 mod iam;
+pub mod partition;
 mod role;
 pub mod sigv4;
 mod sts;
+#[cfg(test)]
+mod tests;
 mod xml;
+
+const NO_EC2: &str = "EC2 instances are not verified, only IAM principals";
+const UNSUPPORTED_CLIENT: &[Unsupported] =
+    &[Unsupported::ignored("role_arn", cloud::NO_FEDERATION)];
+const UNSUPPORTED_LOGIN: &[Unsupported] = &[
+    Unsupported::refused("identity", NO_EC2),
+    Unsupported::ignored("nonce", NO_EC2),
+    Unsupported::refused("pkcs7", NO_EC2),
+    Unsupported::refused("signature", NO_EC2),
+];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("aws", "IAM users and roles of AWS log in with a signed request", [
-        read  ("config/client",   config::show_client,         "How AWS is asked"),
-        write ("config/client",   config::change_client,       "Changes how AWS is asked"),
+        read  ("config/client",   config::show_client,         "How AWS is asked").gives::<Client>(),
+        write ("config/client",   config::change_client,       "Changes how AWS is asked").unsupported(UNSUPPORTED_CLIENT).unsupported(cloud::ENTERPRISE_SETTINGS),
         delete("config/client",   remove::<Client>,            "Removes these settings"),
         read  ("config/identity", show_or_default::<Identity>, "What entities are recognised by"),
         write ("config/identity", config::change_identity,     "Changes what entities are recognised by"),
-        write ("login",           login,                       "Gives a token for a signed request").for_anybody(),
+        write ("login",           login,                       "Gives a token for a signed request").for_anybody().unsupported(UNSUPPORTED_LOGIN),
         list  ("role",            names::<Role>,               "Names of all roles"),
         list  ("roles",           names::<Role>,               "Names of all roles"),
-        read  ("role/{name}",     named::show::<Role>,         "Settings of a role"),
-        write ("role/{name}",     role::change,                "Makes or changes a role").also(OLDER_NAMES).creates_unless(named::exists::<Role>),
+        read  ("role/{name}",     cloud::read_role::<Role>,    "Settings of a role").gives::<Role>(),
+        write ("role/{name}",     role::change,                "Makes or changes a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).creates_unless(named::exists::<Role>),
         delete("role/{name}",     named::remove::<Role>,       "Removes a role"),
     ])
     .renews_by(cloud::renew::<Role>)
@@ -64,14 +80,17 @@ async fn login(cx: Cx<'_>, login: sts::Login) -> Result<Grant, Failure> {
         full: (!arn.is_role).then(|| said.clone()),
     };
     if role.needs_path(&who) {
-        let (full, found) = iam::look_up(&client, &arn, cx.now())
-            .await
-            .map_err(|error| {
-                tracing::warn!(%error, "the path of an IAM role cannot be looked up");
-                Failure::bad("the path of the IAM role cannot be looked up")
-            })?;
-        require(found == id, "the IAM role has been replaced")?;
-        who.full = Some(full);
+        // The cause is in the log: it may name the server's files and endpoints.
+        let failed = |error| {
+            let why = "the path of the IAM role cannot be looked up";
+            match error {
+                LookupError::Unknown(cause) => Failure::BadRequest(format!("{why}: {cause}")),
+                LookupError::Misconfigured(_) | LookupError::Unavailable(_) => {
+                    Failure::Away(why.to_owned())
+                }
+            }
+        };
+        who.full = Some(iam::full_arn(cx, &client, &arn, id).await.map_err(failed)?);
     }
     let grant = cloud::grant(cx, name, &role, &who)?;
     let identity: Identity = cx.store.get("").await?.unwrap_or_default();

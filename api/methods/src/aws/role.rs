@@ -2,13 +2,36 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Change, Cx, Failure, Kept, TokenSettings, made, with_token_settings};
+use serde_json::{Map, Value, json};
+use strongroom_kit::{
+    Change, Cx, Failure, Kept, Seconds, TokenSettings, Unsupported, made, with_token_settings,
+};
 
-use super::{Arn, Client, iam};
+use super::{
+    Arn, Client, NO_EC2,
+    iam::{self, LookupError},
+};
 use crate::{
     cloud::{self, Bounds},
     named, require,
 };
+
+/// The fields about EC2 instances.
+pub(super) const UNSUPPORTED: &[Unsupported] = &[
+    Unsupported::ignored("allow_instance_migration", NO_EC2),
+    Unsupported::refused("bound_account_id", NO_EC2),
+    Unsupported::refused("bound_ami_id", NO_EC2),
+    Unsupported::refused("bound_ec2_instance_id", NO_EC2),
+    Unsupported::refused("bound_iam_instance_profile_arn", NO_EC2),
+    Unsupported::refused("bound_iam_role_arn", NO_EC2),
+    Unsupported::refused("bound_region", NO_EC2),
+    Unsupported::refused("bound_subnet_id", NO_EC2),
+    Unsupported::refused("bound_vpc_id", NO_EC2),
+    Unsupported::refused("disallow_reauthentication", NO_EC2),
+    Unsupported::ignored("inferred_aws_region", NO_EC2),
+    Unsupported::refused("inferred_entity_type", NO_EC2),
+    Unsupported::refused("role_tag", NO_EC2),
+];
 
 with_token_settings! {
     /// Settings of a role.
@@ -25,6 +48,18 @@ with_token_settings! {
         resolve_aws_unique_ids: Option<bool>,
         /// Made by the server.
         pub(super) role_id: String,
+        /// Older name of `token_max_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        max_ttl: Option<Seconds>,
+        /// Older name of `token_period`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        period: Option<Seconds>,
+        /// Older name of `token_policies`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        policies: Option<Vec<String>>,
+        /// Older name of `token_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl: Option<Seconds>,
     }
 }
 
@@ -88,20 +123,32 @@ impl Bounds for Role {
     fn token(&self) -> TokenSettings {
         self.token_settings()
     }
+
+    fn response(&self) -> Result<Map<String, Value>, Failure> {
+        let defaults = json!({
+            "allow_instance_migration": false,
+            "bound_account_id": [],
+            "bound_ami_id": [],
+            "bound_ec2_instance_id": [],
+            "bound_iam_instance_profile_arn": [],
+            "bound_iam_role_arn": [],
+            "bound_region": [],
+            "bound_subnet_id": [],
+            "bound_vpc_id": [],
+            "disallow_reauthentication": false,
+            "inferred_aws_region": "",
+            "inferred_entity_type": "",
+            "role_tag": "",
+        });
+        cloud::with_defaults(self, &defaults)
+    }
 }
 
 pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failure> {
-    cloud::refuse_unsupported(
-        cx,
-        &change,
-        &[
-            "inferred_entity_type",
-            "role_tag",
-            "disallow_reauthentication",
-        ],
-    )?;
+    cloud::refuse_unknown_bounds(cx, &change)?;
     let old = named::find::<Role>(cx, &change.name).await?;
     let mut role = change.onto(old.clone())?;
+    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
     require(
         matches!(&*role.auth_type, "" | "iam"),
@@ -145,12 +192,17 @@ async fn unique_ids(cx: Cx<'_>, role: &Role) -> Result<Vec<String>, Failure> {
         let arn = arn
             .ok_or_else(|| Failure::bad("bound_iam_principal_arn must name IAM users or roles"))?;
         if role.resolves() {
-            let unresolved = |why| {
-                Failure::BadRequest(format!(
-                    "unable to resolve ARN to internal ID: {why}; resolve_aws_unique_ids=false binds by name"
-                ))
+            let unresolved = |error| match error {
+                LookupError::Unavailable(why) => {
+                    Failure::Away(format!("unable to resolve ARN to internal ID: {why}"))
+                }
+                LookupError::Unknown(why) | LookupError::Misconfigured(why) => {
+                    Failure::BadRequest(format!(
+                        "unable to resolve ARN to internal ID: {why}; resolve_aws_unique_ids=false binds by name"
+                    ))
+                }
             };
-            let (_, id) = iam::look_up(&client, &arn, cx.now())
+            let (_, id) = Box::pin(iam::look_up(cx, &client, &arn))
                 .await
                 .map_err(unresolved)?;
             ids.push(id);

@@ -5,11 +5,30 @@
 use aws_lc_rs::hmac;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
-use strongroom_kit::remote::{Call, Response, Trust};
+use strongroom_kit::remote::{Call, Response, Retry, Trust};
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::sts::FORM;
+use super::{sts::FORM, xml};
+
+pub(super) const RETRY: Retry = Retry {
+    is_transient,
+    ..Retry::DEFAULT
+};
+
+/// Whether a response reports an outage or throttling. AWS reports some of these with status 400.
+pub(super) fn is_transient(response: &Response) -> bool {
+    const CODES: [&str; 6] = [
+        "IDPCommunicationError",
+        "RequestLimitExceeded",
+        "RequestThrottled",
+        "RequestTimeout",
+        "Throttling",
+        "ThrottlingException",
+    ];
+    response.is_transient()
+        || (!response.is_success() && CODES.contains(&&*xml::error_code(response)))
+}
 
 /// Who asks which service.
 pub struct Signer<'a> {
@@ -26,7 +45,7 @@ pub struct Signer<'a> {
 }
 
 impl Signer<'_> {
-    /// Posts `form`, signed at `now` (Unix seconds), and takes an answer of up to `most` bytes.
+    /// Posts `form`, signed at `now` (Unix seconds), and takes an answer of up to `most` bytes. Outages and throttling are retried.
     ///
     /// # Errors
     /// There is no answer. The text is for operators and holds no key.
@@ -36,6 +55,17 @@ impl Signer<'_> {
         form: String,
         now: u64,
         most: usize,
+    ) -> Result<Response, String> {
+        self.post_retrying(url, form, now, most, RETRY).await
+    }
+
+    pub(super) async fn post_retrying(
+        &self,
+        url: &str,
+        form: String,
+        now: u64,
+        most: usize,
+        retry: Retry,
     ) -> Result<Response, String> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         let now = Timestamp::from_second(now.cast_signed()).map_err(|error| error.to_string())?;
@@ -50,7 +80,8 @@ impl Signer<'_> {
         let mut call = Call::post(url.as_str(), &trust, FORM, form.into_bytes().into())
             .with("accept", "text/xml")
             .with("authorization", &signed)
-            .at_most(most);
+            .at_most(most)
+            .retrying(retry);
         for (name, value) in headers {
             call = call.with(name, value);
         }

@@ -6,17 +6,16 @@
 
 use std::collections::BTreeMap;
 
-use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Failure, Fields, Text,
+    Failure, Fields, Text, encoding,
     remote::{Call, Trust},
 };
 use url::Url;
 
-use super::{Client, xml};
+use super::{Client, partition::is_sts, sigv4::is_transient, xml};
 use crate::require;
 
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
@@ -79,17 +78,20 @@ pub(super) async fn caller(client: &Client, login: &Login) -> Result<(String, St
     let call = call
         .with("host", &host)
         .with("accept", "text/xml")
-        .at_most(xml::MAX_ANSWER);
+        .at_most(xml::MAX_ANSWER)
+        .retrying(client.retry());
     let answer = call.send().await.map_err(|error| {
         tracing::warn!(%error, "STS cannot be asked");
         Failure::Away("STS cannot be asked".to_owned())
     })?;
     if answer.status != 200 {
-        let code = xml::text(&answer.body, &["ErrorResponse", "Error", "Code"]).unwrap_or_default();
-        return Err(Failure::BadRequest(format!(
-            "received error code {} from STS: {code}",
-            answer.status
-        )));
+        let code = xml::error_code(&answer);
+        let why = format!("received error code {} from STS: {code}", answer.status);
+        if !is_transient(&answer) {
+            return Err(Failure::BadRequest(why));
+        }
+        tracing::warn!(status = answer.status, code, "STS is unavailable");
+        return Err(Failure::Away(why));
     }
     let field = |name| {
         xml::text(
@@ -99,11 +101,11 @@ pub(super) async fn caller(client: &Client, login: &Login) -> Result<(String, St
     };
     field("Arn")
         .zip(field("UserId"))
-        .ok_or_else(|| Failure::bad("error parsing STS response"))
+        .ok_or_else(|| Failure::Refused("error parsing STS response".to_owned()))
 }
 
 fn decoded(text: &str) -> Option<Text> {
-    BASE64_STANDARD.decode(text).ok().map(Text::new)
+    encoding::base64(text).ok()
 }
 
 fn host(url: &str) -> Option<String> {
@@ -205,22 +207,4 @@ fn endpoint(client: &Client, host: &str) -> Result<String, Failure> {
         "" => format!("https://{GLOBAL}"),
         _ => configured.clone(),
     })
-}
-
-/// Regions look like `us-gov-west-1`. Other names below `amazonaws.com` may be a customer's: `sts.s3-us-west-2` is a bucket.
-fn is_sts(host: &str) -> bool {
-    let labels: Vec<_> = host
-        .strip_suffix(".cn")
-        .unwrap_or(host)
-        .split('.')
-        .collect();
-    let ["sts" | "sts-fips", region, "amazonaws", "com"] = *labels else {
-        return host == GLOBAL;
-    };
-    let (words, number) = region.rsplit_once('-').unwrap_or_default();
-    words.find('-') == Some(2)
-        && words
-            .bytes()
-            .all(|byte| byte.is_ascii_lowercase() || byte == b'-')
-        && number.parse::<u8>().is_ok()
 }

@@ -3,7 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strongroom_kit::{Answer, Change, Cx, Failure, Kept, TokenSettings, with_token_settings};
+use strongroom_kit::{
+    Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, with_token_settings,
+};
 
 use crate::{
     cloud::{self, Bounds, claim, within},
@@ -29,6 +31,21 @@ with_token_settings! {
         bound_service_principal_ids: Vec<String>,
         /// Subscriptions of the resource that the token was given to.
         bound_subscription_ids: Vec<String>,
+        /// Older name of `token_max_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        max_ttl: Option<Seconds>,
+        /// Older name of `token_num_uses`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        num_uses: Option<u64>,
+        /// Older name of `token_period`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        period: Option<Seconds>,
+        /// Older name of `token_policies`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        policies: Option<Vec<String>>,
+        /// Older name of `token_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl: Option<Seconds>,
     }
 }
 
@@ -47,7 +64,27 @@ pub(crate) struct Principal {
     pub(super) scale_set: String,
 }
 
+/// The resource that the token was issued to.
+pub(super) fn resource_id(claims: &Value) -> &str {
+    match claim(claims, "/xms_az_rid") {
+        "" => claim(claims, "/xms_mirid"),
+        resource => resource,
+    }
+}
+
 impl Principal {
+    /// A token of a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` and hexadecimal digits.
+    pub(super) fn scale_set_name(&self) -> &str {
+        match self.machine.rsplit_once('_') {
+            Some((name, id))
+                if !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
+            {
+                name
+            }
+            _ => &self.scale_set,
+        }
+    }
+
     pub(super) fn of(claims: &Value) -> Self {
         let groups = claims
             .get("groups")
@@ -62,11 +99,7 @@ impl Principal {
                 .collect(),
             ..Self::default()
         };
-        let resource = match claim(claims, "/xms_az_rid") {
-            "" => claim(claims, "/xms_mirid"),
-            resource => resource,
-        };
-        let parts: Vec<_> = resource.split('/').collect();
+        let parts: Vec<_> = resource_id(claims).split('/').collect();
         let [
             "",
             "subscriptions",
@@ -122,7 +155,7 @@ impl Bounds for Role {
             "resource group not authorized",
         )?;
         require(
-            within(&self.bound_scale_sets, &who.scale_set),
+            within(&self.bound_scale_sets, who.scale_set_name()),
             "scale set not authorized",
         )
     }
@@ -133,8 +166,9 @@ impl Bounds for Role {
 }
 
 pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
-    cloud::refuse_unsupported(cx, &change, &[])?;
+    cloud::refuse_unknown_bounds(cx, &change)?;
     let mut role = change.onto(named::find(cx, &change.name).await?)?;
+    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, num_uses token_num_uses, period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
     let bounds = [
         &role.bound_group_ids,

@@ -3,9 +3,20 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{Change, Cx, Failure, Fields, Kept, Secret, fields::Texts};
+use strongroom_kit::{
+    Answer, Change, Cx, Failure, Fields, Kept, Secret, Unsupported,
+    fields::{self, Texts},
+};
 
-use crate::{cloud::Metadata, require};
+use crate::{
+    cloud::{self, Metadata},
+    require,
+};
+
+pub(super) const UNSUPPORTED: &[Unsupported] = &[
+    Unsupported::ignored("google_certs_endpoint", "use custom_endpoint"),
+    Unsupported::ignored("service_account_email", cloud::NO_FEDERATION),
+];
 
 const IAM: Metadata = Metadata {
     usual: &[
@@ -92,8 +103,17 @@ impl Settings {
     }
 }
 
+pub(super) async fn read(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+    let settings: Settings = cx.store.get("").await?.unwrap_or_default();
+    let mut data = fields::json(&settings)?;
+    // As in Vault. Terraform would take an empty one for a block.
+    if settings.custom_endpoint.values().all(String::is_empty) {
+        data.remove("custom_endpoint");
+    }
+    cloud::settings_response(&data)
+}
+
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
-    crate::refuse_rotation(cx)?;
     let mut new = change.onto(cx.store.get("").await?)?;
     if let Some(file) = new
         .credentials

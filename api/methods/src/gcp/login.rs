@@ -2,16 +2,21 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strongroom_kit::{Alias, Cx, Failure, Grant, fields::Texts, remote::Trust, table::is_name};
+use strongroom_kit::{
+    Alias, Cx, Failure, Grant,
+    fields::Texts,
+    remote::{Call, Retry, Trust},
+    table::is_name,
+};
 
 use super::{Role, Settings};
 use crate::{
     cloud::{self, Bounds as _, Login, claim},
     jose::{
-        Token,
-        keys::{self, Source},
+        Key, Token,
+        keys::Source,
         keys_of_set,
-        validity::{self, Expected},
+        validity::{self, Expected, Leeways},
     },
     require, texts,
 };
@@ -65,7 +70,15 @@ pub(super) async fn login(cx: Cx<'_>, Login { role: name, jwt }: Login) -> Resul
     let settings: Settings = cx.store.get("").await?.unwrap_or_default();
     let token = Token::parse(jwt.reveal()).map_err(|why| Failure::BadRequest(why.to_string()))?;
     let says = token.unverified().unwrap_or_default();
-    validity::check(&says, Expected::default(), cx.now()).map_err(Failure::bad)?;
+    // Vault's CLI sends neither `nbf` nor `iat`. Such a token is valid until `exp`, which `max_jwt_exp` limits.
+    let expected = Expected {
+        leeways: Leeways {
+            not_before: i64::MAX,
+            ..Leeways::default()
+        },
+        ..Expected::default()
+    };
+    validity::check(&says, expected, cx.now()).map_err(Failure::bad)?;
     let end = format!("/vault/{name}");
     let is_for_role = |audience: &&str| format!("/{audience}").ends_with(&end);
     require(
@@ -125,8 +138,7 @@ fn is_account(email: &str) -> bool {
 
 async fn signed_by_google(settings: &Settings, token: &Token<'_>) -> Result<Workload, Failure> {
     let url = format!("{}/oauth2/v3/certs", settings.api());
-    let claims = keys::verified(&Source::Sets(vec![(&url, Trust::default())]), token).await;
-    let claims = claims.map_err(Failure::BadRequest)?;
+    let claims = cloud::verified(&Source::Sets(vec![(&url, Trust::default())]), token).await?;
     let (email, id) = (claim(&claims, "/email"), claim(&claims, "/sub"));
     let is_verified = claims.get("email_verified") == Some(&Value::Bool(true));
     require(
@@ -166,14 +178,33 @@ async fn signed_by_account(
     };
     // Before Google is asked on behalf of an unauthenticated client.
     role.admit(&who)?;
-    // Not remembered: a key that was deleted is out at once, and names that clients invent push no keys out of memory.
-    let url = format!("{}/service_accounts/v1/jwk/{}", settings.api(), who.email);
-    let set = keys::fetch(&url, &Trust::default()).await;
-    let set = set.ok().and_then(|json| keys_of_set(&json));
-    let set = set.ok_or_else(|| Failure::bad("the keys cannot be fetched"))?;
+    let set = account_keys(settings, &who.email).await?;
     require(
         token.verified_by(&set).is_some(),
         "no known key successfully validated the token signature",
     )?;
     Ok(who)
+}
+
+/// Not cached: a deleted key stops working at once, and names that clients invent evict nothing.
+async fn account_keys(settings: &Settings, email: &str) -> Result<Vec<Key>, Failure> {
+    let url = format!("{}/service_accounts/v1/jwk/{email}", settings.api());
+    let trust = Trust::default();
+    let error = match Call::get(&url, &trust)
+        .retrying(Retry::DEFAULT)
+        .send()
+        .await
+    {
+        Ok(response) => match response.status {
+            200 => match keys_of_set(&response.body) {
+                Some(keys) => return Ok(keys),
+                None => "the response is not a JWK set".to_owned(),
+            },
+            400 | 404 => return Err(Failure::bad("the service account does not exist")),
+            status => format!("status {status}"),
+        },
+        Err(error) => error.to_string(),
+    };
+    tracing::warn!(%error, "fetching the keys of a service account failed");
+    Err(Failure::Away(cloud::KEYS_UNAVAILABLE.to_owned()))
 }

@@ -8,10 +8,10 @@
 //! - Google is asked for public keys only. So a role with labels or instance groups admits no login; nor does one that names neither projects
 //!   nor accounts, which would be open to all of Google's customers.
 
-use strongroom_kit::{Endpoints, delete, list, names, read, show_or_default, write};
+use strongroom_kit::{Endpoints, delete, list, names, read, write};
 
 use self::{config::Settings, role::Role};
-use crate::{OLDER_NAMES, cloud, named};
+use crate::{cloud, named};
 
 mod config;
 mod login;
@@ -20,13 +20,13 @@ mod role;
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("gcp", "Service accounts and instances of Google Cloud log in with a signed token", [
-        read  ("config",                       show_or_default::<Settings>, "Settings of the mount"),
-        write ("config",                       config::change,              "Changes settings of the mount"),
+        read  ("config",                       config::read,                "Settings of the mount").gives::<Settings>(),
+        write ("config",                       config::change,              "Changes settings of the mount").unsupported(config::UNSUPPORTED).unsupported(cloud::ENTERPRISE_SETTINGS),
         write ("login",                        login::login,                "Gives a Vault token for a signed one").for_anybody(),
         list  ("role",                         names::<Role>,               "Names of all roles"),
         list  ("roles",                        names::<Role>,               "Names of all roles"),
-        read  ("role/{name}",                  named::show::<Role>,         "Settings of a role"),
-        write ("role/{name}",                  role::change,                "Makes or changes a role").also(OLDER_NAMES).creates_unless(named::exists::<Role>),
+        read  ("role/{name}",                  cloud::read_role::<Role>,    "Settings of a role").gives::<Role>(),
+        write ("role/{name}",                  role::change,                "Makes or changes a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).creates_unless(named::exists::<Role>),
         delete("role/{name}",                  named::remove::<Role>,       "Removes a role"),
         write ("role/{name}/labels",           role::edit_labels,           "Adds and removes labels of a role of type `gce`"),
         write ("role/{name}/service-accounts", role::edit_accounts,         "Adds and removes service accounts of a role of type `iam`"),

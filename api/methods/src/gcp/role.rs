@@ -2,8 +2,10 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, made, with_token_settings,
+    Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, Unsupported, made,
+    with_token_settings,
 };
 
 use super::login::Workload;
@@ -11,6 +13,11 @@ use crate::{
     cloud::{self, Bounds, within},
     named, require,
 };
+
+pub(super) const UNSUPPORTED: &[Unsupported] = &[Unsupported::refused(
+    "add_group_aliases",
+    "Google's Resource Manager is not called",
+)];
 
 with_token_settings! {
     /// Settings of a role. All bounds that are set must hold.
@@ -41,6 +48,30 @@ with_token_settings! {
         pub(super) role_id: String,
         /// `iam` for service accounts, `gce` for instances.
         r#type: String,
+        /// Older name of `bound_instance_groups`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        bound_instance_group: Option<Vec<String>>,
+        /// Older name of `bound_regions`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        bound_region: Option<Vec<String>>,
+        /// Older name of `bound_zones`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        bound_zone: Option<Vec<String>>,
+        /// Older name of `bound_service_accounts`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        service_accounts: Option<Vec<String>>,
+        /// Older name of `token_max_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        max_ttl: Option<Seconds>,
+        /// Older name of `token_period`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        period: Option<Seconds>,
+        /// Older name of `token_policies`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        policies: Option<Vec<String>>,
+        /// Older name of `token_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl: Option<Seconds>,
     }
 }
 
@@ -72,6 +103,8 @@ impl Role {
 
     fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Answer, Failure> {
         self.settle_at(cx.store.feature_level())?;
+        self.bound_service_accounts.sort();
+        self.bound_service_accounts.dedup();
         self.bound_labels.take_if(|labels| labels.is_empty());
         if !self.is_for_instances() {
             require(self.r#type == "iam", "role type must be iam or gce")?;
@@ -127,10 +160,22 @@ impl Bounds for Role {
     fn token(&self) -> TokenSettings {
         self.token_settings()
     }
+
+    fn response(&self) -> Result<Map<String, Value>, Failure> {
+        let mut data = cloud::with_defaults(self, &json!({"add_group_aliases": false}))?;
+        // Written as a list of `key:value`, returned as a map.
+        if let Some(labels) = &self.bound_labels {
+            let pairs = labels
+                .iter()
+                .map(|label| label.split_once(':').unwrap_or((label, "")));
+            data.insert("bound_labels".to_owned(), pairs.collect());
+        }
+        Ok(data)
+    }
 }
 
 pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
-    cloud::refuse_unsupported(cx, &change, &["add_group_aliases", "service_accounts"])?;
+    cloud::refuse_unknown_bounds(cx, &change)?;
     let old = named::find::<Role>(cx, &change.name).await?;
     let fixed = old
         .as_ref()
@@ -138,6 +183,33 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
     let mut role = change.onto(old)?;
     renamed!(change, role: project_id bound_projects);
     role.project_id = None;
+    cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period, policies token_policies, ttl token_ttl);
+    for (older, name, bound) in [
+        (
+            role.bound_instance_group.take(),
+            "bound_instance_groups",
+            &mut role.bound_instance_groups,
+        ),
+        (
+            role.bound_region.take(),
+            "bound_regions",
+            &mut role.bound_regions,
+        ),
+        (role.bound_zone.take(), "bound_zones", &mut role.bound_zones),
+        (
+            role.service_accounts.take(),
+            "bound_service_accounts",
+            &mut role.bound_service_accounts,
+        ),
+    ] {
+        // An empty one lifts no bound, and an empty list under the new name does not hide it.
+        if let Some(older) = older.filter(|older| !older.is_empty()) {
+            if !change.names(name) {
+                bound.clear();
+            }
+            bound.extend(older);
+        }
+    }
     role.role_id = match fixed {
         Some((id, kind)) if kind == role.r#type => id,
         Some(_) => return Err(Failure::bad("role type cannot be changed")),

@@ -3,7 +3,7 @@
 use serde::{Deserialize, de::DeserializeOwned};
 use strongroom_kit::{
     Failure,
-    remote::{Call, Trust},
+    remote::{Call, Retry, Trust},
 };
 
 const PAGE: usize = 100;
@@ -37,7 +37,7 @@ impl Api<'_> {
             base => format!("{base}/{path}"),
         };
         let trust = Trust::default();
-        let mut call = Call::get(&url, &trust);
+        let mut call = Call::get(&url, &trust).retrying(Retry::DEFAULT);
         if let Some(token) = self.token {
             call = call.bearer(token);
         }
@@ -55,6 +55,12 @@ impl Api<'_> {
             200 => serde_json::from_slice(body)
                 .map_err(|_| Failure::Refused("GitHub's answer cannot be read".to_owned())),
             401 => Err(Failure::bad("GitHub does not accept the token")),
+            status if answer.is_transient() => {
+                tracing::warn!(status, "GitHub is unavailable");
+                Err(Failure::Away(format!(
+                    "GitHub is unavailable: status {status}"
+                )))
+            }
             status => Err(Failure::Refused(format!(
                 "GitHub answers with status {status}"
             ))),

@@ -8,21 +8,30 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 use strongroom_kit::{
-    Alias, Change, Cx, Data, Endpoints, Failure, Grant, Kept, Name, Secret, TokenSettings,
-    addresses, delete, list, names, read, show, table::is_name, with_token_settings, write,
+    Alias, Answer, Change, Cx, Data, Endpoints, Failure, Grant, Kept, Name, Seconds, Secret,
+    TokenSettings, addresses, delete, list, names, read, table::is_name, with_token_settings,
+    write,
 };
 
 use self::api::{Account, Api, Team};
-use crate::{OLDER_NAMES, named, require, texts};
+use crate::{cloud, named, require, texts};
 
 mod api;
+
+/// Older names that Vault does not have here, and so never returns.
+const ALIASES: &[(&str, &str)] = &[
+    ("num_uses", "token_num_uses"),
+    ("period", "token_period"),
+    ("policies", "token_policies"),
+];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("github", "Members of an organization log in with a personal access token", [
-        read  ("config",           show::<Settings>,        "Which organization it is"),
-        write ("config",           configure,               "Changes which organization it is").also(OLDER_NAMES),
+        read  ("config",           read_config,             "Which organization it is").gives::<Settings>(),
+        write ("config",           configure,               "Changes which organization it is").also(ALIASES),
         write ("login",            login,                   "Gives a Vault token for one of GitHub").for_anybody(),
         list  ("map/teams",        names::<OfTeam>,         "Teams that have policies"),
         read  ("map/teams",        names::<OfTeam>,         "Teams that have policies"),
@@ -49,6 +58,12 @@ with_token_settings! {
         organization: String,
         /// Its id; GitHub is asked for it if it is not given.
         organization_id: u64,
+        /// Older name of `token_max_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        max_ttl: Option<Seconds>,
+        /// Older name of `token_ttl`.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        ttl: Option<Seconds>,
     }
 }
 
@@ -56,16 +71,28 @@ impl Kept for Settings {
     const FOLDER: &str = "config";
 }
 
+async fn read_config(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+    let settings: Settings = cx.store.need("").await?;
+    Answer::of(&cloud::with_defaults(
+        &settings,
+        &json!({"alias_metadata": {}}),
+    )?)
+}
+
 async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
     let old: Settings = cx.store.get("").await?.unwrap_or_default();
     let which = |settings: &Settings| {
         (
-            settings.base_url.clone(),
+            settings.base_url.trim_end_matches('/').to_owned(),
             settings.organization.to_lowercase(),
         )
     };
     let before = which(&old);
     let mut new = change.onto(Some(old))?;
+    cloud::older_names!(cx, change, new: max_ttl token_max_ttl, ttl token_ttl);
+    if !new.base_url.is_empty() && !new.base_url.ends_with('/') {
+        new.base_url.push('/');
+    }
     new.settle_at(cx.store.feature_level())?;
     require(
         is_name(&new.organization),
@@ -79,10 +106,15 @@ async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> 
         let found = api
             .get::<Account>(&format!("orgs/{}", new.organization))
             .await;
-        let unknown = |why| {
-            Failure::BadRequest(format!(
-                "unable to fetch the organization_id, you must manually set it in the config: {why}"
-            ))
+        let unknown = |cause: Failure| {
+            let why = format!(
+                "unable to fetch the organization_id, you must manually set it in the config: {cause}"
+            );
+            if matches!(cause, Failure::Away(_)) {
+                Failure::Away(why)
+            } else {
+                Failure::BadRequest(why)
+            }
         };
         new.organization_id = found.map_err(unknown)?.id;
     }

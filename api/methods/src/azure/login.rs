@@ -1,0 +1,145 @@
+//! Logins: verifies an access token, and issues a token for the principal that it names.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+use strongroom_kit::{Alias, Answer, Cx, Failure, Grant, Reply as _, Secret, remote::Trust};
+
+use super::{
+    Role, Settings,
+    role::{Principal, resource_id},
+    tenant,
+};
+use crate::{
+    cloud::{self, claim},
+    jose::{
+        Token,
+        keys::Source,
+        validity::{self, Expected},
+    },
+    require, texts,
+};
+
+/// A login. Bounds are checked against the token alone; another field that the token does not confirm gets a warning.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct LoginRequest {
+    /// The role.
+    role: String,
+    /// An access token of Entra ID.
+    jwt: Secret,
+    /// The client's resource group.
+    resource_group_name: String,
+    /// The client's resource ID. Becomes metadata if the token confirms it.
+    resource_id: String,
+    /// The client's subscription.
+    subscription_id: String,
+    /// The client's virtual machine. Not used with `vmss_name`.
+    vm_name: String,
+    /// The client's scale set.
+    vmss_name: String,
+}
+
+/// The claims of a valid token of the tenant.
+async fn verify(cx: Cx<'_>, settings: Settings, jwt: &str) -> Result<Value, Failure> {
+    let token = Token::parse(jwt).map_err(|why| Failure::BadRequest(why.to_string()))?;
+    let discovered;
+    let (issuer, source) = match settings.oidc_discovery_url.as_str() {
+        "" => {
+            discovered = tenant::discover(&settings.discovery_urls()?, settings.retry()).await?;
+            let keys = vec![(discovered.jwks_uri.as_str(), Trust::default())];
+            (discovered.issuer.as_str(), Source::Sets(keys))
+        }
+        url => (url, Source::Provider(url, Trust::default())),
+    };
+    let claims = cloud::verified(&source, &token).await?;
+    let expected = Expected {
+        issuer,
+        audiences: &[settings.resource],
+        ..Expected::default()
+    };
+    validity::check(&claims, expected, cx.now()).map_err(Failure::bad)?;
+    let is_domain_name = settings.tenant_id.contains('.');
+    let id = claim(&claims, "/tid");
+    require(
+        id.eq_ignore_ascii_case(&settings.tenant_id)
+            || (is_domain_name && !id.is_empty() && id.eq_ignore_ascii_case(tenant::id_in(issuer))),
+        "the token is of another tenant",
+    )?;
+    Ok(claims)
+}
+
+/// `signed`, if the client has sent the same; else empty.
+fn confirmed<'a>(sent: &str, signed: &'a str) -> &'a str {
+    if sent.eq_ignore_ascii_case(signed) {
+        signed
+    } else {
+        ""
+    }
+}
+
+pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, Failure> {
+    let role: Role = cloud::role(cx, &request.role).await?;
+    let settings = cx.store.get::<Settings>("").await?;
+    let settings = settings.ok_or_else(|| Failure::bad("the auth method is not configured"))?;
+    let claims = verify(cx, settings, request.jwt.reveal()).await?;
+    let principal = Principal::of(&claims);
+    require(
+        !principal.id.is_empty(),
+        "the token names no principal (oid)",
+    )?;
+    let grant = cloud::grant(cx, &request.role, &role, &principal)?;
+    let scale_set = match principal.scale_set.as_str() {
+        "" => confirmed(&request.vmss_name, principal.scale_set_name()),
+        name => name,
+    };
+    let app_id = match claim(&claims, "/appid") {
+        "" => claim(&claims, "/azp"),
+        id => id,
+    };
+    let mut metadata = texts([
+        ("app_id", app_id),
+        ("resource_group_name", &principal.resource_group),
+        (
+            "resource_id",
+            confirmed(&request.resource_id, resource_id(&claims)),
+        ),
+        ("subscription_id", &principal.subscription),
+        ("vm_name", &principal.machine),
+        ("vmss_name", scale_set),
+    ]);
+    let sent = [
+        ("resource_group_name", request.resource_group_name.as_str()),
+        ("resource_id", &request.resource_id),
+        ("subscription_id", &request.subscription_id),
+        match request.vmss_name.as_str() {
+            "" => ("vm_name", &request.vm_name),
+            name => ("vmss_name", name),
+        },
+    ];
+    let is_confirmed = |name: &str, value: &str| {
+        value.is_empty()
+            || metadata
+                .get(name)
+                .is_some_and(|signed| signed.eq_ignore_ascii_case(value))
+    };
+    let warnings: Vec<_> = sent
+        .into_iter()
+        .filter(|(name, value)| !is_confirmed(name, value))
+        .map(|(name, _)| format!("{name} is ignored: the access token does not confirm it"))
+        .collect();
+    metadata.retain(|_, value| !value.is_empty());
+    let alias = Alias {
+        name: principal.id.clone(),
+        metadata: metadata.clone(),
+    };
+    metadata.insert("role".to_owned(), request.role.to_lowercase());
+    let grant = Grant {
+        display_name: principal.id,
+        alias: Some(alias),
+        group_aliases: principal.groups,
+        metadata,
+        ..grant
+    };
+    Ok(warnings.into_iter().fold(grant.answer()?, Answer::warn))
+}

@@ -1,0 +1,106 @@
+//! Discovers a tenant's issuer and keys. Unlike in OpenID Connect, the issuer is not the URL that the document came from.
+
+use std::{
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use serde::Deserialize;
+use strongroom_kit::{
+    Failure,
+    memory::{Ages, Memory},
+    remote::{Call, Retry, Trust},
+};
+
+use crate::cloud::KEYS_UNAVAILABLE;
+
+const AGES: Ages = Ages {
+    fresh: Duration::from_secs(3600),
+    usable: Duration::from_secs(24 * 3600),
+};
+static TENANTS: LazyLock<Memory<Tenant, Failure>> = LazyLock::new(|| Memory::new(1_000));
+
+/// From the discovery document.
+#[derive(Deserialize)]
+pub(super) struct Tenant {
+    /// `https://HOST/TENANT_ID/`.
+    pub(super) issuer: String,
+    pub(super) jwks_uri: String,
+}
+
+/// The tenant ID in an issuer's URL.
+pub(super) fn id_in(issuer: &str) -> &str {
+    issuer.split('/').nth(3).unwrap_or_default()
+}
+
+/// The tenant at the first of `urls` that responds.
+pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<Tenant>, Failure> {
+    let fetch = Box::pin(async {
+        for url in urls {
+            match fetch(url, retry).await {
+                Ok(tenant) => return Ok(tenant),
+                Err(error) => tracing::warn!(%error, "the discovery of an Azure tenant failed"),
+            }
+        }
+        Err(Failure::Away(KEYS_UNAVAILABLE.to_owned()))
+    });
+    TENANTS.get(&urls.join(" "), AGES, fetch).await
+}
+
+async fn fetch(url: &str, retry: Retry) -> Result<Tenant, String> {
+    let (url, trust) = (
+        format!("{url}/.well-known/openid-configuration"),
+        Trust::default(),
+    );
+    let response = Call::get(&url, &trust).retrying(retry).send().await;
+    let response = response.map_err(|error| error.to_string())?;
+    if response.status != 200 {
+        return Err(format!("status {}", response.status));
+    }
+    let tenant = serde_json::from_slice::<Tenant>(&response.body).ok();
+    // An empty issuer would match every token.
+    let tenant = tenant.filter(|tenant| !id_in(&tenant.issuer).is_empty());
+    tenant.ok_or_else(|| "the response is not a tenant's discovery document".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use strongroom_kit::testing::{Said, StandIn};
+
+    use super::*;
+    use crate::azure::Settings;
+
+    #[tokio::test]
+    async fn a_domain_name_resolves_to_the_tenant_id_at_either_host() {
+        let server = StandIn::start(|request| match request.line.as_str() {
+            "GET /bank.test/.well-known/openid-configuration" => Said::new(
+                200,
+                json!({"issuer": "https://issuer.test/1-2/", "jwks_uri": "k"}),
+            ),
+            _ => Said::new(403, ""),
+        });
+        let server = server.await.unwrap();
+        let [open, blocked] = ["bank.test", "blocked"].map(|path| format!("{}/{path}", server.url));
+        for urls in [[open.clone(), blocked.clone()], [blocked.clone(), open]] {
+            assert_eq!(
+                id_in(&discover(&urls, Retry::NEVER).await.unwrap().issuer),
+                "1-2"
+            );
+        }
+        assert!(matches!(
+            discover(&[blocked], Retry::NEVER).await,
+            Err(Failure::Away(_))
+        ));
+    }
+
+    #[test]
+    fn each_cloud_has_its_login_host() {
+        let settings = json!({"environment": "AzureUSGovernmentCloud", "tenant_id": "T"});
+        let settings: Settings = serde_json::from_value(settings).unwrap();
+        assert_eq!(
+            settings.discovery_urls().unwrap()[0],
+            "https://login.microsoftonline.us/t"
+        );
+    }
+}
