@@ -44,7 +44,7 @@ mod response;
 mod tests;
 mod userpass;
 
-pub use aws::sigv4;
+pub use aws::{credentials as aws_credentials, partition as aws_partition, sigv4};
 
 static TABLES: LazyLock<[Endpoints; 11]> = LazyLock::new(|| {
     [
@@ -72,15 +72,6 @@ pub fn table(kind: &str) -> Option<&'static Endpoints> {
 pub fn kinds() -> impl Iterator<Item = &'static str> {
     TABLES.iter().map(|table| table.name)
 }
-
-/// Older names of `token_*` fields, for methods that take them and show today's.
-const OLDER_NAMES: &[(&str, &str)] = &[
-    ("max_ttl", "token_max_ttl"),
-    ("num_uses", "token_num_uses"),
-    ("period", "token_period"),
-    ("policies", "token_policies"),
-    ("ttl", "token_ttl"),
-];
 
 /// Rejects Vault's settings for rotating the mount's own credentials, which would otherwise never be rotated unnoticed.
 fn refuse_rotation(cx: Cx<'_>) -> Result<(), Failure> {
