@@ -49,6 +49,8 @@ def show_certificate(name, digest):
         file.write(certificate.public_bytes(serialization.Encoding.PEM))
         file.flush()
         context.load_cert_chain(file.name)
+    # RFC 8737 allows TLS 1.2; the unit tests cover 1.3 too.
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
     context.set_alpn_protocols(["acme-tls/1"])
     listener = socket.create_server(("127.0.0.1", 443))
 
@@ -76,12 +78,13 @@ def get(acme, key, name, kind):
     digest = hashes.Hash(hashes.SHA256())
     digest.update(authorization.encode())
     digest = digest.finalize()
-    if kind == "dns-01":
-        TEXTS["_acme-challenge." + name.removeprefix("*.")] = josepy.b64encode(digest).decode()
-    else:
+    if kind == "tls-alpn-01":
         show_certificate(name, digest)
-    response = challenges.HTTP01Response(key_authorization=authorization)
-    acme.answer_challenge(challenge, response)
+    status = acme.answer_challenge(challenge, challenges.HTTP01Response(key_authorization=authorization)).body.status
+    if kind == "dns-01":
+        # The record appears only after the server's first attempt.
+        assert status == messages.STATUS_PROCESSING, status
+        TEXTS["_acme-challenge." + name.removeprefix("*.")] = josepy.b64encode(digest).decode()
     order = acme.poll_and_finalize(order)
     got = x509.load_pem_x509_certificate(order.fullchain_pem.encode())
     names = got.extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
