@@ -9,6 +9,8 @@ shopt -s inherit_errexit
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 use_paths
 export PYTHONDONTWRITEBYTECODE=1 STRONGROOM_TEST_BAO=$STRONGROOM_VENV/bin/bao
+# No server under test may look for AWS credentials at a real metadata address.
+export AWS_EC2_METADATA_DISABLED=true
 
 record() { printf '%s\t%s\n' "$1" "${2//$'\n'/ }" >>"$STAGE_REPORT"; }
 

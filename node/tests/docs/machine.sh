@@ -27,7 +27,7 @@ cd
 ip link set lo up
 
 NAMES=({db,cache,mq,ldap1,ldap2,k8s,gitlab,keycloak,ca,www,vault,strongroom-1}.example.com vault.example.org localhost server
-  kubernetes.default.svc api.github.com www.googleapis.com sts.windows.net)
+  kubernetes.default.svc api.github.com www.googleapis.com login.microsoftonline.com)
 printf '127.0.0.1 %s\n' localhost "$HOSTNAME" "${NAMES[@]}" >/etc/hosts
 for node in {2..6}; do
   NAMES+=("strongroom-$node.example.com")

@@ -35,7 +35,7 @@ def answer(host, path, body):
         case "clients.crl":
             return Path(last).read_bytes()
         case "openid-configuration":
-            issuer = f"{base}/" if host == "sts.windows.net" else base
+            issuer = f"https://sts.windows.net/{path.split('/')[1]}/" if host == "login.microsoftonline.com" else base
             return {"issuer": issuer, "jwks_uri": f"{base}/certs", "authorization_endpoint": f"{base}/auth", "token_endpoint": f"{base}/token"}
         case "certs":
             return {"keys": [KEY.export_public(as_dict=True)]}

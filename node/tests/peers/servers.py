@@ -51,7 +51,8 @@ def running(command, port, says="", env=None):
     """Gives the log, once the program listens and has said so."""
     with TemporaryDirectory() as home, open(Path(home, "log"), "wb") as out:
         log = Path(out.name)
-        process = subprocess.Popen(command, stdout=out, stderr=out, env={"HOME": home, "TMPDIR": home, **(env or {})})
+        defaults = {"HOME": home, "TMPDIR": home, "AWS_EC2_METADATA_DISABLED": "true"}
+        process = subprocess.Popen(command, stdout=out, stderr=out, env={**defaults, **(env or {})})
         try:
             wait_for(lambda: process.poll() is not None or (says in log.read_text() and listens(port)))
             assert process.poll() is None, log.read_text()

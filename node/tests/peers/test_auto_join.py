@@ -112,7 +112,7 @@ def test_aws(first, aws):
 
     launch("another")
     setting = f"{TAGGED} endpoint={aws.url}"
-    with stand_in(metadata) as url, first.joiner(setting).started(AWS_EC2_METADATA_SERVICE_ENDPOINT=url) as node:
+    with stand_in(metadata) as url, first.joiner(setting).started(AWS_EC2_METADATA_SERVICE_ENDPOINT=url, AWS_EC2_METADATA_DISABLED="false") as node:
         node.says("finds no node")
         launch("secrets & more")
         node.says("joined the cluster")
