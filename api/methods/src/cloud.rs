@@ -109,11 +109,11 @@ pub(crate) async fn read_role<R: Bounds + JsonSchema>(
 
 /// The claims of `token`, if a key of `source` has signed it. An outage is a 5xx.
 pub(crate) async fn verified(source: &Source<'_>, token: &Token<'_>) -> Result<Value, Failure> {
-    keys::verified(source, token)
+    keys::verify(source, token)
         .await
-        .map_err(|why| match why.as_str() {
-            KEYS_UNAVAILABLE => Failure::Away(why),
-            _ => Failure::BadRequest(why),
+        .map_err(|error| match error {
+            keys::VerifyError::Unavailable => Failure::Away(error.to_string()),
+            keys::VerifyError::UnknownKey => Failure::BadRequest(error.to_string()),
         })
 }
 

@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, sync::LazyLock};
 
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
-use strongroom_kit::{Cx, Endpoints, Failure, fields::Texts, made};
+use strongroom_kit::{Endpoints, Failure, fields::Texts, made};
 
 /// For settings whose `token_*` fields had other names once: see [`Change::renamed`](strongroom_kit::Change::renamed).
 macro_rules! renamed {
@@ -71,17 +71,6 @@ pub fn table(kind: &str) -> Option<&'static Endpoints> {
 /// The types of mounts there are.
 pub fn kinds() -> impl Iterator<Item = &'static str> {
     TABLES.iter().map(|table| table.name)
-}
-
-/// Rejects Vault's settings for rotating the mount's own credentials, which would otherwise never be rotated unnoticed.
-fn refuse_rotation(cx: Cx<'_>) -> Result<(), Failure> {
-    let names = [
-        "rotation_period",
-        "rotation_policy",
-        "rotation_schedule",
-        "rotation_window",
-    ];
-    cx.request.fields.refuse(|name| names.contains(&name))
 }
 
 /// The same text for the same policies.

@@ -54,7 +54,7 @@ pub(crate) fn endpoints() -> Endpoints {
         list  ("role",            names::<Role>,               "Names of all roles"),
         list  ("roles",           names::<Role>,               "Names of all roles"),
         read  ("role/{name}",     cloud::read_role::<Role>,    "Settings of a role").gives::<Role>(),
-        write ("role/{name}",     role::change,                "Makes or changes a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).creates_unless(named::exists::<Role>),
+        write ("role/{name}",     role::change,                "Makes or changes a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
         delete("role/{name}",     named::remove::<Role>,       "Removes a role"),
     ])
     .renews_by(cloud::renew::<Role>)

@@ -26,7 +26,7 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("login",       login::login,          "Gives a Vault token for an access token").for_anybody().gives::<Grant>(),
         list  ("role",        names::<Role>,         "Names of all roles"),
         read  ("role/{name}", cloud::read_role::<Role>, "Settings of a role").gives::<Role>(),
-        write ("role/{name}", role::change,          "Makes or changes a role").creates_unless(named::exists::<Role>),
+        write ("role/{name}", role::change,          "Makes or changes a role").unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
         delete("role/{name}", named::remove::<Role>, "Removes a role"),
     ])
     .renews_by(cloud::renew::<Role>)

@@ -31,7 +31,7 @@ const ALIASES: &[(&str, &str)] = &[
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("github", "Members of an organization log in with a personal access token", [
         read  ("config",           read_config,             "Which organization it is").gives::<Settings>(),
-        write ("config",           configure,               "Changes which organization it is").also(ALIASES),
+        write ("config",           configure,               "Changes which organization it is").also(ALIASES).unsupported(strongroom_kit::settings::UNSUPPORTED),
         write ("login",            login,                   "Gives a Vault token for one of GitHub").for_anybody(),
         list  ("map/teams",        names::<OfTeam>,         "Teams that have policies"),
         read  ("map/teams",        names::<OfTeam>,         "Teams that have policies"),

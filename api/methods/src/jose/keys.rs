@@ -168,13 +168,6 @@ pub(crate) async fn verify(source: &Source<'_>, token: &Token<'_>) -> Result<Val
     claims.ok_or(VerifyError::UnknownKey)
 }
 
-/// As [`verify`], with the error as a message.
-pub(crate) async fn verified(source: &Source<'_>, token: &Token<'_>) -> Result<Value, String> {
-    verify(source, token)
-        .await
-        .map_err(|error| error.to_string())
-}
-
 async fn in_sets(sets: &[(&str, Trust)], token: &Token<'_>) -> Result<Option<Value>, CallError> {
     let mut problem = None;
     for ages in [USUAL, RENEWED] {
