@@ -3,7 +3,13 @@
 use strongroom_kit::Who;
 
 use super::{Mode, route::Routed, token_use};
-use crate::{message::error::ApiError, state::rights::Caller};
+use crate::{
+    message::error::{ApiError, invalid_token},
+    state::{
+        rights::Caller,
+        token::{self, TokenEntry},
+    },
+};
 
 /// A request whose token has been checked against this node's state.
 pub(super) struct Authenticated<'a> {
@@ -28,27 +34,45 @@ pub(super) async fn authenticate<'a>(
         (Mode::Reject(error), _) => Err(error.clone()),
         (_, Who::Anybody) => Ok(None),
         (_, Who::Visitor) if routed.api.token.is_none() => Ok(None),
-        (_, Who::Either) => Ok(holder(routed).await?),
+        (_, Who::Either) => Ok(holder(routed).await?.ok()),
         (_, Who::Visitor | Who::Holder | Who::Capable | Who::Sudo) => {
-            holder(routed).await?.map(Some).ok_or(ApiError::Denied)
+            holder(routed).await?.map(Some)
         }
     };
     Ok(Authenticated { routed, caller })
 }
 
-async fn holder(routed: &Routed<'_>) -> Result<Option<Caller>, ApiError> {
+/// The holder of the request's token, or the refusal if the endpoint needs one.
+async fn holder(routed: &Routed<'_>) -> Result<Result<Caller, ApiError>, ApiError> {
     let Routed { core, api, .. } = routed;
     let Some(token) = &api.token else {
-        return Ok(None);
+        return Ok(Err(ApiError::Denied));
     };
     let tokens = core.tokens();
     let known = tokens.look_again(core.storage(), token, api.caller.as_ref());
-    let Some(mut known) = known.await?.filter(|it| it.entry.is_for(api.client.ip())) else {
-        return Ok(None);
+    let Some(mut known) = known.await? else {
+        return Ok(Err(invalid_token()));
     };
-    // The request that took the last use may still finish, also under another leader.
-    if known.entry.is_used_up() && Box::pin(token_use::was_taken(routed)).await? {
-        known = known.before_use();
+    if known.entry.is_for(api.client.ip()) {
+        // The request that took the last use may still finish, also under another leader.
+        if known.entry.is_used_up() && Box::pin(token_use::was_taken(routed)).await? {
+            known = known.before_use();
+        }
+        if let Some(standing) = core.standing(&known, routed.now_ms).await? {
+            return Ok(Ok(Caller { known, standing }));
+        }
     }
-    core.caller(known, routed.now_ms).await
+    Box::pin(refusal(routed, &known.entry)).await.map(Err)
+}
+
+/// Why a stored token cannot be used. As in Vault, one that is only used from the wrong address, or whose entity is disabled, is not
+/// called invalid: logging in again would not help.
+async fn refusal(routed: &Routed<'_>, entry: &TokenEntry) -> Result<ApiError, ApiError> {
+    let is_valid = routed.mounts.is_alive(&entry.namespace)
+        && token::is_live(routed.core.storage(), entry, routed.now_ms).await?;
+    Ok(if is_valid {
+        ApiError::Denied
+    } else {
+        invalid_token()
+    })
 }

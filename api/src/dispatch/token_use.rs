@@ -17,7 +17,7 @@ use super::{
     route::{Routed, Target},
 };
 use crate::{
-    message::error::ApiError,
+    message::error::{ApiError, invalid_token},
     ports::{Remembered, RequestId, StoreError},
     state::{
         rights::Caller,
@@ -166,7 +166,7 @@ async fn take(routed: &Routed<'_>) -> Result<token::Remembered, ApiError> {
     let current = async || {
         let token = api.token.as_ref().ok_or(ApiError::Denied)?;
         let found = core.tokens().lookup(core.storage(), token).await?;
-        found.ok_or(ApiError::Denied)
+        found.ok_or_else(invalid_token)
     };
     let has_used_token = &api.label.has_used_token;
     if was_taken(routed).await? {
@@ -182,7 +182,7 @@ async fn take(routed: &Routed<'_>) -> Result<token::Remembered, ApiError> {
         }
         let known = current().await?;
         if known.entry.is_expired(routed.now_ms) {
-            return Err(ApiError::Denied);
+            return Err(invalid_token());
         }
         let mut batch = Batch::default();
         token::uses::reserve(storage.barrier(), &known, routed.now_ms, &mut batch)?;

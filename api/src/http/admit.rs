@@ -29,7 +29,10 @@ use super::{
 };
 use crate::{
     dispatch::{self, Facts},
-    message::{client::ClientAddr, error::ApiError},
+    message::{
+        client::ClientAddr,
+        error::{ApiError, invalid_token},
+    },
     ports::Stream,
     state::{core::Core, mounts::AUTH, namespaces, token::Remembered},
 };
@@ -190,7 +193,7 @@ impl Server {
             let wanted = request::wanted(asks.headers).unwrap_or_default();
             if wanted.stale && wanted.index.is_none() {
                 // What this node knows is what was asked for.
-                return Err(ApiError::Denied);
+                return Err(invalid_token());
             }
             if !wanted.stale && !self.from_follower && self.node.falls_behind() {
                 // It may be long until this node knows; the leader does. Until then it is unauthenticated.
@@ -210,7 +213,7 @@ impl Server {
                 return Ok((core, None));
             }
             match self.living(found) {
-                None => Err(ApiError::Denied),
+                None => Err(invalid_token()),
                 found => Ok((core, found)),
             }
         });

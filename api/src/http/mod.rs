@@ -185,7 +185,7 @@ impl Service {
             }
         });
         let outcome = match deadlines.within(deadline, caught).await {
-            Ok(Ok(Err(ApiError::Denied))) if shows_wrapping_token => {
+            Ok(Ok(Err(error))) if shows_wrapping_token && error::is_unauthenticated(&error) => {
                 Err(sys::access::wrapping::invalid())
             }
             Ok(Ok(outcome)) => outcome,

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     dispatch::{self, ApiRequest, Facts, Mode},
     message::{
-        error::ApiError,
+        error::{ApiError, is_unauthenticated},
         headers::{CONSISTENCY, OWN_ID, VAULT_INDEX},
         response::Answer,
     },
@@ -162,7 +162,7 @@ impl Server {
         facts: Facts,
         error: ApiError,
     ) -> Result<Answer, ApiError> {
-        let has_no_token = error == ApiError::Denied || error == namespaces::not_found();
+        let has_no_token = is_unauthenticated(&error) || error == namespaces::not_found();
         let Some(core) = self.node.core().filter(|_| has_no_token) else {
             return Err(error);
         };

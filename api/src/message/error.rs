@@ -21,6 +21,18 @@ use crate::{
 /// Why a request is not answered with what it asked for.
 pub type ApiError = strongroom_kit::Failure;
 
+/// Vault's error for a token that is unknown, expired or revoked. Vault Agent and Proxy log in again when they find `invalid token` in a
+/// 403, so no other refusal may contain these words.
+pub(crate) fn invalid_token() -> ApiError {
+    let text = "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n";
+    ApiError::DeniedBecause(text.to_owned())
+}
+
+/// Whether the request was refused because its token is missing, invalid, or cannot be used by this client.
+pub(crate) fn is_unauthenticated(error: &ApiError) -> bool {
+    *error == ApiError::Denied || *error == invalid_token()
+}
+
 /// What HTTP makes of an [`ApiError`].
 pub(crate) trait OverHttp {
     /// The status.

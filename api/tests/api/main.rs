@@ -17,6 +17,7 @@ mod format0;
 mod generate_root;
 mod here;
 mod large;
+mod invalid_token;
 mod layers;
 mod leases;
 mod limits;

@@ -555,7 +555,7 @@ async fn without_a_valid_token_nothing_is_given_out() {
             for token in ["", "hvs.", almost.as_str(), "root"] {
                 let answer = node.send(request(method, path, token, r#"{"a":2}"#)).await;
                 assert_eq!(answer.code(), 403, "{method} {path} {token:?}");
-                assert_eq!(answer.error(), "permission denied");
+                assert_eq!(answer.error(), crate::support::refusal_of(token));
             }
         }
     }

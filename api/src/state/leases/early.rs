@@ -213,7 +213,7 @@ impl Owner<'_> {
                 entry.renewable = false;
                 if !known.entry.parent.is_empty() {
                     let parent = token::read(storage, &known.entry.parent).await?;
-                    let parent = parent.ok_or(ApiError::Denied)?;
+                    let parent = parent.ok_or_else(crate::message::error::invalid_token)?;
                     batch.check(parent.at, Expect::ModIndex(parent.mod_index));
                     entry.token.clone_from(&known.entry.parent);
                 }

@@ -156,7 +156,7 @@ async fn requests_without_a_valid_token_are_audited_without_their_bodies() {
             let answer = lab.ask(0, &format!("PUT {path}"), token, body).await;
             assert_eq!(answer.code(), 403);
             for record in device.pair(path) {
-                assert_eq!(record["error"], "permission denied");
+                assert_eq!(record["error"], crate::support::refusal_of(token));
                 assert_eq!(record["request"]["data"], Value::Null);
                 assert_eq!(record["auth"]["policy_results"], Value::Null);
                 assert!(!record.to_string().contains("hvs.invalid"));

@@ -1198,6 +1198,19 @@ impl Node for TestNode {
     }
 }
 
+/// Vault's error for a token that is unknown, expired or revoked.
+pub(crate) const INVALID_TOKEN: &str =
+    "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n";
+
+/// Vault's error for a request whose `token` is empty or invalid.
+pub(crate) fn refusal_of(token: &str) -> &'static str {
+    if token.is_empty() {
+        "permission denied"
+    } else {
+        INVALID_TOKEN
+    }
+}
+
 /// A connection from this machine.
 pub(crate) fn here() -> Connection {
     Connection::new([127, 0, 0, 1].into(), None)

@@ -29,6 +29,7 @@ fn needed(operation: Operation) -> &'static [&'static str] {
 pub(crate) fn is_refusal(answer: &Answer) -> bool {
     let texts = [
         "permission denied",
+        crate::support::INVALID_TOKEN,
         "1 error occurred:\n\t* permission denied\n\n",
     ];
     answer.code() == 403 && texts.contains(&answer.error().as_str())
