@@ -278,7 +278,13 @@ fn bad_tokens(client: &Client, problems: &mut Vec<String>) {
                 .with_token(token)
                 .request(method, "/v1/kv/a", body.as_ref())
                 .unwrap();
-            if answer.status != 403 || answer.errors() != ["permission denied"] {
+            // A header that is not ASCII counts as no token.
+            let want = if token.is_empty() || !token.is_ascii() {
+                "permission denied"
+            } else {
+                "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n"
+            };
+            if answer.status != 403 || answer.errors() != [want] {
                 problems.push(format!(
                     "token {token:.30}, {method}: {} {}",
                     answer.status,

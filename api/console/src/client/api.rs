@@ -127,6 +127,9 @@ impl Said {
         let text = lines.collect::<Vec<_>>().join("; ");
         match (text.as_str(), self.status) {
             ("", 403) | ("permission denied", _) => "Your policies do not allow this.".to_owned(),
+            ("permission denied; invalid token", _) => {
+                "Your token has expired or was revoked.".to_owned()
+            }
             ("", 404) => "There is nothing here.".to_owned(),
             ("", status) => format!("The server answered with status {status}."),
             _ => text,
@@ -157,6 +160,11 @@ mod tests {
     #[test]
     fn errors_are_sentences() {
         for (status, errors, want) in [
+            (
+                403,
+                json!(["2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n"]),
+                "Your token has expired or was revoked.",
+            ),
             (
                 403,
                 json!(["permission denied"]),
