@@ -6,7 +6,7 @@
 //! - Outside of its own namespace and those below it a token is refused, also where any valid token would do.
 
 use serde_json::Value;
-use strongroom_kit::Operation;
+use strongroom_kit::{Operation, encoding};
 
 use super::ApiRequest;
 use crate::{
@@ -45,9 +45,10 @@ fn subject<'a>(api: &'a ApiRequest, mount: &Mount, inside: &'a str) -> Option<Su
             own.map(Subject::Token)
         }
         ("token", "lookup" | "renew" | "revoke" | "revoke-orphan")
-        | ("system", "wrapping/lookup" | "wrapping/rewrap" | "wrapping/unwrap") => {
-            field("token").or(own).map(Subject::Token)
-        }
+        | ("system", "wrapping/lookup" | "wrapping/rewrap" | "wrapping/unwrap") => field("token")
+            .map(encoding::trimmed)
+            .or(own)
+            .map(Subject::Token),
         ("system", _) => {
             let action = inside.strip_prefix("leases/").unwrap_or(inside);
             match (action, action.split_once('/')) {

@@ -8,7 +8,7 @@
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::{HeaderMap, HeaderName, HeaderValue};
-use rustls_pki_types::{CertificateDer, pem::PemObject as _};
+use strongroom_kit::{encoding, pem};
 
 use super::client::{Connection, ForwardedFor, is_among};
 use crate::message::{client::Certificates, error::ApiError};
@@ -71,26 +71,14 @@ fn decode(value: &HeaderValue) -> Result<Certificates, ApiError> {
     let text = percent_encoding::percent_decode_str(text);
     let text = text.decode_utf8().map_err(|_| malformed())?;
     if text.contains("-----BEGIN") {
-        // Line breaks may have become spaces.
-        let text = text
-            .replace([' ', '\t'], "\n")
-            .replace(
-                "-----BEGIN\nCERTIFICATE-----",
-                "-----BEGIN CERTIFICATE-----",
-            )
-            .replace("-----END\nCERTIFICATE-----", "-----END CERTIFICATE-----");
-        let chain = CertificateDer::pem_slice_iter(text.as_bytes());
-        let chain: Result<Vec<_>, _> = chain.map(|one| one.map(|one| one.to_vec())).collect();
-        return match chain {
-            Ok(chain) if !chain.is_empty() => Ok(chain.into()),
-            Ok(_) | Err(_) => Err(malformed()),
-        };
+        // Line breaks may have become spaces, which the reader ignores.
+        let chain = pem::certificates(&text.replace(',', "\n")).map_err(|_| malformed())?;
+        return Ok(chain.iter().map(|one| one.to_vec()).collect());
     }
     let decode = |one: &str| {
         let one: String = one.split_whitespace().collect();
-        BASE64
-            .decode(one.trim_matches(':'))
-            .map_err(|_| malformed())
+        let der = encoding::base64(one.trim_matches(':')).map_err(|_| malformed())?;
+        Ok(der.to_vec())
     };
     text.split(',').map(decode).collect()
 }
@@ -115,6 +103,7 @@ mod tests {
             (escaped.as_str(), 1),
             (&spaces, 1),
             (&escaped.repeat(2), 2),
+            (&[spaces.as_str(); 2].join(","), 2),
             ("AAEC/+8=", 1),
             ("AAEC%2F%2B8%3D", 1),
             (":AAEC/+8=:", 1),

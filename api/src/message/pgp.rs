@@ -6,7 +6,6 @@
 //! - A key that is taken can be encrypted to: that is tried before anything is made for it.
 //! - Revoked and expired keys are refused, and so are parts of a key that its owner has not signed.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use pgp::{
     composed::{Deserializable as _, MessageBuilder, SignedPublicKey, SignedPublicSubKey},
@@ -15,7 +14,7 @@ use pgp::{
     types::{KeyDetails as _, Timestamp},
 };
 use rand_core::OsRng;
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, encoding};
 use zeroize::Zeroizing;
 
 /// Longest text of one key, bytes: room for portraits and many signatures.
@@ -38,7 +37,7 @@ impl PgpKey {
     /// Reads a public key: binary in base64, or armored.
     pub(crate) fn parse(text: &str, now_ms: u64) -> Result<Self, Failure> {
         let bad = |why: &str| Failure::BadRequest(format!("error decoding given PGP key: {why}"));
-        let text = text.trim();
+        let text = encoding::trimmed(text);
         if text.starts_with("keybase:") {
             return Err(bad(
                 "names at Keybase are not looked up; give the public key itself, in base64 (gpg --export NAME | base64 -w0)",
@@ -50,7 +49,7 @@ impl PgpKey {
         let key = if text.starts_with("-----BEGIN") {
             SignedPublicKey::from_string(text).map(|(key, _headers)| key)
         } else {
-            let binary = BASE64.decode(text).map_err(|_| bad("it is not base64"))?;
+            let binary = encoding::base64(text).map_err(|_| bad("it is not base64"))?;
             SignedPublicKey::from_bytes(binary.as_slice())
         };
         let key = key.map_err(|_| bad("it is no public key"))?;
@@ -150,6 +149,7 @@ fn is_over(signature: &Signature, created: Timestamp, now: Timestamp) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
     use pgp::{
         composed::{
             EncryptionCaps, KeyType, Message, SecretKeyParamsBuilder, SignedSecretKey,

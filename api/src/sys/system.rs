@@ -6,7 +6,7 @@ use std::{
 };
 
 use http::HeaderValue;
-use strongroom_kit::{Cx, Failure, Kept, Text, Transaction};
+use strongroom_kit::{Cx, Failure, Kept, Text, Transaction, encoding};
 use zeroize::Zeroizing;
 
 use super::Node;
@@ -101,7 +101,10 @@ impl Sys {
     /// The stored entry of a token of the request's namespace; it may be out of time.
     pub(crate) async fn token(&self, token: &str) -> Result<Option<Remembered>, Failure> {
         let core = self.core()?;
-        let found = core.tokens().lookup(core.storage(), token).await?;
+        let found = core
+            .tokens()
+            .lookup(core.storage(), encoding::trimmed(token))
+            .await?;
         Ok(found.filter(|found| found.entry.namespace == self.namespace))
     }
 

@@ -1,12 +1,11 @@
 //! `sys/policy`, `sys/policies/…`: policies, and password policies, as they are written and kept.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
-    AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Secret, Transaction, delete, list, names,
-    password, read, remove, write,
+    AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Secret, Transaction, delete, encoding, list,
+    names, password, read, remove, write,
 };
 
 use crate::state::{
@@ -92,9 +91,9 @@ fn checked_name(name: &str) -> Result<String, Failure> {
 
 /// Vault takes a policy in base64 too.
 fn decoded(text: String) -> String {
-    let bytes = STANDARD.decode(text.trim()).ok();
+    let bytes = encoding::base64(&text).ok();
     bytes
-        .and_then(|bytes| String::from_utf8(bytes).ok())
+        .and_then(|bytes| String::from_utf8(bytes.to_vec()).ok())
         .unwrap_or(text)
 }
 
@@ -231,6 +230,7 @@ async fn generate(cx: Cx<'_, impl Sync>, name: Name) -> Result<Data<Generated>, 
 #[cfg(test)]
 mod tests {
     use Operation::{Delete, List, Read, Write};
+    use base64::{Engine as _, engine::general_purpose::STANDARD};
     use serde_json::json;
     use strongroom_kit::{Endpoints, Operation, testing::TestMount};
 

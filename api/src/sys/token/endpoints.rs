@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Answer, Cx, Data, Endpoints, Failure, Keys, Lifetime, Seconds, Secret, Where, addresses,
-    delete, exists, fields::Texts, list, names, read, remove, write,
+    delete, encoding, exists, fields::Texts, list, names, read, remove, write,
 };
 
 use super::{
@@ -189,7 +189,7 @@ async fn lookup(
             let policies = &holder.standing.identity_policies;
             Ok(Data(described(
                 &holder.known.entry,
-                token.reveal(),
+                encoding::trimmed(token.reveal()),
                 policies,
                 cx.request.now_ms,
             )))
@@ -200,6 +200,7 @@ async fn lookup(
 
 /// The token that an accessor stands for, valid or not.
 async fn behind(cx: Cx<'_, Sys>, accessor: &str) -> Result<Option<(String, Read)>, Failure> {
+    let accessor = encoding::trimmed(accessor);
     if accessor.is_empty() {
         return Err(Failure::listed("missing accessor"));
     }
@@ -244,7 +245,7 @@ async fn renew(cx: Cx<'_, Sys>, OfToken { token, increment }: OfToken) -> Result
     }
     let holder = cx.engine.holder(token.reveal(), cx.request.now_ms).await?;
     let holder = holder.ok_or_else(|| Failure::bad("token not found"))?;
-    extend(cx, &holder, token.reveal(), increment).await
+    extend(cx, &holder, encoding::trimmed(token.reveal()), increment).await
 }
 
 async fn renew_accessor(cx: Cx<'_, Sys>, ask: OfAccessor) -> Result<Answer, Failure> {

@@ -3,6 +3,7 @@
 mod browsers;
 mod caches;
 mod console_sessions;
+mod line_ends;
 mod namespaces;
 mod quotas;
 mod reference;

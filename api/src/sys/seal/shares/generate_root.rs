@@ -14,7 +14,9 @@ use base64::{
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Data, Endpoint, Failure, Plain, Secret, Where, delete, made, read, write};
+use strongroom_kit::{
+    Data, Endpoint, Failure, Plain, Secret, Where, delete, encoding, made, read, write,
+};
 use zeroize::Zeroizing;
 
 use super::{At, Share, enter};
@@ -262,11 +264,17 @@ struct Decoded {
 }
 
 async fn decode(_: At<'_>, given: Encoded) -> Result<Data<Decoded>, Failure> {
-    let (encoded, password) = (given.encoded_token.reveal(), given.otp.reveal());
+    let (encoded, password) = (
+        encoding::trimmed(given.encoded_token.reveal()),
+        encoding::trimmed(given.otp.reveal()),
+    );
     if encoded.is_empty() || password.is_empty() {
         return Err(Failure::bad("provided 'encoded_token' or 'otp' is empty"));
     }
-    let hidden = STANDARD_NO_PAD.decode(encoded.trim_end_matches('='));
+    // It is issued without padding.
+    let encoded = encoded.trim_end_matches('=');
+    let padding = "=".repeat(encoded.len().next_multiple_of(4) - encoded.len());
+    let hidden = encoding::base64(&[encoded, &padding].concat());
     let hidden = hidden.map_err(|_| Failure::bad("error decoding base64'd token"))?;
     if hidden.len() != password.len() {
         let (token, password) = (hidden.len(), password.len());

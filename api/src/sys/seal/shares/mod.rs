@@ -18,11 +18,10 @@ pub(in crate::sys) mod rekey;
 
 use std::time::{Duration, Instant};
 
-use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Failure, Rights, Secret};
+use strongroom_kit::{Failure, Rights, Secret, encoding};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -173,14 +172,16 @@ impl Share {
 
 /// A share as clients send it, if it can be one of those of which `needed` are needed.
 pub(super) fn decode(text: &str, needed: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let text = encoding::trimmed(text);
     if text.is_empty() {
         return Err(Failure::bad(
             "'key' must be specified in request body as JSON",
         ));
     }
-    let decoded = hex::decode(text).or_else(|_| BASE64.decode(text));
+    let decoded = hex::decode(text)
+        .map(Zeroizing::new)
+        .or_else(|_| encoding::base64(text));
     let share = decoded.map_err(|_| Failure::bad("'key' must be a valid hex or base64 string"))?;
-    let share = Zeroizing::new(share);
     // One share of one is the key itself.
     let wanted = RECOVERY_KEY_LEN + usize::from(needed > 1);
     if share.len() != wanted {
@@ -369,6 +370,16 @@ mod tests {
             assert_eq!(mark(path, &mut headers, here), suffice, "{path}");
             if here.is_some() && is_about(path) {
                 assert_eq!(headers.contains_key(&SHARES_SUFFICE), suffice, "{path}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_share_may_have_white_space_around_it() {
+        let share = [0xfb; RECOVERY_KEY_LEN];
+        for text in [hex::encode(share), format!("{}+/s=", "+/v7".repeat(10))] {
+            for text in [format!("{text}\n"), format!("\u{feff} {text}\r\n")] {
+                assert_eq!(*decode(&text, 1).unwrap(), share, "{text:?}");
             }
         }
     }
