@@ -149,7 +149,7 @@ impl Lifetime {
         if wanted <= left {
             return Ok((wanted, None));
         }
-        let (wanted, limit) = (short(wanted), short(longest));
+        let (wanted, limit) = (short(wanted), short(left));
         let what = if self.period > 0 { "period" } else { "TTL" };
         let warning = format!(
             "{what} of \"{wanted}\" exceeded the effective max_ttl of \"{limit}\"; {what} value is capped accordingly"
@@ -171,6 +171,18 @@ fn short(seconds: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_capped_renewal_names_the_time_that_is_left() {
+        let renewal = Lifetime {
+            increment: 3600,
+            longest: 3600,
+            age: 2,
+            ..Lifetime::default()
+        };
+        let warning = r#"TTL of "1h" exceeded the effective max_ttl of "59m58s"; TTL value is capped accordingly"#;
+        assert_eq!(renewal.ttl(), Ok((3598, Some(warning.to_owned()))));
+    }
 
     #[test]
     fn time_is_given_as_vault_does() {
