@@ -35,7 +35,7 @@ pub(super) struct Audited<'a> {
 
 /// What a request has led to, before that is recorded.
 pub(super) enum Outcome {
-    /// With the HTTP response, if that is fixed already: it was committed, or is a snapshot.
+    /// With the HTTP response, if that is fixed already: it was committed, or is streamed.
     Handled(Response, Option<Done>),
     /// The response that an earlier copy of the request committed.
     Replayed(Done),

@@ -13,10 +13,7 @@ use super::{
     token_use::{self, TokenUse},
 };
 use crate::{
-    message::{
-        error::{ApiError, OverHttp as _},
-        response,
-    },
+    message::error::{ApiError, OverHttp as _},
     state::{rights, token},
     storage::{Batch, Storage},
     sys::{Made, access::second_factor},
@@ -48,11 +45,11 @@ impl Execution<'_> {
             wrapped: wrapped.map(Box::new),
         };
         if !batch.changes() {
-            let snapshot = made.stream.map(|stream| Done {
-                answer: response::Answer::archive(stream),
+            let streamed = made.stream.map(|answer| Done {
+                answer: *answer,
                 index: 0,
             });
-            return Ok(Outcome::Handled(response, snapshot));
+            return Ok(Outcome::Handled(response, streamed));
         }
         // Who deletes the namespace clears away what is in it, and would miss this.
         if let Some(system) = self.routed.mounts.system_of(self.routed.namespace) {

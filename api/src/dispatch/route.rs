@@ -82,6 +82,7 @@ pub(crate) fn facts(core: Option<&Core>, operation: Operation, path: &str) -> Fa
             ..Facts::of(None, operation)
         };
     };
+    let inside = trimmed(mount, operation, inside).unwrap_or(inside);
     let table = Table::of(mount);
     let row = table.and_then(|table| table.row(operation, inside).ok());
     Facts {
@@ -90,10 +91,29 @@ pub(crate) fn facts(core: Option<&Core>, operation: Operation, path: &str) -> Fa
     }
 }
 
+/// `path` without its trailing slash, if it has one and the mount's `trim_request_trailing_slashes` applies.
+fn trimmed<'p>(mount: &Mount, operation: Operation, path: &'p str) -> Option<&'p str> {
+    let applies = mount.config.trim_request_trailing_slashes && operation.has_body();
+    path.strip_suffix('/').filter(|_| applies)
+}
+
+/// The request with its path [`trimmed`], which is then what policies and audit devices see.
+fn trimmed_request(mounts: &MountTable, api: &ApiRequest) -> Option<Box<ApiRequest>> {
+    if !api.path.ends_with('/') {
+        return None;
+    }
+    let (mount, inside) = mounts.route(&api.path)?;
+    let path = [&mount.path, trimmed(mount, api.operation, inside)?].concat();
+    Some(Box::new(ApiRequest {
+        path,
+        ..api.clone()
+    }))
+}
+
 /// The mount table that a request is decided on.
 pub(super) struct Resolved {
     mounts: Arc<MountTable>,
-    /// The request, if it belongs to the namespace of a token or lease.
+    /// The request, if its path was trimmed or it belongs to the namespace of a token or lease.
     moved: Option<Box<ApiRequest>>,
 }
 
@@ -126,6 +146,8 @@ pub(super) struct Routed<'a> {
 pub(super) async fn resolve(core: &Core, api: &ApiRequest) -> Result<Resolved, ApiError> {
     let mounts = core.mounts().current(core.storage()).await?;
     core.audit().follow(mounts.audit.0, &mounts.audit.1);
+    let trimmed = trimmed_request(&mounts, api);
+    let api = trimmed.as_deref().unwrap_or(api);
     let mut moved = None;
     if !mounts.namespaces.is_empty()
         && let Some((mount, inside)) = mounts.route(&api.path)
@@ -133,6 +155,7 @@ pub(super) async fn resolve(core: &Core, api: &ApiRequest) -> Result<Resolved, A
     {
         moved = Box::pin(boundary::moved(core, &mounts, api, (mount, inside))).await?;
     }
+    let moved = moved.or(trimmed);
     Ok(Resolved { mounts, moved })
 }
 

@@ -1,5 +1,6 @@
 //! Response wrapping.
 
+use serde::Deserialize;
 use strongroom_kit::{Answer, Envelope};
 
 use super::handle::Execution;
@@ -37,11 +38,12 @@ impl Execution<'_> {
             return Err(ApiError::bad("this answer cannot be wrapped"));
         }
         let inside = response::Answer::of(answer, &self.routed.api.request_id.to_string())?;
-        let accessor = made
-            .issued
-            .as_ref()
-            .map_or("", |issued| &issued.entry.accessor);
-        self.wrap(&inside.body, &self.routed.api.path, ttl, accessor, batch)
+        let accessor = match (&made.issued, &answer.data) {
+            (Some(issued), _) => issued.entry.accessor.clone(),
+            (None, Some(data)) if self.target.mount.kind == "approle" => secret_id_accessor(data),
+            (None, _) => String::new(),
+        };
+        self.wrap(&inside.body, &self.routed.api.path, ttl, &accessor, batch)
             .map(Some)
     }
 
@@ -83,4 +85,16 @@ impl Execution<'_> {
             wrapped_accessor: accessor.to_owned(),
         })
     }
+}
+
+/// The accessor in an AppRole response about a secret ID; empty for other responses.
+fn secret_id_accessor(data: &[u8]) -> String {
+    #[derive(Deserialize)]
+    struct SecretId {
+        secret_id_accessor: String,
+    }
+    let found = serde_json::from_slice::<SecretId>(data);
+    found
+        .map(|found| found.secret_id_accessor)
+        .unwrap_or_default()
 }

@@ -55,6 +55,7 @@ impl Server {
         let mut path = request::path(&parts.uri)?;
         let query = request::query(&parts.uri);
         let operation = request::operation(&parts.method, &headers, &query)?;
+        refuse_loaded_snapshot(&query, &headers)?;
         let mut namespace = request::namespace(&headers)?;
         // A node answers for itself, sealed or not, whatever namespace its client works in.
         if !namespace.is_empty() && dispatch::facts(None, operation, &path).runs == Where::Here {
@@ -92,6 +93,21 @@ impl Server {
         let fields = request::query_fields(&head.query).into();
         head.into_request(RequestId::fresh_at(self.node.now_ms(), seen_at), fields)
     }
+}
+
+/// Vault Enterprise can read from a loaded snapshot, or recover a value from one, on any path. If that were ignored, the request would
+/// read or overwrite live data.
+fn refuse_loaded_snapshot(query: &[(String, String)], headers: &HeaderMap) -> Result<(), ApiError> {
+    let in_query = query.iter().any(|(name, value)| {
+        matches!(name.as_str(), "read_snapshot_id" | "recover_snapshot_id") && !value.is_empty()
+    });
+    let header = request::first(headers, "x-vault-recover-snapshot-id");
+    if in_query || header.is_some_and(|value| !value.is_empty()) {
+        return Err(ApiError::bad(
+            "unable to lock snapshot: loaded snapshots not supported",
+        ));
+    }
+    Ok(())
 }
 
 impl Head {

@@ -20,6 +20,7 @@ mod here;
 mod json_limits;
 mod limits;
 mod metrics;
+mod monitor;
 mod pages;
 pub mod places;
 mod read;

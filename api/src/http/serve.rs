@@ -23,7 +23,10 @@ use crate::{
         response::Answer,
     },
     state::{core::Core, namespaces},
-    sys::{self, diagnostics::metrics},
+    sys::{
+        self,
+        diagnostics::{metrics, monitor},
+    },
 };
 
 impl Server {
@@ -41,6 +44,9 @@ impl Server {
         }
         if head.path == metrics::PATH && !self.from_follower && !head.wants_help {
             return Box::pin(self.metrics(head)).await;
+        }
+        if head.path == monitor::PATH && !head.wants_help {
+            return Box::pin(self.monitor(head, connection)).await;
         }
         let admitted = self.admit(head.asks(facts, connection), hold(head.deadline));
         let Admitted {

@@ -68,7 +68,7 @@ pub(crate) struct Wrapped {
     pub(crate) ttl: u64,
     pub(crate) creation_time: String,
     pub(crate) creation_path: String,
-    /// Of a token that is in the answer.
+    /// Of the token or AppRole secret ID in the wrapped response.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) wrapped_accessor: String,
 }
@@ -115,6 +115,17 @@ impl Answer {
         answer.header(
             header::CONTENT_DISPOSITION,
             HeaderValue::from_static("attachment"),
+        );
+        answer.stream = Some(stream);
+        answer
+    }
+
+    /// Lines of text that are sent as they come.
+    pub(crate) fn text_stream(stream: Stream) -> Self {
+        let mut answer = Self::empty(StatusCode::OK);
+        answer.header(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("text/plain; charset=utf-8"),
         );
         answer.stream = Some(stream);
         answer

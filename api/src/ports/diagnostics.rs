@@ -70,3 +70,12 @@ pub enum MetricsFormat {
     /// Text format 0.0.4.
     Prometheus,
 }
+
+/// The format of the lines that `sys/monitor` streams.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MonitorFormat {
+    /// Text, as Vault's logger writes it.
+    Standard,
+    /// One JSON object a line, with Vault's field names.
+    Json,
+}

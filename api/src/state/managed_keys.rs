@@ -160,6 +160,9 @@ pub(crate) struct Record {
     pub(crate) id: String,
     pub(crate) settings: Settings,
     pub(crate) public: KmsPublicKey,
+    /// `force_rw_session` was written, also if as `false`. Terraform tells that from a setting that was left out.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_force_rw_session: bool,
 }
 
 impl Kept for Record {
@@ -248,6 +251,7 @@ impl OfMount<'_> {
             id,
             settings,
             public,
+            ..
         } = store.get(&name).await?.ok_or_else(refused)?;
         // The name may have been given to another key between the two reads.
         let is_another = matches!(reference, Reference::Id(wanted) if wanted != id);

@@ -12,6 +12,9 @@ use crate::storage::{Layer, Storage, StorageError};
 pub(crate) struct PasswordPolicy {
     /// Length and characters, in HCL or JSON; as it is or in base64.
     pub(crate) policy: String,
+    /// `platform` or `seal`, as it was written.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) entropy_source: String,
 }
 
 impl Kept for PasswordPolicy {

@@ -62,6 +62,9 @@ pub(crate) struct Config {
     pub(crate) enable_rate_limit_response_headers: bool,
     /// Paths at which no rate counts; with a `*` at the end, all that begin so.
     pub(crate) rate_limit_exempt_paths: Vec<String>,
+    /// More exempt paths. Those of both lists begin at the root namespace.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) absolute_rate_limit_exempt_paths: Vec<String>,
 }
 
 /// Vault's. A node never limits who asks how it is.
@@ -80,6 +83,7 @@ impl Default for Config {
             enable_rate_limit_audit_logging: false,
             enable_rate_limit_response_headers: false,
             rate_limit_exempt_paths: exempt.map(str::to_owned).to_vec(),
+            absolute_rate_limit_exempt_paths: Vec::new(),
         }
     }
 }
@@ -215,7 +219,8 @@ impl Quotas {
         (path, mount, inside, role): (&str, &str, &str, &str),
         now_ms: u64,
     ) -> Option<Verdict> {
-        let mut exempt = self.config.rate_limit_exempt_paths.iter();
+        let absolute = &self.config.absolute_rate_limit_exempt_paths;
+        let mut exempt = self.config.rate_limit_exempt_paths.iter().chain(absolute);
         if path.starts_with(OWN)
             || exempt.any(|exempt| !exempt.is_empty() && is_at(exempt.trim_matches('/'), path))
         {

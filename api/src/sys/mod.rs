@@ -3,6 +3,7 @@
 pub(crate) mod access;
 pub(crate) mod cluster;
 pub(crate) mod diagnostics;
+mod level;
 pub(crate) mod mounts;
 mod node;
 pub mod reference;
@@ -35,6 +36,7 @@ fn of_every_namespace() -> Vec<Endpoint<Sys>> {
         tools::endpoints(),
         access::locked_users::endpoints(),
         mounts::catalog::endpoints(),
+        mounts::plugins::endpoints(),
         access::second_factor::endpoints(),
         changing_mounts(access::namespaces::endpoints()),
         // The exception: stored for the whole cluster, but reached only by an unguessable ID.
@@ -70,6 +72,8 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         diagnostics::usage::endpoints(),
         diagnostics::host::endpoints(),
         diagnostics::loggers::endpoints(),
+        diagnostics::monitor::endpoints(),
+        diagnostics::absent::endpoints(),
         cluster::versions::endpoints(),
         seal::seal_node::endpoints(),
         seal::rotate::endpoints(),

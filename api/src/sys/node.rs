@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use serde_json::{Map, Value};
+use tokio::sync::mpsc;
 use tracing::Level;
 use zeroize::Zeroizing;
 
@@ -12,9 +13,9 @@ use crate::{
     ports::{
         AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        LeaderStatus, Member, MetricsFormat, NewShares, PeerChange, RequestId, Role, SealStatus,
-        Sharing, SnapshotError, StoredBatch, Stream, UnsealError, UnsealStep, UnsealTrial, Vitals,
-        upgrade::FeatureLevels,
+        LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, PeerChange, RequestId, Role,
+        SealStatus, Sharing, SnapshotError, StoredBatch, Stream, UnsealError, UnsealStep,
+        UnsealTrial, Vitals, upgrade::FeatureLevels,
     },
     state::{autopilot::AutopilotConfig, core::Core},
     storage::StorageError,
@@ -265,6 +266,17 @@ pub trait Node: Send + Sync + 'static {
     ) -> Result<(), ClusterError> {
         Err(ClusterError::Refused(
             "what this node logs cannot be changed while it runs".to_owned(),
+        ))
+    }
+    /// Subscribes to the lines that this node logs from now on at `level` or above, whatever its own log level is. The channel is closed
+    /// when the node stops. `Unavailable` if there are too many subscribers.
+    fn monitor(
+        &self,
+        _level: Level,
+        _format: MonitorFormat,
+    ) -> Result<mpsc::Receiver<Bytes>, ClusterError> {
+        Err(ClusterError::Refused(
+            "this node cannot stream its log".to_owned(),
         ))
     }
 }

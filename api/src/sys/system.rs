@@ -11,8 +11,8 @@ use zeroize::Zeroizing;
 
 use super::Node;
 use crate::{
-    message::upload::Upload,
-    ports::{RequestId, Stream},
+    message::{response::Answer, upload::Upload},
+    ports::RequestId,
     state::{
         core::Core,
         mounts::{MountRows, MountTable},
@@ -64,8 +64,8 @@ pub(crate) struct Made {
     pub(crate) token: Option<(String, Box<TokenEntry>)>,
     /// An answer that shall be wrapped instead of this one.
     pub(crate) rewrapped: Option<Rewrapped>,
-    /// A snapshot that is returned instead of the response.
-    pub(crate) stream: Option<Stream>,
+    /// A response with a streamed body, which is returned instead of the handler's.
+    pub(crate) stream: Option<Box<Answer>>,
 }
 
 /// An answer that was wrapped before.
@@ -145,9 +145,9 @@ impl Sys {
         self.made().rewrapped = Some(Rewrapped { answer, path, ttl });
     }
 
-    /// Returns a snapshot as the response body.
-    pub(crate) fn streams(&self, snapshot: Stream) {
-        self.made().stream = Some(snapshot);
+    /// Returns `response`, whose body is streamed.
+    pub(crate) fn streams(&self, response: Answer) {
+        self.made().stream = Some(Box::new(response));
     }
 
     /// Something was done outside of storage: the request is not as good as not carried out.

@@ -105,6 +105,15 @@ pub struct MountConfig {
     /// Of an auth method: when users are locked out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_lockout_config: Option<UserLockout>,
+    /// Whether a write to a path that ends in `/` goes to the path without it, instead of being refused.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub trim_request_trailing_slashes: bool,
+    /// Accessors of the auth methods that the engine may delegate logins to. Stored for clients: no built-in engine delegates.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub delegated_auth_accessors: Vec<String>,
+    /// The key that signs plugin identity tokens. Stored for clients: no built-in plugin requests one.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub identity_token_key: String,
 }
 
 /// When users who give wrong passwords are locked out. Names are Vault's, which shows others than it takes.

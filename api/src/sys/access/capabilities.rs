@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    AtTop, Data, Endpoint, Failure, Operation, Secret, fields::Texts, read, write,
+    AtTop, Data, Endpoint, Failure, Operation, Secret, Unsupported, fields::Texts, read, write,
 };
 
 use crate::{
@@ -27,7 +27,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         write("capabilities",             of_token,    "What a token may do at paths").only_reads(),
         write("capabilities-accessor",    of_accessor, "The same, for who knows its accessor").only_reads(),
-        write("capabilities-self",        own,         "What the caller's token may do at paths").only_reads(),
+        write("capabilities-self",        own,         "What the caller's token may do at paths").only_reads()
+            .unsupported(&[Unsupported::ignored("namespace", "paths are relative to the namespace of the request")]),
         write("capabilities/explain",     explain,     "Why a token may, or may not, do something: which policy, which line").only_reads(),
         read ("internal/ui/resultant-acl", resultant,  "All rules that hold for the caller's token"),
     ]

@@ -12,8 +12,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
-    Answer, Data, Endpoint, Failure, Keys, Rights, Secret, Where, Who, delete, fields::Texts, list,
-    made, patch, read, store::warning, write,
+    Answer, Data, Endpoint, Failure, Keys, Rights, Secret, Unsupported, Where, Who, delete,
+    encoding, fields::Texts, list, made, patch, read, store::warning, write,
 };
 
 use crate::{
@@ -33,18 +33,36 @@ const MAX_METADATA: usize = 8 << 10;
 const ID_LEN: usize = 16;
 const KEY_LEN: usize = 24;
 
+const NO_SEAL: &str = "a namespace cannot have a seal of its own";
+const SEAL: &[Unsupported] = &[
+    Unsupported::refused("seal", NO_SEAL),
+    Unsupported::refused("pgp_keys", NO_SEAL),
+    // Of OpenBao's `NAME/unseal`, which is refused as a name.
+    Unsupported::ignored("key", NO_SEAL),
+    Unsupported::ignored("reset", NO_SEAL),
+];
+const SCAN: &[Unsupported] = &[Unsupported::refused(
+    "scan",
+    "namespaces are listed one level at a time",
+)];
+/// Policies would not see it, and ignoring it would lock another namespace than the one that is meant.
+const PATH_IN_BODY: &[Unsupported] = &[Unsupported::refused(
+    "path",
+    "name the namespace in the URL",
+)];
+
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     vec![
-        list  ("namespaces",                         all,     "The namespaces directly below this one"),
+        list  ("namespaces",                         all,     "The namespaces directly below this one").unsupported(SCAN),
         read  ("namespaces/{+path}",                 show,    "A namespace"),
-        write ("namespaces/{+path}",                 set,     "Makes a namespace, or replaces its metadata").runs(Leader),
-        patch ("namespaces/{+path}",                 change,  "Changes some metadata of a namespace").runs(Leader),
+        write ("namespaces/{+path}",                 set,     "Makes a namespace, or replaces its metadata").runs(Leader).unsupported(SEAL),
+        patch ("namespaces/{+path}",                 change,  "Changes some metadata of a namespace").runs(Leader).unsupported(SEAL),
         delete("namespaces/{+path}",                 remove,  "Deletes a namespace with all that is in it, and revokes its leases").runs(Leader),
-        write ("namespaces/api-lock/lock",           lock,    "Has this namespace, and those below it, refuse all requests").runs(Leader),
+        write ("namespaces/api-lock/lock",           lock,    "Has this namespace, and those below it, refuse all requests").runs(Leader).unsupported(PATH_IN_BODY),
         write ("namespaces/api-lock/lock/{+path}",   lock,    "The same for a namespace below this one").runs(Leader),
-        write ("namespaces/api-lock/unlock",         unlock,  "Has this namespace answer again").runs(Leader),
+        write ("namespaces/api-lock/unlock",         unlock,  "Has this namespace answer again").runs(Leader).unsupported(PATH_IN_BODY),
         write ("namespaces/api-lock/unlock/{+path}", unlock,  "The same for a namespace below this one").runs(Leader),
         read  ("internal/ui/namespaces",             visible, "The namespaces directly below this one in which the caller may do something").who(Who::Holder),
     ]
@@ -170,10 +188,6 @@ struct Wanted {
 }
 
 async fn set(cx: At<'_>, wanted: Wanted) -> Result<Data<Shown>, Failure> {
-    let is_given = |seal: &serde_json::Value| !seal.is_null() && seal != "";
-    if cx.request.fields.get("seal").is_some_and(is_given) {
-        return Err(Failure::bad("a namespace cannot have a seal of its own"));
-    }
     let table = cx.engine.mounts().await?;
     let (mut system, others) = match child(cx, &table, &wanted.path)? {
         Some(system) => (system, Vec::new()),
@@ -293,7 +307,7 @@ struct Key {
 
 impl Key {
     fn digest(&self) -> String {
-        hex::encode(Sha256::digest(self.unlock_key.reveal()))
+        hex::encode(Sha256::digest(encoding::trimmed(self.unlock_key.reveal())))
     }
 }
 
@@ -329,7 +343,9 @@ async fn unlock(cx: At<'_>, key: Key) -> Result<Answer, Failure> {
             system.namespace.path()
         )));
     };
-    let by_sudo = key.unlock_key.reveal().is_empty() && overrides_lock(cx, &table)?;
+    // Without a key, the `vault` command sends the placeholder of its flag.
+    let by_sudo =
+        matches!(key.unlock_key.reveal(), "" | "(not set)") && overrides_lock(cx, &table)?;
     if !by_sudo && key.digest() != digest {
         return Err(Failure::bad("incorrect unlock key"));
     }

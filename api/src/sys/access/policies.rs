@@ -2,15 +2,17 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use strongroom_kit::{
-    AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Secret, Transaction, delete, encoding, list,
-    names, password, read, remove, write,
+    Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Secret, Transaction, Unsupported,
+    delete, encoding, list, names, password, read, remove, write,
 };
 
-use crate::state::{
-    password_policy::PasswordPolicy,
-    policy::{StoredPolicy, clean_name},
+use crate::{
+    state::{
+        password_policy::PasswordPolicy,
+        policy::{StoredPolicy, clean_name},
+    },
+    sys::level,
 };
 
 /// Paths are relative to `sys/`.
@@ -19,12 +21,12 @@ pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
         list  ("policies/acl/{*name}",              all,                       "Names of all policies, or of those in a folder"),
         read  ("policies/acl/{*name}",              show,                      "A policy"),
-        write ("policies/acl/{*name}",              change,                    "Makes or changes a policy").changes_rights(),
+        write ("policies/acl/{*name}",              change,                    "Makes or changes a policy").changes_rights().unsupported(UNSUPPORTED),
         delete("policies/acl/{*name}",              delete_policy,             "Deletes a policy: its tokens may no longer do what it gave them").changes_rights(),
         read  ("policy",                            all_old,                   "Names of all policies; older than policies/acl"),
         list  ("policy/{*name}",                    all_old,                   "Names of all policies; older than policies/acl"),
         read  ("policy/{*name}",                    show_old,                  "A policy; older than policies/acl"),
-        write ("policy/{*name}",                    change,                    "Makes or changes a policy; older than policies/acl").also(&[("rules", "policy")]).changes_rights(),
+        write ("policy/{*name}",                    change,                    "Makes or changes a policy; older than policies/acl").also(&[("rules", "policy")]).changes_rights().unsupported(UNSUPPORTED),
         delete("policy/{*name}",                    delete_policy,             "Deletes a policy; older than policies/acl").changes_rights(),
         list  ("policies/password",                 names::<PasswordPolicy>,   "Names of all password policies"),
         read  ("policies/password/{name}",          show_password_policy,      "A password policy"),
@@ -35,13 +37,18 @@ pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
 }
 
 /// OpenBao's, for what policies here do not do. Passed over, a policy would live longer than somebody thought, or be written over.
-const UNSUPPORTED: [&str; 5] = [
-    "allow_wildcards_in_identity_templates",
-    "cas",
-    "cas_required",
-    "expiration",
-    "ttl",
+const UNSUPPORTED: &[Unsupported] = &[
+    Unsupported::refused(
+        "allow_wildcards_in_identity_templates",
+        "identity templates never expand to wildcards",
+    ),
+    Unsupported::refused("cas", NO_VERSIONS),
+    Unsupported::refused("cas_required", NO_VERSIONS),
+    Unsupported::refused("expiration", NO_EXPIRY),
+    Unsupported::refused("ttl", NO_EXPIRY),
 ];
+const NO_VERSIONS: &str = "policies have no versions";
+const NO_EXPIRY: &str = "policies do not expire";
 
 /// A policy to be written.
 #[derive(Deserialize, JsonSchema)]
@@ -56,18 +63,23 @@ struct Written {
     allow_slashes_in_identity_templates: bool,
 }
 
-async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<(), Failure> {
+async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failure> {
     let name = checked_name(&written.name)?;
     if matches!(name.as_str(), "root" | "response-wrapping") {
         return Err(Failure::BadRequest(format!(
             "cannot update {name:?} policy"
         )));
     }
-    for field in UNSUPPORTED {
-        let value = cx.request.fields.get(field).unwrap_or(&Value::Null);
-        if !matches!(value, Value::Null | Value::Bool(false)) {
-            return Err(Failure::BadRequest(format!("{field} is not supported")));
-        }
+    // Unlike other fields, it is a condition also when it is 0.
+    if cx
+        .request
+        .fields
+        .get("cas")
+        .is_some_and(|cas| *cas == 0 || cas == "0")
+    {
+        return Err(Failure::BadRequest(format!(
+            "cas is not supported: {NO_VERSIONS}"
+        )));
     }
     let policy = StoredPolicy {
         policy: decoded(written.policy),
@@ -78,7 +90,11 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<(), Failure> 
     }
     let parsed = policy.parse(&name);
     parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
-    cx.store.put(&name, &policy)
+    cx.store.put(&name, &policy)?;
+    if name == written.name {
+        return Ok(Answer::default());
+    }
+    Ok(Answer::default().warn(format!("policy name was converted to {name}")))
 }
 
 /// The stored name of a policy. `own/` does not name `own`: a rule for the policies in the folder `own/*` matches that path.
@@ -190,18 +206,38 @@ struct WrittenPasswordPolicy {
     /// Length and characters, in HCL or JSON; as it is or in base64.
     #[serde(default)]
     policy: String,
+    /// `platform` or `seal`. Both use the system's randomness, mixed with the HSM's if entropy augmentation is configured.
+    #[serde(default)]
+    entropy_source: String,
 }
 
 async fn change_password_policy(
     cx: Cx<'_, impl Sync>,
     written: WrittenPasswordPolicy,
-) -> Result<(), Failure> {
+) -> Result<Answer, Failure> {
     let policy = decoded(written.policy);
     if policy.is_empty() {
         return Err(Failure::listed("missing policy"));
     }
     password::check(&policy)?;
-    cx.store.put(&written.name, &PasswordPolicy { policy })
+    let mut entropy_source = written.entropy_source;
+    let mut answer = match entropy_source.as_str() {
+        "" | "platform" => Answer::default(),
+        "seal" => Answer::default().warn("the HSM contributes to passwords only on nodes whose configuration has entropy \"seal\""),
+        other => return Err(Failure::listed(&format!("unsupported entropy source {other}"))),
+    };
+    if !entropy_source.is_empty() && !level::stores_vault_settings(cx) {
+        entropy_source.clear();
+        answer = level::warn_of_dropped(answer, &["entropy_source"]);
+    }
+    cx.store.put(
+        &written.name,
+        &PasswordPolicy {
+            policy,
+            entropy_source,
+        },
+    )?;
+    Ok(answer)
 }
 
 async fn show_password_policy(
@@ -222,7 +258,7 @@ struct Generated {
 }
 
 async fn generate(cx: Cx<'_, impl Sync>, name: Name) -> Result<Data<Generated>, Failure> {
-    let Data(PasswordPolicy { policy }) = show_password_policy(cx, name).await?;
+    let Data(PasswordPolicy { policy, .. }) = show_password_policy(cx, name).await?;
     let password = password::generate(&policy)?;
     Ok(Data(Generated { password }))
 }
@@ -231,7 +267,7 @@ async fn generate(cx: Cx<'_, impl Sync>, name: Name) -> Result<Data<Generated>, 
 mod tests {
     use Operation::{Delete, List, Read, Write};
     use base64::{Engine as _, engine::general_purpose::STANDARD};
-    use serde_json::json;
+    use serde_json::{Value, json};
     use strongroom_kit::{Endpoints, Operation, testing::TestMount};
 
     use super::*;
@@ -364,7 +400,7 @@ mod tests {
                 Write,
                 "policies/acl/a",
                 json!({ "policy": POLICY, "ttl": "1h" }),
-                bad("ttl is not supported"),
+                bad("ttl is not supported: policies do not expire"),
             ),
             (
                 Write,

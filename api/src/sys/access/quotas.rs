@@ -4,9 +4,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Change, Data, Endpoint, Failure, Keys, Name, Seconds, delete, list, read, write,
+    Change, Data, Endpoint, Failure, Feature, Keys, Name, Seconds, Unsupported, delete, fields,
+    list, read, write,
 };
 
 use crate::{
@@ -19,19 +20,22 @@ use crate::{
 
 /// Quotas of a kind: each request is compared with all of them.
 const MAX_QUOTAS: usize = 1000;
+const ABSOLUTE: &str = "absolute_rate_limit_exempt_paths";
+/// Clients send back the `type` that they have read.
+const TYPE: Unsupported = Unsupported::ignored("type", "the path determines the type of a quota");
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read  ("quotas/config",             config,        "Settings of all quotas"),
+        read  ("quotas/config",             config,        "Settings of all quotas").gives::<Config>(),
         write ("quotas/config",             change_config, "Changes settings of all quotas"),
         list  ("quotas/rate-limit",         rates,         "Names of all quotas of requests"),
         read  ("quotas/rate-limit/{name}",  rate,          "A quota of requests"),
-        write ("quotas/rate-limit/{name}",  set_rate,      "Says how many requests a client may send in a time"),
+        write ("quotas/rate-limit/{name}",  set_rate,      "Says how many requests a client may send in a time").unsupported(&[TYPE.default_is("rate-limit")]),
         delete("quotas/rate-limit/{name}",  drop_rate,     "Removes a quota of requests"),
         list  ("quotas/lease-count",        counts,        "Names of all quotas of leases"),
         read  ("quotas/lease-count/{name}", count,         "A quota of leases"),
-        write ("quotas/lease-count/{name}", set_count,     "Says how many leases there may be"),
+        write ("quotas/lease-count/{name}", set_count,     "Says how many leases there may be").unsupported(&[TYPE.default_is("lease-count")]),
         delete("quotas/lease-count/{name}", drop_count,    "Removes a quota of leases"),
     ]
 }
@@ -45,19 +49,18 @@ async fn mounts(cx: At<'_>) -> Result<Arc<MountTable>, Failure> {
     Ok(core.mounts().current(core.storage()).await?)
 }
 
-async fn config(cx: At<'_>, (): ()) -> Result<Data<Config>, Failure> {
-    Ok(Data(stored(cx).await?.config))
+async fn config(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+    let mut config = fields::json(&stored(cx).await?.config)?;
+    // It is not stored while it is empty.
+    config.entry(ABSOLUTE).or_insert(json!([]));
+    Ok(Data(config))
 }
 
 async fn change_config(cx: At<'_>, change: Change<Config>) -> Result<(), Failure> {
-    let absolute = cx.request.fields.get("absolute_rate_limit_exempt_paths");
-    if absolute.is_some_and(|paths| ![json!(null), json!(""), json!([])].contains(paths)) {
-        return Err(Failure::bad(
-            "absolute_rate_limit_exempt_paths is not supported; list the paths in rate_limit_exempt_paths, with their namespace",
-        ));
-    }
     let mut quotas = stored(cx).await?;
     quotas.config = change.onto(Some(quotas.config.clone()))?;
+    let is_set = !quotas.config.absolute_rate_limit_exempt_paths.is_empty();
+    Feature::VaultSettings.require_for(ABSOLUTE, is_set, cx.store.feature_level())?;
     cx.store.put("", &quotas)
 }
 

@@ -5,7 +5,9 @@
 use http::{HeaderName, HeaderValue};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, delete, list, read, write};
+use strongroom_kit::{
+    Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Unsupported, delete, list, read, write,
+};
 
 use crate::state::web::{Cors, Web};
 
@@ -29,7 +31,8 @@ const ALWAYS_ALLOWED: [&str; 10] = [
 pub(in crate::sys) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
         read  ("config/cors",                cors,        "Which other sites' pages may send requests").sudo(),
-        write ("config/cors",                enable,      "Lets pages of other sites send requests").sudo(),
+        write ("config/cors",                enable,      "Lets pages of other sites send requests").sudo()
+            .unsupported(&[Unsupported::ignored("enable", "a write enables CORS, and a delete disables it").default_is("true")]),
         delete("config/cors",                disable,     "Lets no other sites' pages send requests").sudo(),
         list  ("config/ui/headers",          headers,     "Headers that pages under `/ui` have besides the usual ones").sudo(),
         read  ("config/ui/headers/{header}", header,      "A header of the pages under `/ui`").sudo(),

@@ -60,9 +60,16 @@ struct StepDown {
     to: String,
 }
 
-/// `sys/step-down`: answered when another node leads.
+/// `sys/step-down`: returns when another node leads, or at once if there is no other.
 async fn step_down(cx: At<'_>, wanted: StepDown) -> Result<(), Failure> {
     let to = Some(wanted.to).filter(|name| !name.is_empty());
+    // A single Vault node steps down and becomes active again, which has the same result.
+    if to.is_none() && cx.engine.node.members().0.len() == 1 {
+        tracing::info!(
+            "step-down was requested; this node stays the leader because it is the only one"
+        );
+        return Ok(());
+    }
     let deadline = cx.engine.deadline.min(Instant::now() + LEADERSHIP_TRANSFER);
     cx.engine.node.step_down(to, deadline).await?;
     cx.engine.mark_changed();

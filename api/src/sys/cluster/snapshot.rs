@@ -3,7 +3,7 @@
 use strongroom_kit::{Answer, Any, Endpoint, Failure, Fields, Operation, read, write};
 
 use crate::{
-    message::{fields::boolean, upload::Upload},
+    message::{fields::boolean, response, upload::Upload},
     ports::restore::{RestoreOptions, WARNING_HEADER},
     sys::{At, Node, Sys},
 };
@@ -33,7 +33,8 @@ pub(crate) fn is_streamed(operation: Operation, path: &str) -> bool {
 }
 
 async fn save(cx: At<'_>, _: Any) -> Result<(), Failure> {
-    cx.engine.streams(cx.engine.node.snapshot().await?);
+    let snapshot = cx.engine.node.snapshot().await?;
+    cx.engine.streams(response::Answer::archive(snapshot));
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! `sys/metrics`: every node about itself, for Prometheus or as JSON.
 
 use http::HeaderValue;
+use schemars::JsonSchema;
 use serde_json::Value;
 use strongroom_kit::{Answer, Any, Endpoint, Envelope, Failure, Fields, read};
 
@@ -20,7 +21,17 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     ]
 }
 
-async fn metrics(cx: At<'_>, _: Any) -> Result<Answer, Failure> {
+#[derive(JsonSchema)]
+#[expect(
+    dead_code,
+    reason = "for the documentation: `response` reads the query"
+)]
+struct MetricsRequest {
+    /// `prometheus`, or empty for JSON.
+    format: String,
+}
+
+async fn metrics(cx: At<'_>, _: Any<(), MetricsRequest>) -> Result<Answer, Failure> {
     let sys = cx.engine;
     Ok(response(&*sys.node, cx.request.fields, sys.accept.as_ref()))
 }

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Keys, Plain, Where, Who, delete, list, read, reference, write,
+    Data, Endpoint, Failure, Keys, Plain, Unsupported, Who, delete, list, read, reference, write,
 };
 
 use crate::{
@@ -29,8 +29,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         write ("plugins/catalog/{type}/{name}",      register, "Nothing: there are no plugins").sudo().unlisted(),
         delete("plugins/catalog/{type}/{name}",      register, "Nothing: there are no plugins").sudo().unlisted(),
         read  ("experiments",                        trials,   "What can be tried before it is ready: nothing"),
-        read  ("internal/specs/openapi",             openapi,  "All endpoints of the mounts that the caller may see, as an OpenAPI document").who(Who::Visitor),
-        write ("plugins/reload/backend",             reload,   "Nothing: there are no plugins").runs(Where::Anywhere).unlisted(),
+        read  ("internal/specs/openapi",             openapi,  "All endpoints of the mounts that the caller may see, as an OpenAPI document").who(Who::Visitor)
+            .unsupported(&[Unsupported::ignored("context", "operation IDs have no suffix")]),
     ]
 }
 
@@ -134,12 +134,6 @@ async fn one(_: At<'_>, which: Which) -> Result<Data<Shown>, Failure> {
 }
 
 async fn register(_: At<'_>, _: strongroom_kit::Any<Which>) -> Result<(), Failure> {
-    Err(Failure::bad(
-        "there are no plugins: every engine and auth method is built in",
-    ))
-}
-
-async fn reload(_: At<'_>, _: strongroom_kit::Any) -> Result<(), Failure> {
     Err(Failure::bad(
         "there are no plugins: every engine and auth method is built in",
     ))

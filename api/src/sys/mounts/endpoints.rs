@@ -3,13 +3,16 @@
 //!
 //! Both are in one table, auth methods under `auth/`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Any, AtTop, Data, Endpoint, Failure, Where, Who, delete, read, write,
+    Answer, Any, AtTop, Data, Endpoint, Failure, Unsupported, Where, Who, delete, read, write,
 };
 
 use super::{
@@ -23,11 +26,16 @@ use crate::{
         mounts::{AUTH, Change, ENGINE_VERSION, Mount, MountConfig, MountError, MountTable},
     },
     storage::{Batch, Storage},
-    sys::{At, Sys},
+    sys::{At, Sys, level},
 };
 
 /// Stored keys removed per command when a mount's data goes.
 const REMOVE_BATCH: usize = 500;
+/// Vault too reads the version only from `config`.
+const ENABLE: &[Unsupported] = &[Unsupported::ignored(
+    "plugin_version",
+    "every engine and auth method is built in",
+)];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -37,13 +45,13 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         read  ("mounts/{*path}/tune",         tuning,        "Settings of a mount"),
         write ("mounts/{*path}/tune",         tune,          "Changes settings of a mount").runs(Leader),
         read  ("mounts/{+path}",              engine,        "A secrets engine"),
-        write ("mounts/{+path}",              enable,        "Enables a secrets engine").runs(Leader),
+        write ("mounts/{+path}",              enable,        "Enables a secrets engine").runs(Leader).unsupported(ENABLE),
         delete("mounts/{+path}",              disable,       "Disables a secrets engine and removes all it has stored").runs(Leader),
         read  ("auth",                        methods,       "All auth methods"),
         read  ("auth/{*path}/tune",           auth_tuning,   "Settings of an auth method").sudo(),
         write ("auth/{*path}/tune",           auth_tune,     "Changes settings of an auth method").runs(Leader).sudo(),
         read  ("auth/{+path}",                method,        "An auth method").sudo(),
-        write ("auth/{+path}",                enable_auth,   "Enables an auth method").runs(Leader).sudo(),
+        write ("auth/{+path}",                enable_auth,   "Enables an auth method").runs(Leader).sudo().unsupported(ENABLE),
         delete("auth/{+path}",                disable_auth,  "Disables an auth method and ends its tokens").runs(Leader).sudo(),
         read  ("internal/ui/mounts",          ui_all,        "Mounts that the caller may see").who(Who::Visitor),
         read  ("internal/ui/mounts/{+path}",  ui_one,        "The mount that a path lies in").who(Who::Holder),
@@ -65,6 +73,8 @@ pub(super) struct AtPath {
 pub(super) struct Wanted {
     /// `kv`, `approle` and so on.
     r#type: String,
+    /// Deprecated name of `type`.
+    plugin_name: String,
     /// For people.
     description: String,
     /// Of the engine; `version` for one.
@@ -276,6 +286,7 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
         .barrier()
         .hmac("mount", &sys.request_id.bytes());
     mount.identify(&digest);
+    let dropped = drop_unstorable(cx, &mut mount);
     mount.system = core.mounts().limits();
     let longest = mount.system.longest;
     if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > longest {
@@ -306,7 +317,18 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
         .change(core.storage(), &sys.request_id, sys.deadline, decide)
         .await?;
     tracing::info!(kind = %mount.kind, seal_wrap = mount.seal_wrap, "an engine was enabled");
-    Ok(about_seal_wrap(sys, mount.seal_wrap))
+    Ok(level::warn_of_dropped(
+        about_seal_wrap(sys, mount.seal_wrap),
+        &dropped,
+    ))
+}
+
+/// Removes the settings that the cluster's feature level cannot store, and returns their names.
+fn drop_unstorable(cx: At<'_>, mount: &mut Mount) -> Vec<&'static str> {
+    if level::stores_vault_settings(cx) {
+        return Vec::new();
+    }
+    mount_fields::remove_level_2_settings(&mut mount.config)
 }
 
 /// Warns who has asked for seal wrap, and gets none.
@@ -440,6 +462,8 @@ async fn tuning(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Map<String,
     if let Some(Value::Object(lockout)) = data.remove("user_lockout_config") {
         data.extend(lockout);
     }
+    // Vault shows it with the mount only.
+    data.remove("delegated_auth_accessors");
     let or = |own, system| if own == 0 { system } else { own };
     let (own, system) = (&mount.config, mount.system);
     for (name, seconds) in [
@@ -476,6 +500,7 @@ async fn auth_tune(cx: At<'_>, asked: Any<AtPath, Tuning>) -> Result<Answer, Fai
 
 async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
     let (sys, core, fields) = (cx.engine, cx.engine.core()?, cx.request.fields);
+    let dropped = OnceLock::new();
     let decide = |table: &MountTable| {
         let Some(mount) = find(cx, table, path) else {
             return Err(MountError::Refused(format!(
@@ -485,6 +510,8 @@ async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
         let mut tuned = Mount::clone(mount);
         mount_fields::tune(&mut tuned, fields)
             .map_err(|error| MountError::Refused(error.to_string()))?;
+        let names = drop_unstorable(cx, &mut tuned);
+        dropped.get_or_init(|| names);
         let is_sudo = cx
             .request
             .rights
@@ -505,9 +532,10 @@ async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
     core.mounts()
         .change(core.storage(), &sys.request_id, sys.deadline, decide)
         .await?;
-    Ok(about_seal_wrap(
-        sys,
-        mount_fields::flag(fields, "seal_wrap")? == Some(true),
+    let answer = about_seal_wrap(sys, mount_fields::flag(fields, "seal_wrap")? == Some(true));
+    Ok(level::warn_of_dropped(
+        answer,
+        &dropped.into_inner().unwrap_or_default(),
     ))
 }
 

@@ -8,24 +8,31 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
-    Change, Data, Endpoint, Failure, Name, Secret, Where, delete, list, made, names, read, tools,
-    write,
+    Change, Data, Endpoint, Failure, Name, Secret, Unsupported, Where, delete, fields, list, made,
+    names, read, tools, write,
 };
 
 use crate::{
     ports::{KmsKeyType, KmsPublicKey},
     state::managed_keys::{MAX_PLAINTEXT, NameOf, Record, Settings, lists},
-    sys::{At, Sys},
+    sys::{At, Sys, level},
 };
+
+const UNSUPPORTED: &[Unsupported] = &[
+    Unsupported::ignored("allow_replace_key", "a key in an HSM is never replaced"),
+    Unsupported::ignored("allow_store_key", "no key is imported into an HSM"),
+    Unsupported::ignored("max_parallel", "set it in the kms_library stanza"),
+];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         list  ("managed-keys/pkcs11",                  names::<Record>, "Names of the keys in an HSM that engines can use"),
-        read  ("managed-keys/pkcs11/{name}",           show,            "A managed key, without its PIN"),
-        write ("managed-keys/pkcs11/{name}",           register,        "Registers a key in an HSM, or has one made there").sudo().runs(Where::Leader),
+        read  ("managed-keys/pkcs11/{name}",           show,            "A managed key, without its PIN").gives::<Shown>(),
+        write ("managed-keys/pkcs11/{name}",           register,        "Registers a key in an HSM, or has one made there").sudo().runs(Where::Leader).unsupported(UNSUPPORTED),
         delete("managed-keys/pkcs11/{name}",           remove,          "Forgets a managed key; it stays in the HSM").sudo(),
         write ("managed-keys/pkcs11/{name}/test/sign", test_sign,       "Has the key sign random bytes, and verifies the signature").only_reads(),
         write ("managed-keys/pkcs11/{name}/test/encrypt", test_encrypt, "Has an AES key encrypt random bytes, and decrypt them").only_reads(),
@@ -79,6 +86,8 @@ async fn register(cx: At<'_>, change: Change<Settings>) -> Result<(), Failure> {
             id,
             settings,
             public,
+            has_force_rw_session: change.names("force_rw_session")
+                && level::stores_vault_settings(cx),
         },
     )
 }
@@ -96,24 +105,43 @@ struct Shown {
     kind: &'static str,
     /// `SubjectPublicKeyInfo`, or the fingerprint of an AES key, in base64.
     public_key: String,
+    allow_replace_key: bool,
+    allow_store_key: bool,
     #[serde(flatten)]
     settings: Settings,
 }
 
-async fn show(cx: At<'_>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
-    let Record {
-        id,
-        mut settings,
-        public,
-    } = cx.store.need(&name).await?;
+async fn show(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>>, Failure> {
+    let record = cx.store.need(&name).await?;
+    response(name, record).map(Data)
+}
+
+/// In the types of the Terraform provider's schema, and without the settings that were left out, which it would plan to remove.
+fn response(name: String, record: Record) -> Result<Map<String, Value>, Failure> {
+    let mut settings = record.settings;
     settings.pin = REDACTED.to_owned().into();
-    Ok(Data(Shown {
+    let (key_bits, force_rw_session) = (settings.key_bits, settings.force_rw_session);
+    let mut data = fields::json(&Shown {
         name,
-        id,
+        id: record.id,
         kind: "pkcs11",
-        public_key: BASE64_STANDARD.encode(public.der),
+        public_key: BASE64_STANDARD.encode(record.public.der),
+        allow_replace_key: false,
+        allow_store_key: false,
         settings,
-    }))
+    })?;
+    if force_rw_session || record.has_force_rw_session {
+        data.insert(
+            "force_rw_session".to_owned(),
+            force_rw_session.to_string().into(),
+        );
+    } else {
+        data.remove("force_rw_session");
+    }
+    if key_bits == 0 {
+        data.remove("key_bits");
+    }
+    Ok(data)
 }
 
 async fn remove(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
@@ -178,4 +206,41 @@ async fn test_encrypt(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
         return Err(Failure::bad("the HSM does not decrypt what it encrypts"));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn settings_read_back_as_terraform_wrote_them() {
+        for (force_rw_session, has_force_rw_session, key_bits, want) in [
+            (false, false, 0, [None, None]),
+            (false, true, 0, [Some(json!("false")), None]),
+            (true, false, 2048, [Some(json!("true")), Some(json!(2048))]),
+        ] {
+            let record = Record {
+                id: String::new(),
+                settings: Settings {
+                    force_rw_session,
+                    key_bits,
+                    pin: "1234".to_owned().into(),
+                    ..Settings::default()
+                },
+                public: KmsPublicKey {
+                    key_type: KmsKeyType::Aes,
+                    der: Vec::new(),
+                },
+                has_force_rw_session,
+            };
+            let mut data = response("k".to_owned(), record).unwrap();
+            assert_eq!(
+                ["force_rw_session", "key_bits"].map(|name| data.remove(name)),
+                want
+            );
+            assert_eq!(data.remove("pin"), Some(json!(REDACTED)));
+        }
+    }
 }

@@ -5,4 +5,5 @@ pub(crate) mod endpoints;
 pub(crate) mod leases;
 pub(super) mod managed_keys;
 mod mount_fields;
+pub(super) mod plugins;
 pub(super) mod remount;

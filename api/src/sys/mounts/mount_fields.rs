@@ -1,11 +1,14 @@
 //! What clients may say about a mount: decoding and checks of the bodies of enable and tune, in the real server's words.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem::take};
 
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use strongroom_kit::duration;
+use strongroom_kit::{
+    Ask as _, duration,
+    fields::{Sent, Texts},
+};
 
 use crate::{
     message::{error::ApiError, fields::boolean},
@@ -39,6 +42,8 @@ pub(super) struct Tuning {
     description: String,
     /// Of the engine; what is not named stays.
     options: BTreeMap<String, String>,
+    /// Must be empty or a built-in version.
+    plugin_version: String,
     /// The other settings.
     #[serde(flatten)]
     config: MountConfig,
@@ -129,7 +134,10 @@ fn mount(
     mount.options = options;
     match fields.get("config") {
         None | Some(Value::Null) => {}
-        Some(Value::Object(config)) => configure(&mut mount.config, config)?,
+        Some(Value::Object(config)) => {
+            check_plugin_version(kind, config)?;
+            configure(&mut mount.config, config)?;
+        }
         Some(_) => return wrong_type("config", "an object"),
     }
     Ok(mount)
@@ -177,6 +185,7 @@ fn options(fields: &Fields) -> Result<Option<BTreeMap<String, String>>, ApiError
         None => return Ok(Some(BTreeMap::new())),
         Some(Value::Null) => return Ok(None),
         Some(Value::Object(options)) if options.len() <= MAX_ENTRIES => options,
+        Some(pairs @ (Value::String(_) | Value::Array(_))) => return option_pairs(pairs).map(Some),
         Some(_) => return wrong_type("options", "an object of strings"),
     };
     options
@@ -190,6 +199,19 @@ fn options(fields: &Fields) -> Result<Option<BTreeMap<String, String>>, ApiError
         })
         .collect::<Result<_, _>>()
         .map(Some)
+}
+
+/// `options` as `key=value`, or as a list of those.
+fn option_pairs(pairs: &Value) -> Result<Texts, ApiError> {
+    #[derive(Deserialize, JsonSchema)]
+    struct Options {
+        options: Texts,
+    }
+    let Options { options } = Options::take(&[Sent::json("options", pairs)], &mut Vec::new())?;
+    if options.len() > MAX_ENTRIES {
+        return wrong_type("options", "a shorter list");
+    }
+    Ok(options)
 }
 
 /// Takes over the settings of an enable's `config`.
@@ -289,14 +311,41 @@ fn check_tunable(mount: &Mount, fields: &Fields) -> Result<(), ApiError> {
             mount.kind
         ));
     }
-    if is_given("plugin_version") {
-        let version = text(fields, "plugin_version")?;
-        return refused(format!(
-            "plugin not found in the catalog: {}, version={version}",
-            mount.kind
-        ));
+    // Requests to `sys/` are routed before the mount table is read.
+    if mount.kind == "system" && flag(fields, "trim_request_trailing_slashes")? == Some(true) {
+        return refused("cannot tune parameter trim_request_trailing_slashes of sys/");
     }
-    Ok(())
+    check_plugin_version(&mount.kind, fields)
+}
+
+/// Any built-in version will do: a configuration that was written for Vault names Vault's.
+fn check_plugin_version(kind: &str, fields: &Fields) -> Result<(), ApiError> {
+    match text(fields, "plugin_version")? {
+        version if version.is_empty() || version.contains("+builtin") => Ok(()),
+        version => refused(format!(
+            "plugin not found in the catalog: {kind}, version={version}"
+        )),
+    }
+}
+
+/// Removes the settings that version 0.1.0 cannot read, and returns the names of those that were set.
+pub(super) fn remove_level_2_settings(config: &mut MountConfig) -> Vec<&'static str> {
+    let settings = [
+        (
+            "delegated_auth_accessors",
+            !take(&mut config.delegated_auth_accessors).is_empty(),
+        ),
+        (
+            "identity_token_key",
+            !take(&mut config.identity_token_key).is_empty(),
+        ),
+        (
+            "trim_request_trailing_slashes",
+            take(&mut config.trim_request_trailing_slashes),
+        ),
+    ];
+    let set = settings.into_iter().filter(|(_, is_set)| *is_set);
+    set.map(|(name, _)| name).collect()
 }
 
 /// Settings that enable and tune share.
@@ -314,6 +363,12 @@ fn describe(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
             kind.clone_into(&mut config.token_type);
         }
         other => return refused(format!("invalid value for 'token_type': {other:?}")),
+    }
+    if let Some(trims) = flag(fields, "trim_request_trailing_slashes")? {
+        config.trim_request_trailing_slashes = trims;
+    }
+    if fields.contains_key("identity_token_key") {
+        text(fields, "identity_token_key")?.clone_into(&mut config.identity_token_key);
     }
     match fields.get("user_lockout_config") {
         None | Some(Value::Null) => {}
@@ -333,6 +388,10 @@ fn describe(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> {
             &mut config.allowed_response_headers,
         ),
         ("allowed_managed_keys", &mut config.allowed_managed_keys),
+        (
+            "delegated_auth_accessors",
+            &mut config.delegated_auth_accessors,
+        ),
         (
             "audit_non_hmac_request_keys",
             &mut config.audit_non_hmac_request_keys,

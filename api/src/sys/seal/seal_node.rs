@@ -1,7 +1,7 @@
-//! Sealing by hand, and what else operators ask of a single node: its configuration, its log.
+//! Sealing by hand, and what else operators ask of a single node: its configuration.
 
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Any, Data, Endpoint, Failure, read, write};
+use strongroom_kit::{Data, Endpoint, Failure, read, write};
 
 use crate::{
     message::response::object,
@@ -14,7 +14,6 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         // It changes nothing that is stored, and is about the node that is asked: so it counts as a read.
         write("seal",                   seal,            "Has this node forget its keys until it is started again").only_reads().with_effects().sudo(),
         read ("config/state/sanitized", configuration,   "The configuration of this node, without secrets"),
-        read ("monitor",                monitor,         "Nothing: a node's log goes to its standard error only").unlisted(),
     ]
 }
 
@@ -33,10 +32,4 @@ async fn configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, F
     }))?;
     shown.extend(cx.engine.node.configuration());
     Ok(Data(shown))
-}
-
-async fn monitor(_: At<'_>, _: Any) -> Result<(), Failure> {
-    Err(Failure::bad(
-        "logs are not sent over the API: read the node's standard error, with journalctl for one; sys/loggers changes what is logged",
-    ))
 }

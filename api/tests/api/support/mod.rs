@@ -30,14 +30,15 @@ use strongroom_api::{
         AnswerRequest, AutopilotServer, AutopilotState, AutopilotUpgrade, Barrier, BarrierError,
         Challenge, ChallengeRequest, Child, ClusterError, ClusterKeys, Committed, Expect,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        KeyStatus, KeysInUse, LeaderStatus, Member, MetricsFormat, NewShares, Node, PeerChange,
-        Remembered, Role, SealKeyStatus, SealStatus, SealWrap, Sharing, SnapshotError, Store,
-        StoreError, StoredBatch, Stream, UnsealTrial, Versioned, Visit, Vitals,
+        KeyStatus, KeysInUse, LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Node,
+        PeerChange, Remembered, Role, SealKeyStatus, SealStatus, SealWrap, Sharing, SnapshotError,
+        Store, StoreError, StoredBatch, Stream, UnsealTrial, Versioned, Visit, Vitals,
     },
     request_id::RequestId,
     storage::StorageError,
 };
 use tokio::sync::Notify;
+use tokio::sync::mpsc;
 use tracing::Level;
 use zeroize::Zeroizing;
 
@@ -720,6 +721,10 @@ pub(crate) struct TestNode {
     pub(crate) initialized: AtomicBool,
     pub(crate) leaving: AtomicBool,
     pub(crate) cut_off: AtomicBool,
+    /// It reports itself as the only member.
+    pub(crate) alone: AtomicBool,
+    /// Lets a test write to the next `sys/monitor` stream, which otherwise ends after one line.
+    pub(crate) log: Mutex<Option<mpsc::Receiver<Bytes>>>,
     levels: Mutex<[(&'static str, Level); 2]>,
 }
 
@@ -746,6 +751,8 @@ impl TestNode {
             initialized: AtomicBool::new(true),
             leaving: AtomicBool::new(false),
             cut_off: AtomicBool::new(false),
+            alone: AtomicBool::new(false),
+            log: Mutex::default(),
             levels: Mutex::new([("api", Level::INFO), ("raft", Level::INFO)]),
         })
     }
@@ -848,7 +855,12 @@ impl Node for TestNode {
             redundancy_zone: String::new(),
             last_echo: None,
         };
-        ((0..2).map(member).collect(), 4)
+        let count = if self.alone.load(Ordering::SeqCst) {
+            1
+        } else {
+            2
+        };
+        ((0..count).map(member).collect(), 4)
     }
 
     fn vitals(&self) -> Vitals {
@@ -1186,6 +1198,20 @@ impl Node for TestNode {
 
     fn log_levels(&self) -> Vec<(&'static str, Level)> {
         self.levels.lock().unwrap().to_vec()
+    }
+
+    fn monitor(
+        &self,
+        level: Level,
+        format: MonitorFormat,
+    ) -> Result<mpsc::Receiver<Bytes>, ClusterError> {
+        Ok(self.log.lock().unwrap().take().unwrap_or_else(|| {
+            let (sender, receiver) = mpsc::channel(1);
+            sender
+                .try_send(format!("n{} {level} {format:?}\n", self.id).into())
+                .unwrap();
+            receiver
+        }))
     }
 
     fn set_log_level(&self, part: Option<&str>, level: Option<Level>) -> Result<(), ClusterError> {

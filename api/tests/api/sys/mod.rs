@@ -4,11 +4,14 @@ mod browsers;
 mod caches;
 mod console_sessions;
 mod line_ends;
+mod monitor;
 mod namespaces;
 mod quotas;
 mod reference;
 mod rights;
 mod second_factor;
+mod vault_clients;
+mod vault_settings;
 
 use std::sync::Arc;
 

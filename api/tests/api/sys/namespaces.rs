@@ -515,7 +515,8 @@ async fn a_locked_one_cannot_unlock_itself_without_the_key() {
     check(&lab, &lab.root, &[
         ("GET ab/kv/a", NONE, 200, NONE),
         ("GET sys/namespaces/a", NONE, 200, json!({ "locked": true })),
-        ("POST sys/namespaces/api-lock/lock", json!({ "path": "ab" }), 400, json!("root namespace cannot")),
+        ("POST sys/namespaces/api-lock/lock", json!({ "path": "ab" }), 400, json!("name the namespace in the URL")),
+        ("POST sys/namespaces/api-lock/lock", NONE, 400, json!("root namespace cannot")),
         ("POST sys/namespaces/api-lock/unlock/a", NONE, 200, NONE),
         ("GET a/kv/a", NONE, 200, NONE),
     ]).await;

@@ -16,8 +16,8 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, AtTop, Data, Endpoint, Failure, Kept, Plain, Reply as _, Rights, Secret, Where, delete,
-    read, write,
+    Answer, AtTop, Data, Endpoint, Failure, Kept, Plain, Reply as _, Rights, Secret, Unsupported,
+    Where, delete, read, write,
 };
 use zeroize::Zeroizing;
 
@@ -46,7 +46,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     let of = |[init, update, verify]: [&'static str; 3]| {
         let all = [
             read  (init,   shown,         "How far it is").gives::<Shown>(),
-            write (init,   begin,         "Begins to replace the shares, or the root key").once().gives::<Shown>(),
+            write (init,   begin,         "Begins to replace the shares, or the root key").once().gives::<Shown>()
+                .unsupported(&[Unsupported::ignored("nonce", "the server generates the nonce")]),
             delete(init,   cancel,        "Ends it"),
             write (update, add,           "Takes a share; with the last one, gives out the new ones").once().gives::<Shown>(),
             read  (verify, verified,      "How far the verification of the new shares is").gives::<Verification>(),

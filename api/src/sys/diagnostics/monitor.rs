@@ -1,0 +1,105 @@
+//! `sys/monitor`: streams the log of the node that receives the request.
+//!
+//! Invariants
+//! - A stream ends when the node seals or stops, or when its token may no longer read this path.
+//! - A stream holds no [`Core`](crate::core::Core), so a client that stops reading does not keep keys in a sealed node's memory.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::stream::unfold;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use strongroom_kit::{Endpoint, Failure, Operation, Rights, read};
+use tokio::{
+    sync::mpsc,
+    time::{Interval, MissedTickBehavior, interval},
+};
+use tracing::Level;
+use zeroize::Zeroizing;
+
+use crate::{
+    message::response::Answer,
+    ports::{MonitorFormat, Stream},
+    state::namespaces,
+    sys::{At, Node, Sys},
+};
+
+/// The full path.
+pub(crate) const PATH: &str = "sys/monitor";
+/// How often a stream's token is checked again.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        // A use of the token is committed from this node: the leader would respond with its own log.
+        read("monitor", monitor, "Streams the log of this node").with_effects(),
+    ]
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct MonitorRequest {
+    /// `trace`, `debug`, `info` (the default), `warn` or `error`. Independent of the node's own log level.
+    log_level: String,
+    /// `standard` (the default) or `json`.
+    log_format: String,
+}
+
+async fn monitor(cx: At<'_>, request: MonitorRequest) -> Result<(), Failure> {
+    let level = match request.log_level.trim().to_lowercase().as_str() {
+        "trace" => Level::TRACE,
+        "debug" => Level::DEBUG,
+        "" | "info" => Level::INFO,
+        "warn" => Level::WARN,
+        "error" => Level::ERROR,
+        _ => return Err(Failure::bad("unknown log level")),
+    };
+    let format = match request.log_format.trim().to_lowercase().as_str() {
+        "" | "standard" => MonitorFormat::Standard,
+        "json" => MonitorFormat::Json,
+        _ => return Err(Failure::bad("unknown log format")),
+    };
+    let sys = cx.engine;
+    let mut checks = interval(CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    checks.reset();
+    let session = Session {
+        node: Arc::clone(&sys.node),
+        token: sys.token.clone().ok_or(Failure::Denied)?,
+        lines: sys.node.monitor(level, format)?,
+        checks,
+    };
+    let lines = unfold(session, |mut session| async move {
+        let line = session.next_line().await?;
+        Some((Ok::<_, Infallible>(line), session))
+    });
+    sys.streams(Answer::text_stream(Stream::from_stream(lines)));
+    Ok(())
+}
+
+struct Session {
+    node: Arc<dyn Node>,
+    token: Zeroizing<String>,
+    lines: mpsc::Receiver<Bytes>,
+    checks: Interval,
+}
+
+impl Session {
+    /// `None` ends the stream.
+    async fn next_line(&mut self) -> Option<Bytes> {
+        loop {
+            tokio::select! {
+                biased;
+                _ = self.checks.tick() => {}
+                line = self.lines.recv() => return line,
+            }
+            let core = self.node.core()?;
+            let caller = core.holder(&self.token, self.node.now_ms()).await.ok()??;
+            if !caller.has(&namespaces::ROOT, PATH, Operation::Read, Rights::READ) {
+                return None;
+            }
+        }
+    }
+}

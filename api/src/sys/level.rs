@@ -1,0 +1,19 @@
+//! Settings that version 0.1.0 accepts and drops, and that can be stored only after an upgrade is finalized.
+//!
+//! Until then a request with one must still succeed. None of them restricts anything, so they are dropped with a warning.
+
+use strongroom_kit::{Answer, Cx, Feature};
+
+/// Whether such settings can be stored.
+pub(super) fn stores_vault_settings<E>(cx: Cx<'_, E>) -> bool {
+    cx.store.feature_level() >= Feature::VaultSettings.level()
+}
+
+/// Adds a warning for each of the `dropped` settings.
+pub(super) fn warn_of_dropped(answer: Answer, dropped: &[&str]) -> Answer {
+    dropped.iter().fold(answer, |answer, name| {
+        answer.warn(format!(
+            "{name} is ignored until the upgrade is finalized (operator upgrade finalize)"
+        ))
+    })
+}
