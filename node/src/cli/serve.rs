@@ -5,7 +5,9 @@ use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc};
 use clap::Args;
 use serde_json::json;
 use tracing::Level;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::{
+    Layer as _, layer::SubscriberExt as _, reload, util::SubscriberInitExt as _,
+};
 
 use super::{
     Context, Failure,
@@ -165,7 +167,7 @@ fn exit(code: ExitCode) -> Result<(), Failure> {
 
 /// To standard error.
 pub(super) fn start_log(level: LogLevel, format: LogFormat) {
-    use crate::telemetry::levels;
+    use crate::telemetry::{levels, monitor};
     let level = match level {
         LogLevel::Trace => Level::TRACE,
         LogLevel::Debug => Level::DEBUG,
@@ -173,25 +175,21 @@ pub(super) fn start_log(level: LogLevel, format: LogFormat) {
         LogLevel::Warn => Level::WARN,
         LogLevel::Error => Level::ERROR,
     };
-    let filter: EnvFilter = levels::filter(level);
-    let subscriber = tracing_subscriber::fmt()
-        .with_env_filter(filter)
+    let (filter, handle) = reload::Layer::new(levels::filter(level));
+    levels::keep(level, handle);
+    let output = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
         // It reports a failed write on standard error too, and panics when that fails: a log whose reader has gone must not stop a node.
         .log_internal_errors(false);
-    let started = match format {
-        LogFormat::Standard => {
-            let subscriber = subscriber.with_filter_reloading();
-            levels::keep(level, subscriber.reload_handle());
-            subscriber.try_init()
-        }
-        LogFormat::Json => {
-            let subscriber = subscriber.json().with_filter_reloading();
-            levels::keep(level, subscriber.reload_handle());
-            subscriber.try_init()
-        }
+    let output = match format {
+        LogFormat::Standard => output.boxed(),
+        LogFormat::Json => output.json().boxed(),
     };
+    let started = tracing_subscriber::registry()
+        .with(output.with_filter(filter))
+        .with(monitor::layer())
+        .try_init();
     if let Err(error) = started {
         eprintln!("the log could not be started: {error}");
     }

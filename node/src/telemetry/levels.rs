@@ -33,6 +33,11 @@ pub(crate) fn filter(level: Level) -> EnvFilter {
     filter_of(level, &[level; PARTS.len()])
 }
 
+/// The most that `sys/monitor` may stream: everything of ours, and the warnings of libraries.
+pub(super) fn monitor_filter() -> EnvFilter {
+    filter_of(Level::INFO, &[Level::TRACE; PARTS.len()])
+}
+
 fn filter_of(configured: Level, now: &[Level; PARTS.len()]) -> EnvFilter {
     // Libraries speak from one level higher, or an info log would be mostly theirs.
     let quieter = match configured.as_str() {

@@ -5,6 +5,7 @@
 //! dashboards work (`vault.…`, summaries in milliseconds), and ours otherwise (`strongroom.…`, histograms in seconds).
 
 pub(crate) mod levels;
+pub(crate) mod monitor;
 mod registry;
 mod show;
 

@@ -22,9 +22,9 @@ use strongroom_api::{
     ports::{
         AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
-        LeaderStatus, Member, MetricsFormat, NewShares, Node, PeerChange, Role, SealStatus,
-        Sharing, SnapshotError, StoreError, StoredBatch, Stream, UnsealError, UnsealStep,
-        UnsealTrial, Vitals,
+        LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Node, PeerChange, Role,
+        SealStatus, Sharing, SnapshotError, StoreError, StoredBatch, Stream, UnsealError,
+        UnsealStep, UnsealTrial, Vitals,
     },
     request_id::RequestId,
     restore::{RestoreOptions, SnapshotReport},
@@ -33,7 +33,7 @@ use strongroom_api::{
     storage::StorageError,
     upgrade::FeatureLevels,
 };
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use tracing::Level;
 use zeroize::Zeroizing;
 
@@ -618,6 +618,14 @@ impl Node for NodePort {
 
     fn set_log_level(&self, part: Option<&str>, level: Option<Level>) -> Result<(), ClusterError> {
         telemetry::levels::set(part, level).map_err(ClusterError::Failed)
+    }
+
+    fn monitor(
+        &self,
+        level: Level,
+        format: MonitorFormat,
+    ) -> Result<mpsc::Receiver<Bytes>, ClusterError> {
+        telemetry::monitor::subscribe(level, format, self.0.stop.clone())
     }
 }
 
