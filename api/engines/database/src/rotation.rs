@@ -124,8 +124,14 @@ async fn lock(cx: Cx<'_>, name: &str) -> Result<Guard, Failure> {
 /// Sets the first password of a new role. The role is stored only if that succeeds.
 pub(crate) async fn import(cx: Cx<'_>, name: &str, role: StaticRole) -> Result<(), Failure> {
     let attempt = Attempt::new(cx, name, role, lock(cx, name).await?).await?;
+    // A concurrent request has created the role, and stored the password that the database has.
+    if cx.store.contains::<StaticRole>(name).await? {
+        return Err(Failure::Overtaken);
+    }
     attempt.set_password().await?;
-    attempt.record(cx, attempt.role.clone())
+    attempt.record(cx, attempt.role.clone())?;
+    // Before the lock is released.
+    cx.store.save().await
 }
 
 /// Rotates a role's password, whatever its schedule and window are.

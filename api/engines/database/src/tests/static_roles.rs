@@ -158,3 +158,22 @@ async fn roles_rotate_concurrently_and_a_failure_stops_no_other() {
         );
     }
 }
+
+#[tokio::test]
+async fn concurrent_creations_of_a_role_store_the_password_that_the_database_has() {
+    let database = Database::redis();
+    database.sql("ACL SETUSER app on >first +ping");
+    let mount = mount("created-twice");
+    mount
+        .run(Write, "config/db", redis(&database))
+        .await
+        .unwrap();
+    let role = json!({ "db_name": "db", "username": "app", "rotation_period": "1h" });
+    let create = || mount.run(Write, "static-roles/s", &role);
+    let (first, second) = tokio::join!(create(), create());
+    first.unwrap();
+    // The API repeats a request that was overtaken.
+    assert!(matches!(second, Ok(_) | Err(Failure::Overtaken)));
+    let password = creds(&mount, "s").await["password"].take();
+    assert!(database.sql_as("app", text(&password), "PING").is_some());
+}

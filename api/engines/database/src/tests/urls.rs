@@ -205,7 +205,9 @@ async fn mysql_parameters_take_effect() {
     connect(
         &mount,
         &merged(&base, json!({ "verify_connection": false })),
-        &unknown,
+        &format!(
+            "{unknown}&time_zone=Nowhere&sql_mode=nope&max_connections=5&version=1&wait_timeout=1h"
+        ),
     )
     .await
     .unwrap();

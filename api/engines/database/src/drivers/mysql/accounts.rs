@@ -28,16 +28,22 @@ pub(super) fn hosts(creation_statements: &[String]) -> BTreeSet<String> {
 
 /// The host, if the username between `before` and `after` is that of an account.
 fn host(before: &str, after: &str) -> Option<String> {
-    let after = after.strip_prefix(QUOTES).unwrap_or(after).trim_start();
-    let Some(host) = after.strip_prefix('@').map(str::trim_start) else {
+    // Inside a string, as for `PREPARE`, a quote is doubled or follows a backslash.
+    let is_quote = |one: char| one == '\\' || QUOTES.contains(&one);
+    let rest = after.trim_start_matches(is_quote);
+    let quote = after.strip_suffix(rest)?;
+    let Some(host) = rest.trim_start().strip_prefix('@').map(str::trim_start) else {
         let keyword = before
-            .trim_end_matches(QUOTES)
+            .trim_end_matches(is_quote)
             .split_whitespace()
             .next_back()?;
         let mut keywords = ["USER", "EXISTS", "TO"].into_iter();
         let is_account = keywords.any(|known| known.eq_ignore_ascii_case(keyword));
         return is_account.then(|| "%".to_owned());
     };
+    if quote.len() > 1 {
+        return Some(host.strip_prefix(quote)?.split_once(quote)?.0.to_owned());
+    }
     let host = match host.strip_prefix(QUOTES) {
         Some(quoted) => quoted.split(QUOTES).next(),
         None => host
@@ -58,6 +64,8 @@ mod tests {
             ("CREATE USER '{{name}}'@'10.%' IDENTIFIED BY '{{password}}'; GRANT ALL ON `{{name}}`.* TO '{{name}}'@'10.%'", &["10.%"][..]),
             ("create user {{ username }}@localhost, `{{name}}` @ \"::1\"", &["::1", "localhost"]),
             ("create user if not exists '{{name}}' identified by 'x'", &["%"]),
+            ("PREPARE s FROM 'CREATE USER ''{{name}}''@''10.%'''", &["10.%"]),
+            (r"EXECUTE IMMEDIATE 'CREATE USER \'{{name}}\'@\'10.%\''", &["10.%"]),
             ("CALL add_user('{{name}}')", &[]),
         ] {
             assert_eq!(Vec::from_iter(hosts(&[statements.to_owned()])), want, "{statements}");

@@ -22,9 +22,9 @@ const CONNECT: Duration = Duration::from_secs(10);
 const BEGIN: &str = "SET SESSION lock_wait_timeout = 20";
 /// The user or password is wrong.
 const DENIED: u16 = 1045;
-/// Errors for a session setting that the server does not have: an unknown column, a syntax error, an unknown character set, an
-/// unknown variable, an unknown collation.
-const UNKNOWN_SETTING: [u16; 5] = [1054, 1064, 1115, 1193, 1273];
+/// Errors for a session setting that no session can have: an unknown column, a syntax error, an unknown character set or variable, a
+/// global variable, a wrong value or type, a read-only variable, an unknown collation or time zone.
+const UNKNOWN_SETTING: [u16; 10] = [1054, 1064, 1115, 1193, 1229, 1231, 1232, 1238, 1273, 1298];
 /// The driver wants a root even where it verifies nothing. This one's key was never kept.
 const NOBODY: &[u8] = b"-----BEGIN CERTIFICATE-----
 MIIBIzCB1qADAgECAgEBMAUGAytlcDARMQ8wDQYDVQQDDAZub2JvZHkwHhcNMjYx
