@@ -16,6 +16,7 @@ use x509_parser::{
 use zeroize::Zeroizing;
 
 use crate::{
+    certs,
     config::Urls,
     expiry,
     keys::{self, PrivateKey, Scheme},
@@ -353,8 +354,17 @@ impl Signer {
 
     /// Certificates from itself to its root, as far as they are here, in DER.
     pub(crate) async fn chain(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+        self.certificates(cx, chain_of(&self.issuer)).await
+    }
+
+    /// As [`Signer::chain`], whatever `manual_chain` leaves out.
+    pub(crate) async fn computed_chain(&self, cx: Cx<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+        self.certificates(cx, &self.issuer.chain).await
+    }
+
+    async fn certificates(&self, cx: Cx<'_>, ids: &[String]) -> Result<Vec<Vec<u8>>, Failure> {
         let mut chain = Vec::new();
-        for id in chain_of(&self.issuer) {
+        for id in ids {
             if *id == self.id {
                 chain.push(self.der.clone());
             } else if let Some(issuer) = cx.store.get::<Issuer>(id).await? {
@@ -410,14 +420,11 @@ pub(crate) async fn keep_issuer(
         certificate,
         crl: crl_of(&parsed),
         usage: USAGES.map(str::to_owned).to_vec(),
-        revoked_at: revoked_at(cx, register, &parsed).await?,
         ..Issuer::default()
     };
-    issuer.usage.retain(|usage| match usage.as_str() {
-        "crl-signing" => x509::may_sign_crls(&parsed),
-        "issuing-certificates" => issuer.revoked_at == 0,
-        _ => true,
-    });
+    if !x509::may_sign_crls(&parsed) {
+        issuer.usage.retain(|usage| usage != "crl-signing");
+    }
     if register.issuers.is_empty() {
         expiry::initialize(cx).await?;
     }
@@ -426,24 +433,30 @@ pub(crate) async fn keep_issuer(
     Ok((id, true))
 }
 
-/// When an issuer of this mount revoked `certificate`, or 0: importing a revoked CA must not let it issue again.
-async fn revoked_at(
+/// Marks an imported issuer as revoked if this mount has revoked its certificate. `register` must have the rest of its bundle.
+pub(crate) async fn restore_revocation(
     cx: Cx<'_>,
     register: &Register,
-    certificate: &X509Certificate<'_>,
-) -> Result<u64, Failure> {
-    let Some(revocation) = cx
-        .store
-        .get::<Revocation>(&x509::serial_of(certificate))
-        .await?
-    else {
-        return Ok(0);
+    id: &str,
+) -> Result<(), Failure> {
+    let mut issuer = cx.store.need::<Issuer>(id).await?;
+    let der = issuer.der()?;
+    let certificate = x509::certificate(&der)?;
+    let serial = x509::serial_of(&certificate);
+    let Some(revocation) = cx.store.get::<Revocation>(&serial).await? else {
+        return Ok(());
     };
-    let Some((_, parent)) = issuer_of_crl(cx, register, &revocation.crl).await? else {
-        return Ok(0);
+    // Another CA may have used the same serial number.
+    let is_its_own = match issuer_of_crl(cx, register, &revocation.crl).await? {
+        Some((_, parent)) => x509::is_signed_by(&certificate, &x509::certificate(&parent.der()?)?),
+        None => certs::find(cx, &serial).await?.as_ref() == Some(&der),
     };
-    let is_its_own = x509::is_signed_by(certificate, &x509::certificate(&parent.der()?)?);
-    Ok(if is_its_own { revocation.at } else { 0 })
+    if is_its_own {
+        issuer.revoked_at = revocation.at;
+        issuer.usage.retain(|usage| usage != "issuing-certificates");
+        cx.store.put(id, &issuer)?;
+    }
+    Ok(())
 }
 
 /// The first of the issuers that share `crl`, and its ID.

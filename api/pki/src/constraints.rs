@@ -33,6 +33,7 @@ pub(crate) fn extension(
     permitted: Subtrees<'_>,
     excluded: Subtrees<'_>,
 ) -> Result<Option<Extension>, Failure> {
+    excluded.check_exclusions()?;
     let lists = [
         (0, permitted.general_names("permitted")?),
         (1, excluded.general_names("excluded")?),
@@ -57,6 +58,22 @@ pub(crate) fn extension(
 }
 
 impl Subtrees<'_> {
+    /// A wildcard or a URL in the place of a domain matches no name, so it would exclude nothing.
+    fn check_exclusions(self) -> Result<(), Failure> {
+        for (field, values) in [
+            ("dns_domains", self.dns_domains),
+            ("email_addresses", self.email_addresses),
+            ("uri_domains", self.uri_domains),
+        ] {
+            if let Some(value) = values.iter().find(|value| value.contains(['*', '/', ':'])) {
+                return Err(Failure::BadRequest(format!(
+                    "invalid excluded_{field} value {value:?}: a name constraint has no wildcard, scheme or port; use example.com, or .example.com for its subdomains only"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// The tag and content of each `GeneralName`.
     fn general_names(self, prefix: &str) -> Result<Vec<(u64, Vec<u8>)>, Failure> {
         type Encode = fn(&str) -> Option<Vec<u8>>;
@@ -253,6 +270,7 @@ impl Name<'_> {
                 (is_inside || !wildcard_covers(name, domain)).then_some(is_inside)
             }
             (Self::Email(address), GeneralName::RFC822Name(constraint)) => address
+                .trim_end_matches('.')
                 .rsplit_once('@')
                 .map(|(local, host)| match constraint.rsplit_once('@') {
                     Some((only, domain)) => local == only && host.eq_ignore_ascii_case(domain),

@@ -587,7 +587,11 @@ impl Made<'_> {
         let issuer = x509::certificate(&self.signer.der)?;
         let subject = self.template.subject.der();
         let subject = self.subject.unwrap_or(&subject);
-        constraints::check(chain, subject, &extensions)?;
+        if self.signer.issuer.manual_chain.is_empty() {
+            constraints::check(chain, subject, &extensions)?;
+        } else {
+            constraints::check(&self.signer.computed_chain(cx).await?, subject, &extensions)?;
+        }
         let certificate = x509::Certificate {
             serial: &serial,
             issuer: issuer.subject().as_raw(),

@@ -13,6 +13,7 @@ use strongroom_kit::{
 use crate::{
     authorities::{
         Issuer, NotAfter, Register, USAGES, chain, check_name, connect, keep_issuer, keep_key,
+        restore_revocation,
     },
     config::Urls,
     keys::{Kind, PrivateKey, Scheme},
@@ -483,6 +484,7 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
             signing = Some(id);
         }
         if *is_new {
+            restore_revocation(cx, &register, id).await?;
             revocation::renew(cx, &issuer.crl).await?;
             warnings.extend(import_warnings(cx, &register, id, &issuer).await?);
         }

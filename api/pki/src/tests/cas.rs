@@ -412,7 +412,41 @@ fn a_revoked_issuer_never_issues_again() {
     .unwrap();
     assert_cannot_issue(&id);
     mount.ask(Operation::Delete, &path, "{}").unwrap();
+    let id = import();
+    assert_cannot_issue(&id);
+    // Nor without its parent.
+    for id in [id.as_str(), "default"] {
+        let path = format!("issuer/{id}");
+        mount.ask(Operation::Delete, &path, "{}").unwrap();
+    }
     assert_cannot_issue(&import());
+}
+
+#[test]
+#[rustfmt::skip]
+fn no_exclusion_is_without_effect() {
+    let table = endpoints();
+    let mount = mount_of(&table);
+    for (field, value) in [
+        ("excluded_dns_domains", "*.example.com"), ("excluded_email_addresses", "*@example.com"), ("excluded_uri_domains", "spiffe://example.com"),
+    ] {
+        let root = json!({ "common_name": "The Root", "key_type": "ec", field: value });
+        assert_has(&refusal(&mount, "root/generate/internal", root), &[field, "no wildcard"]);
+    }
+    write(&mount, "root/generate/internal", json!({
+        "common_name": "The Root", "key_type": "ec", "ttl": "700h", "excluded_dns_domains": "example.com", "excluded_email_addresses": "ceo@example.org",
+    }));
+    write(&mount, "roles/r", json!({ "allow_any_name": true, "key_type": "ec", "ttl": "1h" }));
+    let csr = write(&mount, "intermediate/generate/internal", json!({ "common_name": "The Issuer", "key_type": "ec" }));
+    let signed = write(&mount, "root/sign-intermediate", json!({ "csr": csr["csr"] }));
+    let imported = write(&mount, "intermediate/set-signed", json!({ "certificate": signed["certificate"] }));
+    let issuer = format!("issuer/{}", imported["imported_issuers"][0].as_str().unwrap());
+    patch(&mount, &issuer, json!({ "manual_chain": ["self"] }));
+    let issue = format!("{issuer}/issue/r");
+    write(&mount, &issue, json!({ "common_name": "a.example.org" }));
+    for name in ["a.example.com", "ceo@example.org."] {
+        assert_has(&refusal(&mount, &issue, json!({ "common_name": name })), &["is excluded"]);
+    }
 }
 
 #[test]
