@@ -452,7 +452,7 @@ pub(crate) async fn remove_folder(
 
 async fn tuning(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Map<String, Value>>, Failure> {
     let table = cx.engine.mounts().await?;
-    let mount = find(cx, &table, &path).ok_or_else(|| {
+    let mount = find_tuned(cx, &table, &path).ok_or_else(|| {
         Failure::BadRequest(format!(
             "cannot fetch sysview for path \"{}\"",
             with_slash(&path)
@@ -502,7 +502,7 @@ async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
     let (sys, core, fields) = (cx.engine, cx.engine.core()?, cx.request.fields);
     let dropped = OnceLock::new();
     let decide = |table: &MountTable| {
-        let Some(mount) = find(cx, table, path) else {
+        let Some(mount) = find_tuned(cx, table, path) else {
             return Err(MountError::Refused(format!(
                 "tune of path \"{path}\" failed: no mount entry found"
             )));
@@ -541,6 +541,15 @@ async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
 
 fn with_slash(path: &str) -> String {
     format!("{}/", path.trim_end_matches('/'))
+}
+
+/// As [`find`]. The Terraform provider names a `gcp` auth method by the path of its configuration. Vault accepts any path below any mount,
+/// which would pass a policy that denies tuning it.
+fn find_tuned<'t>(cx: At<'t>, table: &'t MountTable, path: &str) -> Option<&'t Arc<Mount>> {
+    find(cx, table, path).or_else(|| {
+        let above = path.trim_end_matches('/').strip_suffix("/config")?;
+        find(cx, table, above).filter(|mount| mount.kind == "gcp")
+    })
 }
 
 fn find<'t>(cx: At<'t>, table: &'t MountTable, path: &str) -> Option<&'t Arc<Mount>> {

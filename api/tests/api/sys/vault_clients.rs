@@ -164,3 +164,17 @@ async fn a_policy_name_is_converted_with_a_warning() {
         ("PUT", "sys/policies/acl/web", json!({ "policy": policy["policy"], "cas": 0 }), 400, Value::Null),
     ]).await;
 }
+
+#[tokio::test]
+async fn only_a_gcp_mount_is_tuned_by_the_path_of_its_configuration() {
+    let lab = Lab::new(1).await;
+    for (kind, status) in [("gcp", 204), ("userpass", 400)] {
+        lab.set(&format!("sys/auth/{kind}"), json!({ "type": kind }))
+            .await;
+        let tune = format!("POST sys/mounts/auth/{kind}/config/tune");
+        let tuned = lab
+            .ask(0, &tune, &lab.root, json!({ "description": "a" }))
+            .await;
+        assert_eq!(tuned.code(), status, "{kind}");
+    }
+}
