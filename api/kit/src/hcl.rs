@@ -1,17 +1,20 @@
-//! HCL version 1, in which people write policies: `name = value` and blocks; or the same as JSON.
+//! HCL version 1, the language of policies and of server configurations: `name = value` and blocks; or the same as JSON.
 //!
-//! In: a text. Out: what it says, with the line of every name.
+//! In: a policy's text. Out: what it says, with the line of every name. [`syntax`] is the parser itself.
 //!
-//! The crates for HCL read version 2, which refuses much that people have in their policies for Vault: several settings on a line,
+//! The crates for HCL read version 2, which refuses much that people have in their files for Vault: several settings on a line,
 //! commas between them, names in quotes.
 //!
-//! Invariants
-//! - Any text gives a tree or an error. Depth is bounded, and time grows with the length only.
-//! - An error says no more of the text than a name or a character.
+//! Invariant: an error says no more of the text than a name or a character.
 
-use serde_json::{Map, Number, Value};
+mod literals;
+pub mod syntax;
 
-const MAX_DEPTH: usize = 32;
+use serde_json::{Map, Value};
+
+use self::syntax::Dialect;
+use crate::{Failure, feature::Feature};
+
 /// Bytes of labels that lists of blocks may repeat. Callers copy the label for each block, so a short text could fill the memory.
 const MAX_REPEATED: usize = 1 << 20;
 
@@ -137,208 +140,52 @@ pub fn labelled<'i>(
     Ok(found)
 }
 
-/// What `text` says.
+/// Parses a policy.
 pub fn parse(text: &str) -> Result<Vec<Item>, HclError> {
-    let mut reader = Reader {
-        rest: text,
-        line: 1,
-    };
-    reader.skip()?;
-    let items = if reader.rest.starts_with('{') {
-        reader.block(0)?
-    } else {
-        reader.items(0)?
-    };
-    reader.skip()?;
-    match reader.next() {
-        None => Ok(items),
-        Some(_) => Err(reader.unexpected()),
-    }
+    let document = syntax::parse(text, Dialect::Policy).map_err(|error| HclError {
+        line: error.at.line,
+        what: error.what,
+    })?;
+    Ok(items(document.entries))
 }
 
-struct Reader<'t> {
-    rest: &'t str,
-    line: u32,
+/// Rejects a policy that the nodes of a cluster at feature level `active` could not all parse. Call it before storing one.
+///
+/// # Errors
+/// `BadRequest`, which says how to raise the level.
+pub fn require_level(text: &str, active: u32) -> Result<(), Failure> {
+    let Err(failure) = Feature::VaultSettings.require(active) else {
+        return Ok(());
+    };
+    if syntax::parse(text, Dialect::Policy).is_ok_and(|document| document.has_hcl_literals) {
+        return Err(Failure::BadRequest(format!(
+            "the policy has a heredoc, or a string or number that is not valid in JSON: {failure}"
+        )));
+    }
+    Ok(())
 }
 
-impl<'t> Reader<'t> {
-    fn error(&self, what: &str) -> HclError {
-        HclError {
-            line: self.line,
-            what: what.to_owned(),
-        }
-    }
+fn items(entries: Vec<syntax::Entry>) -> Vec<Item> {
+    let item = |entry: syntax::Entry| Item {
+        name: entry.name,
+        line: entry.at.line,
+        node: node(entry.node),
+    };
+    entries.into_iter().map(item).collect()
+}
 
-    fn unexpected(&self) -> HclError {
-        match self.next() {
-            Some(character) => self.error(&format!("unexpected {character:?}")),
-            None => self.error("unexpected end"),
+fn node(parsed: syntax::Node) -> Node {
+    match parsed.value {
+        syntax::Value::Null => Node::Value(Value::Null),
+        syntax::Value::Bool(value) => Node::Value(value.into()),
+        syntax::Value::Number(text) => {
+            // The parser has checked that it is one of the two.
+            let number = literals::json_number(&text).or_else(|| literals::integer(&text));
+            Node::Value(number.map_or(Value::Null, Value::Number))
         }
-    }
-
-    fn next(&self) -> Option<char> {
-        self.rest.chars().next()
-    }
-
-    fn take(&mut self, len: usize) -> &'t str {
-        let (taken, rest) = self.rest.split_at_checked(len).unwrap_or((self.rest, ""));
-        self.rest = rest;
-        let lines = taken.bytes().filter(|byte| *byte == b'\n').count();
-        self.line = self
-            .line
-            .saturating_add(u32::try_from(lines).unwrap_or(u32::MAX));
-        taken
-    }
-
-    fn take_while(&mut self, wanted: impl Fn(char) -> bool) -> &'t str {
-        let end = self.rest.find(|character| !wanted(character));
-        self.take(end.unwrap_or(self.rest.len()))
-    }
-
-    /// Blanks and comments.
-    fn skip(&mut self) -> Result<(), HclError> {
-        loop {
-            self.take_while(char::is_whitespace);
-            if self.rest.starts_with('#') || self.rest.starts_with("//") {
-                self.take_while(|character| character != '\n');
-            } else if self.rest.starts_with("/*") {
-                self.take(2);
-                let end = self.rest.find("*/");
-                let end = end.ok_or_else(|| self.error("comment not terminated"))?;
-                self.take(end + 2);
-            } else {
-                return Ok(());
-            }
-        }
-    }
-
-    /// Up to the end of the block or of the text.
-    fn items(&mut self, depth: usize) -> Result<Vec<Item>, HclError> {
-        let mut items = Vec::new();
-        loop {
-            self.skip()?;
-            match self.next() {
-                None | Some('}') => return Ok(items),
-                Some(',') => {
-                    self.take(1);
-                }
-                Some(_) => items.push(self.item(depth)?),
-            }
-        }
-    }
-
-    fn item(&mut self, depth: usize) -> Result<Item, HclError> {
-        let (line, name) = (self.line, self.name()?);
-        let mut labels = Vec::new();
-        let mut node = loop {
-            self.skip()?;
-            match self.next() {
-                Some('=' | ':') if labels.is_empty() => {
-                    self.take(1);
-                    self.skip()?;
-                    break self.node(depth)?;
-                }
-                Some('{') => break Node::Block(self.block(depth + labels.len())?),
-                Some('"' | 'a'..='z' | 'A'..='Z' | '_') if labels.len() < MAX_DEPTH => {
-                    labels.push((self.line, self.name()?));
-                }
-                Some(_) | None => {
-                    return Err(self.error(&format!("expected `{{` or `=` after {name:?}")));
-                }
-            }
-        };
-        for (line, name) in labels.into_iter().rev() {
-            node = Node::Block(vec![Item { name, line, node }]);
-        }
-        Ok(Item { name, line, node })
-    }
-
-    fn name(&mut self) -> Result<String, HclError> {
-        if self.rest.starts_with('"') {
-            return self.text();
-        }
-        let is_in_name = |character: char| character.is_alphanumeric() || "_-.".contains(character);
-        match self.take_while(is_in_name) {
-            "" => Err(self.unexpected()),
-            name => Ok(name.to_owned()),
-        }
-    }
-
-    fn node(&mut self, depth: usize) -> Result<Node, HclError> {
-        match self.next() {
-            Some('{') => self.block(depth).map(Node::Block),
-            Some('[') => self.list(depth).map(Node::List),
-            Some('"') => Ok(Node::Value(self.text()?.into())),
-            Some('0'..='9' | '-') => {
-                let number = self.take_while(|character| {
-                    character.is_ascii_alphanumeric() || "+-.".contains(character)
-                });
-                let number = serde_json::from_str::<Number>(number);
-                let number = number.map_err(|_| self.error("a number is malformed"))?;
-                Ok(Node::Value(number.into()))
-            }
-            Some('<') => Err(self.error("`<<` is not supported: write a text in quotes")),
-            Some(_) | None => match self.take_while(char::is_alphanumeric) {
-                "true" => Ok(Node::Value(true.into())),
-                "false" => Ok(Node::Value(false.into())),
-                "null" => Ok(Node::Value(Value::Null)),
-                "" => Err(self.unexpected()),
-                _ => Err(self.error("a text must stand in quotes")),
-            },
-        }
-    }
-
-    /// Stands at `{`.
-    fn block(&mut self, depth: usize) -> Result<Vec<Item>, HclError> {
-        let start = self.error("a block is not closed that begins");
-        if depth >= MAX_DEPTH {
-            return Err(self.error("too many blocks in each other"));
-        }
-        self.take(1);
-        let items = self.items(depth + 1)?;
-        match self.take(1) {
-            "" => Err(start),
-            _ => Ok(items),
-        }
-    }
-
-    /// Stands at `[`.
-    fn list(&mut self, depth: usize) -> Result<Vec<Node>, HclError> {
-        if depth >= MAX_DEPTH {
-            return Err(self.error("too many lists in each other"));
-        }
-        self.take(1);
-        let mut nodes = Vec::new();
-        loop {
-            self.skip()?;
-            if self.rest.starts_with(']') {
-                self.take(1);
-                return Ok(nodes);
-            }
-            nodes.push(self.node(depth + 1)?);
-            self.skip()?;
-            if self.rest.starts_with(',') {
-                self.take(1);
-            } else if !self.rest.starts_with(']') {
-                return Err(self.error("expected `,` or `]` in a list"));
-            }
-        }
-    }
-
-    /// Stands at `"`.
-    fn text(&mut self) -> Result<String, HclError> {
-        let mut is_escaped = false;
-        let end = self.rest.char_indices().skip(1).find(|(_, character)| {
-            let is_end = !is_escaped && matches!(character, '"' | '\n');
-            is_escaped = !is_escaped && *character == '\\';
-            is_end
-        });
-        let Some((end, '"')) = end else {
-            return Err(self.error("literal not terminated"));
-        };
-        // Escapes are JSON's.
-        let text = serde_json::from_str(self.take(end + 1));
-        text.map_err(|_| self.error("a text holds an unknown escape or a control character"))
+        syntax::Value::Text(mut text) => Node::Value(std::mem::take(&mut *text).into()),
+        syntax::Value::List(nodes) => Node::List(nodes.into_iter().map(node).collect()),
+        syntax::Value::Block(entries) => Node::Block(items(entries)),
     }
 }
 
@@ -384,14 +231,47 @@ mod tests {
     }
 
     #[test]
+    fn literals_that_json_lacks_need_level_2() {
+        for (literal, want, is_json) in [
+            ("0x1F", json!(31), false),
+            ("-010", json!(-8), false),
+            (
+                r#""\x41\101\U00000041\xc3\xa4\a""#,
+                json!("AAAä\u{7}"),
+                false,
+            ),
+            ("\"a\tb\"", json!("a\tb"), false),
+            (
+                "<<E\n x \\n\nE is text\nE",
+                json!(" x \\n\nE is text\n"),
+                false,
+            ),
+            ("<<E\r\nx\r\n E\r", json!("x\r\n"), false),
+            ("<<-E\n    x\n\n  y\n  E", json!("  x\n\ny\n"), false),
+            ("[<<E\nE, 1]", json!(["", 1]), false),
+            (
+                r#""\ud83d\ude00\/\b$${x}${""#,
+                json!("😀/\u{8}$${x}${"),
+                true,
+            ),
+            ("-0.5", json!(-0.5), true),
+        ] {
+            let text = format!("a = {literal}\nb = 1");
+            assert_eq!(json(&text), Ok(json!({ "a": want, "b": 1 })), "{text}");
+            assert_eq!(require_level(&text, 1).is_ok(), is_json, "{text}");
+            assert!(require_level(&text, 2).is_ok(), "{text}");
+        }
+        for escape in [r"\ud83d", r"\ude00\ud83d", r"\xff", r"\x4", r"\400", r"\ä"] {
+            assert!(json(&format!("a = \"{escape}\"")).is_err(), "{escape}");
+        }
+    }
+
+    #[test]
     fn says_what_is_wrong_and_where() {
         for (text, want) in [
             ("path \"sec", "literal not terminated on line 1"),
             ("a = 1\nb = \"x\ny\"", "literal not terminated on line 2"),
-            (
-                "a {\n b = 1\n",
-                "a block is not closed that begins on line 1",
-            ),
+            ("a {\n b = 1\n", "no closing `}` for the block on line 1"),
             ("a {}\n}", "unexpected '}' on line 2"),
             ("{} x", "unexpected 'x' on line 1"),
             ("just words", "expected `{` or `=` after \"just\" on line 1"),
@@ -399,18 +279,18 @@ mod tests {
                 "a = [\"b\" \"c\"]",
                 "expected `,` or `]` in a list on line 1",
             ),
-            ("a = [b]", "a text must stand in quotes on line 1"),
-            (
-                "a = <<E\nE",
-                "`<<` is not supported: write a text in quotes on line 1",
-            ),
+            ("a = [b]", "a string must be in quotes on line 1"),
+            ("a = <<E\nEnd\n", "heredoc not terminated on line 1"),
             ("a = 1x", "a number is malformed on line 1"),
+            ("a = 08", "a number is malformed on line 1"),
+            ("a = 0x+1", "a number is malformed on line 1"),
+            ("a = (1)", "unexpected '(' on line 1"),
             ("a =", "unexpected end on line 1"),
             ("/* x", "comment not terminated on line 1"),
             ("/*/", "comment not terminated on line 1"),
             (
                 "a = \"\\q\"",
-                "a text holds an unknown escape or a control character on line 1",
+                "a string has an invalid escape sequence on line 1",
             ),
             ("'a' {}", "unexpected '\\'' on line 1"),
         ] {
@@ -459,8 +339,9 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(100))]
 
         #[test]
-        fn no_text_is_too_much(text in r#"(a|path|"|\\|\{|\}|\[|\]|=|:|,|#|/|\*|<|\n| |-|1|ä|true){0,60}|\PC{0,40}"#) {
+        fn no_text_is_too_much(text in r#"(a|path|"|\\|\{|\}|\[|\]|=|:|,|#|/|\*|<|\n| |-|1|ä|true|<<a\n|\(|\)|u|x|0){0,60}|\PC{0,40}"#) {
             let _ = parse(&text);
+            let _ = syntax::tokens(&text, Dialect::Configuration);
         }
 
         #[test]
