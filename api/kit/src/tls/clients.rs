@@ -20,6 +20,7 @@ pub struct ClientVerifier {
     trusted: Vec<CertificateDer<'static>>,
     /// `None`: any certificate passes, or none.
     chains: Option<Arc<dyn ClientCertVerifier>>,
+    is_mandatory: bool,
 }
 
 impl ClientVerifier {
@@ -29,6 +30,7 @@ impl ClientVerifier {
         Self {
             trusted: Vec::new(),
             chains: None,
+            is_mandatory: false,
         }
     }
 
@@ -42,13 +44,21 @@ impl ClientVerifier {
         Ok(Self {
             trusted,
             chains: Some(chains),
+            is_mandatory: true,
         })
+    }
+
+    /// Also accepts a client that presents no certificate.
+    #[must_use]
+    pub fn optional(mut self) -> Self {
+        self.is_mandatory = false;
+        self
     }
 }
 
 impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.chains.is_some()
+        self.is_mandatory
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {

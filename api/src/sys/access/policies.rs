@@ -90,6 +90,7 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failu
     }
     let parsed = policy.parse(&name);
     parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
+    strongroom_kit::hcl::require_level(&policy.policy, cx.store.feature_level())?;
     cx.store.put(&name, &policy)?;
     if name == written.name {
         return Ok(Answer::default());
@@ -220,6 +221,7 @@ async fn change_password_policy(
         return Err(Failure::listed("missing policy"));
     }
     password::check(&policy)?;
+    strongroom_kit::hcl::require_level(&policy, cx.store.feature_level())?;
     let mut entropy_source = written.entropy_source;
     let mut answer = match entropy_source.as_str() {
         "" | "platform" => Answer::default(),
