@@ -12,6 +12,7 @@
 //! - A refused PIN is not tried again. A login without a known outcome (the process died, or the HSM answered with a code that only
 //!   its vendor knows) is followed by one more at most, and only if the token says that no wrong PIN was counted. Then an operator
 //!   decides ([`reset`]).
+//! - Logins that fail for any other reason are repeated after growing pauses: some modules answer a wrong PIN like an outage.
 //! - What this process knows counts for more than the file, which may have become unwritable; only a reset counts for more.
 //!
 //! The file is JSON, mode 0600: `{format, salt, refused: [tag…], unsettled, retry}`. A refused PIN is often a typo of the right
@@ -51,6 +52,10 @@ const MAX_UNSETTLED: u8 = 2;
 /// whether a token is still locked whose flags do not say; doubled each time, as the HSM may report every one.
 pub(crate) const PAUSE: Duration = Duration::from_secs(5 * 60);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
+/// After the first, second, … login in a row that failed without a verdict on the PIN. The last pause repeats.
+const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
+/// The first of those pauses that follows an [`Outcome::Suspect`].
+const SUSPECT_STEP: usize = 2;
 
 /// What the token says about its user PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +138,8 @@ enum Outcome {
     Locked,
     /// The HSM or the session is in trouble; the PIN was not judged.
     NotJudged,
+    /// `CKR_USER_TYPE_INVALID`: NetHSM's module answers so to a wrong PIN, and also when it cannot reach the HSM.
+    Suspect,
     /// A code that nobody but the vendor knows.
     Unknown,
 }
@@ -143,6 +150,7 @@ fn outcome(answer: &Result<(), Pkcs11Error>) -> Outcome {
         // The login belongs to the whole process.
         Ok(()) | Err(Pkcs11(RvError::UserAlreadyLoggedIn, _)) => Outcome::Accepted,
         Err(Pkcs11(RvError::PinLocked, _)) => Outcome::Locked,
+        Err(Pkcs11(RvError::UserTypeInvalid, _)) => Outcome::Suspect,
         Err(Pkcs11(RvError::VendorDefined(_) | RvError::UnknownErrorCode(_), _)) => {
             Outcome::Unknown
         }
@@ -345,6 +353,8 @@ pub(crate) struct PinGuard {
     held: Option<(Instant, HsmError)>,
     /// Logins in a row that a locked token has answered.
     locked: u32,
+    /// Index into [`BACKOFF_SECONDS`] for the next login that fails without a verdict.
+    backoff: usize,
     /// What the HSM answered to the last login that failed, in parentheses.
     code: String,
     /// `Some` for the PINs of managed keys: whether they are new ones.
@@ -376,6 +386,7 @@ impl PinGuard {
             known: None,
             held: None,
             locked: 0,
+            backoff: 0,
             code: String::new(),
             new_pins: None,
         }
@@ -534,6 +545,26 @@ impl PinGuard {
         self.held = Some((Instant::now() + pause, why.clone()));
         why
     }
+
+    /// Holds the next login back after one that failed without a verdict on the PIN.
+    fn back_off(&mut self, error: Pkcs11Error) -> HsmError {
+        let seconds = BACKOFF_SECONDS.get(self.backoff).copied();
+        self.backoff = (self.backoff + 1).min(BACKOFF_SECONDS.len() - 1);
+        let Some(seconds @ 1..) = seconds else {
+            return to_error(error.into());
+        };
+        let why = format!(
+            "the login failed{}; some modules report a wrong PIN that way, so check the PIN and the connection. The next login \
+             follows after {seconds} seconds, or after a restart or `strongroom operator seal-reset-pin-guard`",
+            self.code
+        );
+        let why = if class(&error) == Class::Config {
+            misconfigured(why)
+        } else {
+            unavailable(why)
+        };
+        self.hold(Duration::from_secs(seconds), why)
+    }
 }
 
 fn locked() -> HsmError {
@@ -548,7 +579,11 @@ impl Login<'_> {
     /// # Errors
     /// When nobody is logged in.
     pub(crate) fn settle(self, answer: Result<(), Pkcs11Error>) -> Result<(), HsmError> {
-        let outcome = outcome(&answer);
+        let mut outcome = outcome(&answer);
+        // Each new PIN of a managed key gets a guard of its own, so only the file can keep a client from trying more.
+        if outcome == Outcome::Suspect && self.guard.new_pins == Some(true) {
+            outcome = Outcome::Unknown;
+        }
         let after = self.after(outcome);
         let guard = self.guard;
         if let Err(error) = after.save(&guard.path) {
@@ -559,11 +594,18 @@ impl Login<'_> {
         if outcome != Outcome::Locked {
             guard.locked = 0;
         }
+        if outcome == Outcome::Accepted {
+            guard.backoff = 0;
+        }
         let Err(error) = answer else { return Ok(()) };
         guard.code = format!(" ({})", brief(&error));
         Err(match outcome {
             Outcome::Accepted => return Ok(()),
-            Outcome::NotJudged => to_error(error.into()),
+            Outcome::NotJudged => guard.back_off(error),
+            Outcome::Suspect => {
+                guard.backoff = guard.backoff.max(SUSPECT_STEP);
+                guard.back_off(error)
+            }
             Outcome::Refused => guard.object(Objection::Refused),
             Outcome::Locked => {
                 let pause = PAUSE.saturating_mul(1 << guard.locked.min(10));
@@ -601,7 +643,7 @@ impl Login<'_> {
                     Err(_) => after.unsettled = MAX_UNSETTLED,
                 }
             }
-            Outcome::Locked | Outcome::NotJudged => {}
+            Outcome::Locked | Outcome::NotJudged | Outcome::Suspect => {}
             Outcome::Unknown => after = self.before.begun(),
         }
         after
@@ -845,6 +887,59 @@ mod tests {
         let text = refusal(&mut guard, "1", Flags::Locked);
         assert!(text.contains("locked"), "{text}");
         assert_eq!(log_in(&mut guard, "1", Flags::Good, OK), Some(Ok(())));
+    }
+
+    #[test]
+    fn logins_that_keep_failing_are_held_back() {
+        let slow = [60, 120, 300, 900, 900];
+        let usual = [0, 5, 60, 120, 300, 900, 900];
+        for (code, pauses) in [
+            (RvError::UserTypeInvalid, &slow[..]),
+            (RvError::DeviceError, &usual),
+            (RvError::GeneralError, &usual),
+            (RvError::ArgumentsBad, &usual),
+        ] {
+            let (_dir, mut guard) = guard();
+            for pause in pauses {
+                let failed = log_in(&mut guard, "1", Flags::Good, answer(code));
+                let failed = failed.unwrap().unwrap_err().to_string();
+                assert_eq!(guard.held.is_some(), *pause > 0, "{code:?}");
+                if let Some((until, why)) = guard.held.take() {
+                    assert!(
+                        failed.contains(&format!("after {pause} seconds")),
+                        "{failed}"
+                    );
+                    guard.held = Some((until + PAUSE, why));
+                    assert_eq!(refusal(&mut guard, "1", Flags::Good), failed);
+                    guard.held = None;
+                }
+            }
+            assert_eq!(log_in(&mut guard, "1", Flags::Good, OK), Some(Ok(())));
+            assert_eq!(guard.backoff, 0);
+        }
+    }
+
+    #[test]
+    fn a_reset_ends_the_pause() {
+        let (_dir, mut guard) = guard();
+        let suspect = answer(RvError::UserTypeInvalid);
+        assert!(log_in(&mut guard, "1", Flags::Good, suspect).is_some());
+        assert!(guard.held.is_some());
+        assert!(reset(&guard.path).unwrap());
+        assert_eq!(log_in(&mut guard, "1", Flags::Good, OK), Some(Ok(())));
+    }
+
+    #[test]
+    fn a_client_cannot_try_pins_at_a_module_that_hides_refusals() {
+        let (_dir, first) = guard();
+        let for_client = || PinGuard {
+            new_pins: Some(true),
+            ..again(&first)
+        };
+        let suspect = answer(RvError::UserTypeInvalid);
+        assert!(log_in(&mut for_client(), "1", Flags::Good, suspect).is_some());
+        let text = refusal(&mut for_client(), "2", Flags::Good);
+        assert!(text.contains("-kms-library"), "{text}");
     }
 
     #[test]
