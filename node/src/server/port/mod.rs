@@ -97,7 +97,10 @@ impl Node for NodePort {
         }
         let leader = role.leader.filter(|leader| *leader != running.raft_id);
         match leader.and_then(|leader| running.raft.api_addr(leader)) {
-            Some(leader_api_addr) => Role::Follower { leader_api_addr },
+            // As in Vault, a redirect leaves the path of `api_addr` out.
+            Some(url) => Role::Follower {
+                leader_api_addr: crate::config::without_path(&url).to_owned(),
+            },
             None => Role::NoLeader,
         }
     }
