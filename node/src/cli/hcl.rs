@@ -2,124 +2,81 @@
 //!
 //! Invariant: only white space changes, so that comments stay where they are and the meaning what it was.
 
-/// One piece of a text, with the line breaks before it.
-struct Piece<'a> {
-    breaks: usize,
-    text: &'a str,
-}
+use strongroom_kit::hcl::syntax::{self, Dialect, SyntaxError, Token};
 
 /// The text in its usual form.
 ///
 /// # Errors
 /// It is not HCL.
 pub(crate) fn formatted(text: &str) -> Result<String, String> {
-    let check = |text: &str| match hcl_edit::parser::parse_body(text) {
-        Ok(_) => Ok(()),
-        Err(error) => {
-            let (at, why) = (error.location(), error.message());
-            Err(format!("At {}:{}: {why}", at.line(), at.column()))
-        }
-    };
-    check(text)?;
-    let pieces = pieces(text);
-    if pieces.iter().any(|piece| piece.text.starts_with("<<")) {
-        return Err("texts of several lines cannot be formatted".to_owned());
+    let tokens = syntax::tokens(text.trim_start_matches('\u{feff}'), Dialect::Policy)
+        .map_err(|SyntaxError { at, what }| format!("At {}:{}: {what}", at.line, at.column))?;
+    let first = tokens.iter().find(|token| !is_comment(token.text));
+    if first.is_some_and(|token| token.text == "{") {
+        return Err("a policy in JSON cannot be formatted".to_owned());
     }
-    let formatted = arranged(&pieces);
-    check(&formatted)?;
-    Ok(formatted)
+    Ok(arranged(&tokens))
 }
 
-fn pieces(text: &str) -> Vec<Piece<'_>> {
-    let mut found = Vec::new();
-    let mut rest = text;
-    loop {
-        let start = rest
-            .find(|c: char| !c.is_whitespace())
-            .unwrap_or(rest.len());
-        let (space, tail) = rest.split_at(start);
-        if tail.is_empty() {
-            return found;
-        }
-        let (piece, tail) = tail.split_at(length(tail));
-        found.push(Piece {
-            breaks: space.matches('\n').count(),
-            text: piece.trim_end(),
-        });
-        rest = tail;
-    }
-}
-
-/// Bytes of the piece at the start.
-fn length(text: &str) -> usize {
-    let all = text.len();
-    if text.starts_with(['{', '}', '[', ']', '=', ',']) {
-        1
-    } else if text.starts_with('#') || text.starts_with("//") {
-        text.find('\n').unwrap_or(all)
-    } else if let Some(inside) = text.strip_prefix("/*") {
-        inside.find("*/").map_or(all, |at| at + 4)
-    } else if text.starts_with('"') {
-        let mut escaped = false;
-        let end = text.char_indices().skip(1).find(|(_, c)| {
-            let ends = *c == '"' && !escaped;
-            escaped = *c == '\\' && !escaped;
-            ends
-        });
-        end.map_or(all, |(at, _)| at + 1)
-    } else {
-        let ends = |c: char| c.is_whitespace() || "{}[]=,#\"".contains(c);
-        text.find(ends).unwrap_or(all)
-    }
-}
-
-fn arranged(pieces: &[Piece<'_>]) -> String {
+fn arranged(tokens: &[Token<'_>]) -> String {
     let mut text = String::new();
     // The brackets that are open.
     let mut open: Vec<&str> = Vec::new();
     let mut last = "";
-    for piece in pieces {
-        if matches!(piece.text, "}" | "]") {
+    for token in tokens {
+        if matches!(token.text, "}" | "]") {
             open.pop();
         }
-        match breaks(last, piece, &open) {
-            0 if is_close(last, piece.text) => {}
+        match breaks(last, token, &open) {
+            0 if is_close(last, token.text) => {}
             0 => text.push(' '),
             lines => {
                 text.push_str(&"\n".repeat(lines));
                 text.push_str(&"  ".repeat(open.len()));
             }
         }
-        text.push_str(piece.text);
-        if matches!(piece.text, "{" | "[") {
-            open.push(piece.text);
+        text.push_str(token.text.trim_end());
+        if matches!(token.text, "{" | "[") {
+            open.push(token.text);
         }
-        last = piece.text;
+        last = token.text;
     }
     text.push('\n');
     text
 }
 
-/// Line breaks between two pieces.
-fn breaks(last: &str, next: &Piece<'_>, open: &[&str]) -> usize {
-    let is_comment = |text: &str| text.starts_with(['#', '/']);
-    let wanted = next.breaks.min(2);
+fn is_comment(text: &str) -> bool {
+    text.starts_with(['#', '/'])
+}
+
+/// Line breaks between two tokens.
+fn breaks(last: &str, next: &Token<'_>, open: &[&str]) -> usize {
+    let wanted = next.breaks_before.min(2);
+    // A line comment or a heredoc.
+    let ends_line = last.starts_with(['#', '<']) || last.starts_with("//");
     match (last, next.text) {
         ("", _) | ("{", "}") | ("[", "]") => 0,
+        (_, "}" | "]" | ",") if ends_line => 1,
+        _ if ends_line => wanted.max(1),
         // A comment behind something stays there.
         (_, text) if is_comment(text) && wanted == 0 => 0,
         ("{", _) | (_, "}") => 1,
+        (_, ",") => 0,
         ("}", _) if open.is_empty() => 2,
         ("[", _) | (_, "]") => wanted.min(1),
         (",", _) if open.last() == Some(&"{") => wanted.max(1),
-        (last, _) if last.starts_with('#') || last.starts_with("//") => wanted.max(1),
+        (_, "{" | "=") if last != "," => 0,
+        _ if next.begins_entry && !is_comment(last) => wanted.max(1),
         _ => wanted,
     }
 }
 
-/// Whether nothing stands between two pieces of a line.
+/// Whether nothing stands between two tokens of a line.
 fn is_close(last: &str, next: &str) -> bool {
-    matches!((last, next), ("" | "[", _) | (_, "," | "]") | ("{", "}"))
+    matches!(
+        (last, next),
+        ("" | "[", _) | (_, "," | "]" | ":") | ("{", "}")
+    )
 }
 
 #[cfg(test)]
@@ -161,7 +118,25 @@ path \"x\" {}
     #[test]
     fn mistakes() {
         assert!(formatted("path \"a {").unwrap_err().starts_with("At 1:"));
-        assert!(formatted("a = <<E\n x =  1\nE\n").is_err());
+        assert!(formatted(r#"{"path": {}}"#).unwrap_err().contains("JSON"));
+    }
+
+    #[test]
+    fn whatever_the_server_takes_is_formatted() {
+        for (text, want) in [
+            (
+                "\u{feff}path \"a\"\r\n{ # c\r\n\"b\" = 1 c = 0x10, }\r\n",
+                "path \"a\" { # c\n  \"b\" = 1\n  c = 0x10,\n}\n",
+            ),
+            ("path \"a\" # c\n{}", "path \"a\" # c\n{}\n"),
+            (
+                "a { b=<<E\n x =  1 \nE\n}",
+                "a {\n  b = <<E\n x =  1 \nE\n}\n",
+            ),
+        ] {
+            assert_eq!(formatted(text).as_deref(), Ok(want));
+            assert_eq!(formatted(want).as_deref(), Ok(want));
+        }
     }
 
     proptest::proptest! {

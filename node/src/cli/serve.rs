@@ -1,6 +1,6 @@
 //! Commands that need no server: `server` itself, and what looks at its files.
 
-use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc};
+use std::{io::IsTerminal as _, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 use clap::Args;
 use serde_json::json;
@@ -20,6 +20,7 @@ use crate::{
     config,
     config::{Config, ConfigError, Loaded, LogFormat, LogLevel, Seal},
     server::{lifecycle::development::Development, process::scratch::Scratch},
+    telemetry::log_file::{self, LogFileOptions},
 };
 
 /// Which configuration to read.
@@ -59,7 +60,36 @@ pub(crate) struct Server {
     #[arg(long, value_name = "FORM", value_parser = log_format)]
     log_format: Option<LogFormat>,
     #[command(flatten)]
+    log_file: LogFileFlags,
+    #[command(flatten)]
     dev: dev::Flags,
+}
+
+/// They override the settings of the same names.
+#[derive(Args)]
+struct LogFileFlags {
+    /// Also write the log to this file, or to vault.log in this directory.
+    #[arg(long, value_name = "PATH")]
+    log_file: Option<PathBuf>,
+    /// Rotate the log file at this age [default: 24h].
+    #[arg(long, value_name = "DURATION", value_parser = log_duration)]
+    log_rotate_duration: Option<Duration>,
+    /// Rotate the log file at this size [default: no limit].
+    #[arg(long, value_name = "BYTES")]
+    log_rotate_bytes: Option<u64>,
+    /// Number of rotated log files to keep; 0 keeps all, -1 none [default: 0].
+    #[arg(long, value_name = "COUNT", allow_negative_numbers = true)]
+    log_rotate_max_files: Option<i64>,
+}
+
+impl LogFileFlags {
+    fn apply(self, options: &mut LogFileOptions) {
+        let max_age = self.log_rotate_duration.filter(|age| !age.is_zero());
+        options.path = self.log_file.or(options.path.take());
+        options.max_age = max_age.unwrap_or(options.max_age);
+        options.max_bytes = self.log_rotate_bytes.unwrap_or(options.max_bytes);
+        options.max_files = self.log_rotate_max_files.unwrap_or(options.max_files);
+    }
 }
 
 /// A place for what goes when the server ends.
@@ -115,7 +145,10 @@ impl Run for Server {
         }
         config.log_level = self.log_level.unwrap_or(config.log_level);
         config.log_format = self.log_format.unwrap_or(config.log_format);
+        self.log_file.apply(&mut config.log_file);
+        log_file::configure(&config.log_file);
         start_log(config.log_level, config.log_format);
+        log_file::reopen();
         for warning in &warnings {
             tracing::warn!("{warning}");
         }
@@ -157,6 +190,10 @@ fn log_format(text: &str) -> Result<LogFormat, &'static str> {
     LogFormat::parse(text).ok_or("no such form")
 }
 
+fn log_duration(text: &str) -> Result<Duration, &'static str> {
+    config::parse_duration(text).ok_or("expected a duration such as 24h")
+}
+
 fn exit(code: ExitCode) -> Result<(), Failure> {
     if code == ExitCode::SUCCESS {
         Ok(())
@@ -165,7 +202,7 @@ fn exit(code: ExitCode) -> Result<(), Failure> {
     }
 }
 
-/// To standard error.
+/// To standard error, and to the log file if one is configured.
 pub(super) fn start_log(level: LogLevel, format: LogFormat) {
     use crate::telemetry::{levels, monitor};
     let level = match level {
@@ -178,8 +215,8 @@ pub(super) fn start_log(level: LogLevel, format: LogFormat) {
     let (filter, handle) = reload::Layer::new(levels::filter(level));
     levels::keep(level, handle);
     let output = tracing_subscriber::fmt::layer()
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_writer(|| log_file::Output)
+        .with_ansi(std::io::stderr().is_terminal() && !log_file::is_configured())
         // It reports a failed write on standard error too, and panics when that fails: a log whose reader has gone must not stop a node.
         .log_internal_errors(false);
     let output = match format {

@@ -2,11 +2,31 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 
+use super::sockaddr;
+
+/// Expands the templates in `text` and parses the result, which an error then shows.
+pub(super) fn expanded<T>(
+    text: &str,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<T, String> {
+    let result = sockaddr::expand(text)?;
+    parse(&result).map_err(|why| {
+        if result == text {
+            why
+        } else {
+            format!("{why}; its template gives {result:?}")
+        }
+    })
+}
+
+/// `scheme://host:port` of a URL.
+pub(crate) fn without_path(url: &str) -> &str {
+    let third_slash = url.match_indices('/').nth(2);
+    third_slash.and_then(|(at, _)| url.get(..at)).unwrap_or(url)
+}
+
 /// An address to bind: `host:port`, `[v6]:port`, or `:port` for every interface.
 pub(super) fn bind_address(text: &str) -> Result<SocketAddr, String> {
-    if text.contains("{{") {
-        return Err("address templates are not supported; write the address".to_owned());
-    }
     if let Some(port) = text.strip_prefix(':') {
         let port = port_number(port).ok_or("has no valid port")?;
         return Ok(SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), port));
@@ -49,28 +69,38 @@ pub(super) struct NodeUrl {
     pub(super) scheme: String,
     pub(super) host: String,
     pub(super) port: u16,
+    /// Empty, or with a leading slash and no trailing one.
+    pub(super) path: String,
 }
 
 impl std::fmt::Display for NodeUrl {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}://{}:{}", self.scheme, self.host, self.port)
+        write!(
+            f,
+            "{}://{}:{}{}",
+            self.scheme, self.host, self.port, self.path
+        )
     }
 }
 
 impl NodeUrl {
-    /// `http://` or `https://`, host, optional port, nothing after.
+    /// `http://` or `https://`, host, optional port, optional path.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let (scheme, rest) = text
             .split_once("://")
             .ok_or("must be a URL such as https://host:8200")?;
-        let default_port = match scheme {
+        let scheme = scheme.to_ascii_lowercase();
+        let default_port = match scheme.as_str() {
             "https" => 443,
             "http" => 80,
             _ => return Err("must start with https:// or http://".to_owned()),
         };
-        let rest = rest.strip_suffix('/').unwrap_or(rest);
-        if rest.contains(['/', '?', '#', '@']) {
-            return Err("must end after the port".to_owned());
+        if rest.contains(['?', '#', '@']) {
+            return Err("must have no user, query or fragment".to_owned());
+        }
+        let (rest, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        if !path.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return Err("has a path with a character that must be percent-encoded".to_owned());
         }
         let has_port = rest
             .rsplit_once(':')
@@ -83,9 +113,10 @@ impl NodeUrl {
             (rest, default_port)
         };
         Ok(Self {
-            scheme: scheme.to_owned(),
+            scheme,
             host: host.to_owned(),
             port,
+            path: path.trim_end_matches('/').to_owned(),
         })
     }
 
@@ -99,6 +130,7 @@ impl NodeUrl {
             scheme: scheme.to_owned(),
             host,
             port: address.port(),
+            path: String::new(),
         }
     }
 
@@ -108,6 +140,7 @@ impl NodeUrl {
             scheme: "https".to_owned(),
             host: self.host.clone(),
             port: self.port.checked_add(1)?,
+            path: String::new(),
         })
     }
 }
@@ -143,7 +176,6 @@ mod tests {
             (":8200", Some("[::]:8200")),
             ("127.0.0.1", None),
             ("127.0.0.1:99999", None),
-            ("{{ GetPrivateIP }}:8200", None),
             ("::1:8200", None),
             ("", None),
         ] {
@@ -162,7 +194,9 @@ mod tests {
             ("http://[::1]:82", Some("http://[::1]:82")),
             ("a:8200", None),
             ("ftp://a:1", None),
-            ("https://a:8200/v1", None),
+            ("HTTPS://a/vault/", Some("https://a:443/vault")),
+            ("https://a:8200/a b", None),
+            ("https://a:8200/?a", None),
             ("https://u@a:8200", None),
             ("https://:8200", None),
             ("https://", None),
@@ -171,6 +205,9 @@ mod tests {
         ] {
             let got = NodeUrl::parse(text).ok().map(|url| url.to_string());
             assert_eq!(got.as_deref(), want, "{text:?}");
+        }
+        for url in ["https://a:1", "https://a:1/", "https://a:1/b/c"] {
+            assert_eq!(without_path(url), "https://a:1");
         }
         let last = NodeUrl::parse("https://a:65535").unwrap();
         assert_eq!(last.cluster_default(), None);

@@ -8,10 +8,10 @@ use strongroom_api::mounts::LeaseLimits;
 
 use super::{
     Config, Listener, LogFormat, LogLevel, Seal,
-    addresses::{NodeUrl, own_address},
+    addresses::{NodeUrl, expanded, own_address, without_path},
     entropy,
     env::Environment,
-    kms, known, listener,
+    kms, known, listener, log,
     report::{Origin, Report},
     seals::{self, Seals},
     section::{Located, Section},
@@ -23,11 +23,11 @@ use super::{
 
 settings! {
     table:
-    /// URL at which clients reach this node; other nodes send it in redirects
+    /// URL at which clients reach this node; other nodes send it in redirects. May be a [template](#address-templates)
     API_ADDR = Setting::described("api_addr", "the first listener's address").env("API_ADDR");
     /// the cache of stored values, in entries of 512 bytes: Vault's 131072 are 64 MiB. Memory is taken as values are read
     CACHE_SIZE = Setting::described("cache_size", "a twentieth of the machine's memory, or of the cgroup's limit");
-    /// URL or `host:port` at which other nodes reach this node
+    /// URL or `host:port` at which other nodes reach this node. May be a template
     CLUSTER_ADDR = Setting::described("cluster_addr", "`api_addr`, one port above").env("CLUSTER_ADDR");
     /// shown in `status`
     CLUSTER_NAME = Setting::described("cluster_name", "made from the cluster's id").env("CLUSTER_NAME");
@@ -61,8 +61,9 @@ pub(super) fn check(
     report: &mut Report,
 ) -> Option<Config> {
     let mut top = Section::top(entries, environment);
-    let listeners = listener::check_all(&mut top, report);
-    let storage = storage::check(&mut top, report);
+    let (listeners, unix_listeners) = listener::check_all(&mut top, report);
+    let mut advertised = storage::Advertised::default();
+    let storage = storage::check(&mut top, &mut advertised, report);
     let data_dir = storage.as_ref().map(|storage| storage.path.clone());
     let seals = seals::check(&mut top, data_dir.as_deref(), report);
     let disable_sealwrap = top.take_flag(DISABLE_SEALWRAP, report);
@@ -79,7 +80,12 @@ pub(super) fn check(
     }
 
     let api_addr = top.take_string(API_ADDR, report);
-    let cluster_addr = top.take_string(CLUSTER_ADDR, report);
+    let api_addr = api_addr
+        .or_else(|| older_api_addr(environment))
+        .or(advertised.api_addr);
+    let cluster_addr = top
+        .take_string(CLUSTER_ADDR, report)
+        .or(advertised.cluster_addr);
     let api_url = api_url(api_addr, &listeners, report);
     let cluster_url = cluster_url(cluster_addr, api_url.as_ref(), report);
 
@@ -101,6 +107,7 @@ pub(super) fn check(
     let log_level = choice(&mut top, LOG_LEVEL, levels, LogLevel::parse, report);
     let formats = "standard or json";
     let log_format = choice(&mut top, LOG_FORMAT, formats, LogFormat::parse, report);
+    let log_file = log::check(&mut top, report);
     let disable_mlock = top.take_flag(DISABLE_MLOCK, report);
     let ui = top.take_flag(UI, report);
     let has_hsm = seals.is_none() || all_seals().any(|seal| seal.hsm().is_some());
@@ -122,6 +129,7 @@ pub(super) fn check(
     Some(Config {
         paths: Vec::new(),
         listeners,
+        unix_listeners,
         storage: storage?,
         seal: seals.first.seal,
         seal_name: seals.first.name,
@@ -134,6 +142,7 @@ pub(super) fn check(
         log_level,
         cache_size,
         log_format,
+        log_file,
         augments_entropy,
         kms_libraries,
         disable_mlock,
@@ -142,6 +151,13 @@ pub(super) fn check(
         lease_limits,
         telemetry,
     })
+}
+
+/// `API_ADDR` by its older names.
+fn older_api_addr(environment: &Environment) -> Option<Located<String>> {
+    let mut names = ["REDIRECT_ADDR", "ADVERTISE_ADDR"].into_iter();
+    let (name, value) = names.find_map(|name| environment.find(name))?;
+    Some(Located::new(value, Origin::Env(name)))
 }
 
 fn refuse_ha_storage(top: &mut Section, report: &mut Report) {
@@ -210,7 +226,7 @@ fn api_url(
     report: &mut Report,
 ) -> Option<NodeUrl> {
     if let Some(setting) = setting {
-        let parsed = NodeUrl::parse(&setting.value);
+        let parsed = expanded(&setting.value, NodeUrl::parse);
         if let Err(why) = &parsed {
             report.problem(&setting.at, format!("api_addr {why}"));
         }
@@ -256,25 +272,27 @@ fn cluster_url(
         }
         return default;
     };
-    let text = if setting.value.contains("://") {
-        setting.value.clone()
-    } else {
-        format!("https://{}", setting.value)
-    };
-    let after_scheme = text.split_once("://").map_or("", |(_, rest)| rest);
-    let parsed = NodeUrl::parse(&text).and_then(|url| {
-        let bare = after_scheme.trim_end_matches('/');
-        if url.scheme == "https" && !bare.ends_with(&format!(":{}", url.port)) {
-            return Err("must name its port".to_owned());
-        }
-        Ok(NodeUrl {
-            // As in Vault, the scheme is taken and does not matter: nodes always speak TLS.
-            scheme: "https".to_owned(),
-            ..url
-        })
-    });
+    let parsed = expanded(&setting.value, parse_cluster_url);
     if let Err(why) = &parsed {
         report.problem(&setting.at, format!("cluster_addr {why}"));
     }
     parsed.ok()
+}
+
+fn parse_cluster_url(text: &str) -> Result<NodeUrl, String> {
+    let text = if text.contains("://") {
+        text.to_owned()
+    } else {
+        format!("https://{text}")
+    };
+    let url = NodeUrl::parse(&text)?;
+    if url.scheme == "https" && !without_path(&text).ends_with(&format!(":{}", url.port)) {
+        return Err("must name its port".to_owned());
+    }
+    Ok(NodeUrl {
+        // As in Vault, scheme and path are taken and do not matter: nodes always speak TLS.
+        scheme: "https".to_owned(),
+        path: String::new(),
+        ..url
+    })
 }

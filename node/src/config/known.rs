@@ -9,7 +9,7 @@ const NO_PLUGINS: &str = "there are no external plugins";
 const LICENSE: &str = "there is no licence to check";
 const AUDIT_BY_API: &str = "audit devices are enabled through the API";
 const NO_LEGACY: &str = "the endpoint it is about does not exist";
-const OWN_LOG: &str = "the log goes to standard error; the service manager keeps it";
+const UNIX_ONLY: &str = "it is for listener \"unix\"";
 const OWN_CACHE: &str = "caches are bounded and kept right by themselves";
 const OWN_TUNING: &str = "it is chosen by itself";
 const PULL_ONLY: &str = "metrics are fetched from sys/metrics, never sent";
@@ -64,11 +64,7 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("license", LICENSE),
     ("license_entitlement", LICENSE),
     ("license_path", LICENSE),
-    ("log_file", OWN_LOG),
-    ("log_requests_level", OWN_LOG),
-    ("log_rotate_bytes", OWN_LOG),
-    ("log_rotate_duration", OWN_LOG),
-    ("log_rotate_max_files", OWN_LOG),
+    ("log_requests_level", "audit devices record requests"),
     ("observations", NOT_HERE),
     ("plugin", NO_PLUGINS),
     ("plugin_auto_download", NO_PLUGINS),
@@ -81,6 +77,7 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("plugin_tmpdir", NO_PLUGINS),
     ("post_unseal_trace_directory", OWN_TUNING),
     ("raw_storage_endpoint", NO_LEGACY),
+    ("remove_irrevocable_lease_after", LATER),
     ("replication", LATER),
     ("reporting", NOT_HERE),
     ("request_limiter", OWN_TUNING),
@@ -92,7 +89,7 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("user_lockout", "tune the auth method: user_lockout_config"),
 ];
 
-/// In `listener "tcp"`.
+/// In a `listener`.
 pub(super) const LISTENER: &[(&str, &str)] = &[
     ("agent_api", NOT_HERE),
     ("chroot_namespace", NOT_HERE),
@@ -116,6 +113,9 @@ pub(super) const LISTENER: &[(&str, &str)] = &[
     ("redact_version", LATER),
     ("require_request_header", LATER),
     ("role", NOT_HERE),
+    ("socket_group", UNIX_ONLY),
+    ("socket_mode", UNIX_ONLY),
+    ("socket_user", UNIX_ONLY),
     ("tls_acme_cache_path", "certificates are read from files"),
     ("tls_acme_ca_directory", "certificates are read from files"),
     ("tls_acme_ca_root", "certificates are read from files"),

@@ -1,4 +1,4 @@
-//! `listener "tcp"`.
+//! `listener "tcp"`, and what `listener "unix"` has in common with it.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -11,19 +11,21 @@ use ipnet::IpNet;
 use strongroom_api::{ForwardedFor, SharesSuffice};
 
 use super::{
-    ClientAuth, Listener, ListenerTls, Proxies, TlsVersion,
-    addresses::bind_address,
+    ClientAuth, Listener, ListenerTls, Proxies, TlsVersion, UnixListener,
+    addresses::{bind_address, expanded},
     known, pem,
     report::{Origin, Report},
     section::{Labelled, Located, Section},
     setting::{Setting, settings},
+    unix_listener,
+    values::parse_signed,
 };
 
 settings! {
     table:
-    /// where clients connect; `:8200` is every address
+    /// where clients connect; `:8200` is every address. May be a [template](#address-templates)
     ADDRESS: SocketAddr = Setting::new("address", SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8200));
-    /// where other nodes connect
+    /// where other nodes connect. May be a template
     CLUSTER_ADDRESS = Setting::described("cluster_address", "`address`, one port above");
     /// PEM; read again on SIGHUP
     TLS_CERT_FILE = Setting::described("tls_cert_file", "required");
@@ -82,14 +84,27 @@ settings! {
 const MAX_HOPS: u64 = 100;
 
 /// Every listener; none at all, or one address twice, is a mistake.
-pub(super) fn check_all(top: &mut Section, report: &mut Report) -> Vec<Listener> {
+pub(super) fn check_all(
+    top: &mut Section,
+    report: &mut Report,
+) -> (Vec<Listener>, Vec<UnixListener>) {
     let blocks = top.take_labelled("listener", report);
     if blocks.is_empty() {
         report.problem(&Origin::Whole, "no listener \"tcp\" is configured");
     }
     let mut listeners: Vec<Listener> = Vec::new();
+    let mut sockets: Vec<UnixListener> = Vec::new();
     for block in blocks {
         let at = block.at.clone();
+        if block.label == "unix" {
+            let unix = check_unix(top, block, report);
+            let path = &unix.socket.path;
+            if sockets.iter().any(|earlier| earlier.socket.path == *path) {
+                report.problem(&at, format!("{} is listened on twice", path.display()));
+            }
+            sockets.push(unix);
+            continue;
+        }
         let Some(listener) = check(top, block, report) else {
             continue;
         };
@@ -114,7 +129,38 @@ pub(super) fn check_all(top: &mut Section, report: &mut Report) -> Vec<Listener>
             );
         }
     }
-    listeners
+    if listeners.is_empty() && !sockets.is_empty() && report.problems.is_empty() {
+        let what = "without a listener \"tcp\" no other node can reach this one";
+        report.warn(&Origin::Whole, what);
+    }
+    (listeners, sockets)
+}
+
+fn check_unix(top: &Section, block: Labelled, report: &mut Report) -> UnixListener {
+    let mut section = top.inner("listener \"unix\"", block.at, block.entries);
+    let socket = unix_listener::socket_file(&mut section, report);
+    section.take_flag(TLS_DISABLE, report);
+    section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
+    if section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report) {
+        let what = "has no TLS, so it cannot require client certificates";
+        report.problem(&section.at, format!("{} {what}", section.title));
+    }
+    for key in [
+        CLUSTER_ADDRESS.key,
+        TLS_CERT_FILE.key,
+        TLS_KEY_FILE.key,
+        TLS_CLIENT_CA_FILE.key,
+        TLS_MIN_VERSION.key,
+        TLS_MAX_VERSION.key,
+    ] {
+        for entry in section.take_all(key) {
+            let what = "has no effect: a Unix socket has no TLS and no cluster port";
+            report.warn(&entry.at, format!("{}: {key} {what}", section.title));
+        }
+    }
+    let address = SocketAddr::new(UnixListener::CLIENT, 0);
+    let http = http(section, address, true, report);
+    UnixListener { socket, http }
 }
 
 fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener> {
@@ -122,7 +168,7 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
         report.problem(
             &block.at,
             format!(
-                "listener {:?} is not supported; use listener \"tcp\"",
+                "listener {:?} is not supported; use listener \"tcp\" or \"unix\"",
                 block.label
             ),
         );
@@ -132,6 +178,30 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
     let address = address(&mut section, report);
     let given_cluster = address_setting(&mut section, CLUSTER_ADDRESS, report);
     let tls = tls(&mut section, report);
+    let at = section.at.clone();
+    let bound = address.unwrap_or(ADDRESS.default);
+    let listener = http(section, bound, bound.ip().is_loopback(), report);
+
+    let address = address?;
+    let cluster_address = match given_cluster {
+        Given::Value(cluster) => cluster,
+        Given::Absent => next_port(address, &at, report)?,
+        Given::Wrong => return None,
+    };
+    Some(Listener {
+        cluster_address,
+        tls: tls?,
+        ..listener
+    })
+}
+
+/// Takes the rest of `section`: a listener at `address` without TLS. `is_local`: only this machine can connect to it.
+fn http(
+    mut section: Section,
+    address: SocketAddr,
+    is_local: bool,
+    report: &mut Report,
+) -> Listener {
     let max_request_size = request_size(&mut section, report);
     let json_limits = super::json_limits::take(&mut section, report);
     let mut time = |setting: Setting<Duration>| {
@@ -160,24 +230,17 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
         DISABLE_UNAUTHED_REKEY_ENDPOINTS,
     ]
     .map(|option| section.take_bool(option, report));
-    let at = section.at.clone();
     section.finish(known::LISTENER, report);
 
-    let address = address?;
-    let cluster_address = match given_cluster {
-        Given::Value(cluster) => cluster,
-        Given::Absent => next_port(address, &at, report)?,
-        Given::Wrong => return None,
-    };
     // Without a setting: only for clients on this machine, so not behind a load balancer. Unauthenticated clients could disturb the
     // owners of the shares.
     let balanced = proxies.is_some() || !forwarded_for.authorized_addrs.is_empty();
-    let local = address.ip().is_loopback() && !balanced;
+    let local = is_local && !balanced;
     let [for_root_token, for_rekey] = closed.map(|closed| closed.map_or(local, |closed| !closed));
-    Some(Listener {
+    Listener {
         address,
-        cluster_address,
-        tls: tls?,
+        cluster_address: address,
+        tls: None,
         max_request_size,
         json_limits,
         max_request_duration,
@@ -189,7 +252,7 @@ fn check(top: &Section, block: Labelled, report: &mut Report) -> Option<Listener
         },
         forwarded_for,
         proxies,
-    })
+    }
 }
 
 /// A setting that may be absent, or there and wrong (and reported).
@@ -208,7 +271,7 @@ fn address_setting(
     let Some(text) = section.take_string(setting, report) else {
         return Given::Absent;
     };
-    match bind_address(&text.value) {
+    match expanded(&text.value, bind_address) {
         Ok(address) => Given::Value(address),
         Err(why) => {
             report.problem(&text.at, format!("{}: {key} {why}", section.title));
@@ -241,11 +304,11 @@ fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
     let Some(text) = section.take_string(MAX_REQUEST_SIZE, report) else {
         return Some(MAX_REQUEST_SIZE.default);
     };
-    match text.value.trim().parse::<i64>() {
-        Ok(0) => Some(MAX_REQUEST_SIZE.default),
-        Ok(size) if size < 0 => None,
-        Ok(size) => Some(usize::try_from(size).unwrap_or(usize::MAX)),
-        Err(_) => {
+    match parse_signed(&text.value) {
+        Some(0) => Some(MAX_REQUEST_SIZE.default),
+        Some(size) if size < 0 => None,
+        Some(size) => Some(usize::try_from(size).unwrap_or(usize::MAX)),
+        None => {
             report.problem(
                 &text.at,
                 format!(
@@ -262,10 +325,9 @@ fn request_size(section: &mut Section, report: &mut Report) -> Option<usize> {
 fn networks(section: &mut Section, setting: Setting, report: &mut Report) -> Vec<IpNet> {
     let mut networks = Vec::new();
     for text in section.take_list(setting, report) {
-        let address = text.value.parse::<IpAddr>().map(IpNet::from);
-        match address.or_else(|_| text.value.parse()) {
-            Ok(network) => networks.push(network),
-            Err(_) => report.problem(
+        match network(&text.value) {
+            Some(network) => networks.push(network),
+            None => report.problem(
                 &text.at,
                 format!(
                     "{}: {}: {:?} is no IP address and no network such as 10.0.0.0/8",
@@ -275,6 +337,16 @@ fn networks(section: &mut Section, setting: Setting, report: &mut Report) -> Vec
         }
     }
     networks
+}
+
+/// As in Vault, a port is taken and ignored. `@` is whoever connects to a Unix socket.
+fn network(text: &str) -> Option<IpNet> {
+    if text == "@" {
+        return Some(UnixListener::CLIENT.into());
+    }
+    let bracketed = text.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
+    strongroom_kit::addresses::block(bracketed.unwrap_or(text))
+        .or_else(|| Some(text.parse::<SocketAddr>().ok()?.ip().into()))
 }
 
 /// The header in which load balancers hand certificates on. How they write them shows, so that decoders need not be named.
@@ -485,7 +557,7 @@ fn client_auth(section: &mut Section, tls_disabled: bool, report: &mut Report) -
         return ClientAuth::Off;
     }
     if let Some(ca) = &ca
-        && let Err(problem) = pem::certificates(&ca.value)
+        && let Err(problem) = pem::client_verifier(&ca.value)
     {
         report.problem(&ca.at, format!("{}: {problem}", section.title));
     }

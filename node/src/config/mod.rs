@@ -19,7 +19,8 @@ mod kms;
 mod known;
 mod listener;
 mod load;
-mod pem;
+mod log;
+pub(crate) mod pem;
 mod pkcs11_uri;
 mod public;
 mod report;
@@ -27,11 +28,13 @@ mod seal;
 mod seals;
 mod section;
 mod setting;
+mod sockaddr;
 mod static_seal;
 mod storage;
 mod syntax;
 mod telemetry;
 mod transit_seal;
+mod unix_listener;
 mod values;
 
 #[cfg(test)]
@@ -50,17 +53,20 @@ use strongroom_seal::hsm::{StaticKey, TokenFilter};
 use zeroize::Zeroizing;
 
 pub(crate) use self::{
+    addresses::without_path,
     env::Environment,
     load::{Loaded, load, load_development},
     report::{ConfigError, Finding},
     seals::{NamedSeal, Seals},
     telemetry::Telemetry,
     transit_seal::TransitSeal,
+    unix_listener::{SocketFile, UnixListener},
     values::{parse_bool, parse_duration},
 };
 use crate::{
     client::{TlsError, TlsParameters},
     discovery::Provider,
+    telemetry::log_file::LogFileOptions,
 };
 
 /// Everything a node is told by its operator, checked.
@@ -68,8 +74,10 @@ use crate::{
 pub(crate) struct Config {
     /// What it was read from; nothing for a development server.
     pub(crate) paths: Vec<PathBuf>,
-    /// Where clients connect; at least one.
+    /// Where clients connect by TCP; at least one, unless there is a Unix socket.
     pub(crate) listeners: Vec<Listener>,
+    /// `listener "unix"`.
+    pub(crate) unix_listeners: Vec<UnixListener>,
     /// `storage "raft"`.
     pub(crate) storage: RaftStorage,
     /// What protects the root key; of several seals, the first.
@@ -82,7 +90,7 @@ pub(crate) struct Config {
     pub(crate) break_glass: bool,
     /// While this node leads, mounts write without seal wrap.
     pub(crate) disable_sealwrap: bool,
-    /// How clients reach this node: `scheme://host:port`, no trailing slash.
+    /// How clients reach this node: `scheme://host:port`, perhaps with a path; no trailing slash.
     pub(crate) api_addr: String,
     /// How other nodes reach this node: `https://host:port`.
     pub(crate) cluster_addr: String,
@@ -94,6 +102,8 @@ pub(crate) struct Config {
     pub(crate) cache_size: Option<u64>,
     /// Form of the log lines.
     pub(crate) log_format: LogFormat,
+    /// `log_file` and its rotation.
+    pub(crate) log_file: LogFileOptions,
     /// `entropy "seal"`.
     pub(crate) augments_entropy: bool,
     /// Modules for managed keys.
@@ -122,6 +132,12 @@ impl Config {
             others: self.other_seals.clone(),
             break_glass: self.break_glass,
         }
+    }
+
+    /// The settings for requests of all listeners, Unix sockets included.
+    pub(crate) fn all_listeners(&self) -> impl Iterator<Item = &Listener> {
+        let unix = self.unix_listeners.iter().map(|listener| &listener.http);
+        self.listeners.iter().chain(unix)
     }
 
     /// `host:port` of [`Config::cluster_addr`].
@@ -291,7 +307,7 @@ pub(crate) enum Peers {
 impl Peers {
     /// Whether this is the one node at `url`.
     pub(crate) fn is(&self, url: &str) -> bool {
-        matches!(self, Self::Listed(listed) if listed == url.trim_end_matches('/'))
+        matches!(self, Self::Listed(listed) if listed == url.trim_end_matches('/') || listed == without_path(url))
     }
 }
 

@@ -15,6 +15,10 @@ impl Config {
             });
             json!({ "type": "tcp", "config": config })
         });
+        let sockets = self.unix_listeners.iter().map(|listener| {
+            let config = json!({ "address": listener.socket.path.display().to_string() });
+            json!({ "type": "unix", "config": config })
+        });
         let log_format = match self.log_format {
             LogFormat::Standard => "standard",
             LogFormat::Json => "json",
@@ -33,7 +37,7 @@ impl Config {
             ),
             ("disable_mlock".to_owned(), self.disable_mlock.into()),
             ("ui".to_owned(), self.ui.into()),
-            ("listeners".to_owned(), listeners.collect()),
+            ("listeners".to_owned(), listeners.chain(sockets).collect()),
             ("log_format".to_owned(), log_format.into()),
             ("log_level".to_owned(), self.log_level.as_str().into()),
             ("max_lease_ttl".to_owned(), self.lease_limits.longest.into()),

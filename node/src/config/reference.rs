@@ -3,11 +3,11 @@
 use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 
 use super::{
-    Environment, check, entropy, kms, listener,
+    Environment, check, entropy, kms, listener, log,
     report::Report,
     seal, seals,
     setting::{Described, Setting},
-    static_seal, storage, syntax, telemetry, transit_seal,
+    static_seal, storage, syntax, telemetry, transit_seal, unix_listener,
 };
 
 /// Set, the test writes the page instead of comparing it.
@@ -18,9 +18,11 @@ const WRITE: &str = "STRONGROOM_WRITE_DOCS";
 fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
     vec![
         ("Top level", "@", check::table()),
+        ("The log file", "@", log::table()),
         ("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
         ("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
         ("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
+        ("`listener \"unix\"`", "listener \"unix\" {@}", unix_listener::table()),
         ("`telemetry`", "telemetry {@}", telemetry::table()),
         ("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
         ("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),

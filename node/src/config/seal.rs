@@ -37,7 +37,7 @@ settings! {
     TOKEN_MODEL = Setting::described("token_model", "any").env("HSM_TOKEN_MODEL");
     /// some of these settings as a PKCS#11 URI, see below
     URI = Setting::described("uri", "none").env("HSM_URI");
-    /// the user PIN, or `file://PATH`, `env://NAME`, `string://PIN`; a line break at the end of the file is not part of it
+    /// the user PIN, or `file://PATH`, `env://NAME`, `string://PIN`. [Taken as written](hsm.md#the-pin), except for a byte order mark and a line break at the end of the file
     PIN = Setting::described("pin", "required").env("HSM_PIN");
     /// label of the key
     KEY_LABEL = Setting::described("key_label", "required").env("HSM_KEY_LABEL");
@@ -127,7 +127,7 @@ pub(super) struct Reader<'a> {
 
 impl Reader<'_> {
     pub(super) fn secret(&mut self, setting: Setting) -> Option<Located<Zeroizing<String>>> {
-        let found = self.section.take_text(setting, self.report);
+        let found = self.section.take_text(setting.verbatim(), self.report);
         found.filter(|text| !text.value.is_empty())
     }
 
@@ -332,8 +332,16 @@ fn pin(reader: &mut Reader<'_>) -> Option<Zeroizing<String>> {
     } else {
         Ok(found.value.clone())
     };
+    let resolved =
+        resolved.map(|pin| Zeroizing::new(pin.trim_start_matches('\u{feff}').to_owned()));
     match resolved {
-        Ok(pin) if !pin.is_empty() => Some(pin),
+        Ok(pin) if !pin.is_empty() => {
+            if let Some(oddity) = pin_oddity(&pin) {
+                let what = format!("pin {oddity}, which is sent to the HSM as part of the PIN");
+                reader.warn(&found.at, what);
+            }
+            Some(pin)
+        }
         Ok(_) => {
             reader.problem(&found.at, "pin must not be empty");
             None
@@ -342,6 +350,20 @@ fn pin(reader: &mut Reader<'_>) -> Option<Zeroizing<String>> {
             reader.problem(&found.at, why);
             None
         }
+    }
+}
+
+/// What is more likely left by an editor or a script than part of a PIN. A token may have been initialized with it all the same.
+fn pin_oddity(pin: &str) -> Option<&'static str> {
+    let is_quote = |quote: char| pin.len() > 1 && pin.starts_with(quote) && pin.ends_with(quote);
+    if pin.trim() != pin {
+        Some("begins or ends with white space")
+    } else if pin.contains(char::is_control) {
+        Some("has a line break or another control character")
+    } else if is_quote('"') || is_quote('\'') {
+        Some("has a pair of quotes around it")
+    } else {
+        None
     }
 }
 

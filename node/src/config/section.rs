@@ -144,13 +144,23 @@ impl Section {
     /// What the file says; numbers and booleans count as what was written.
     fn take_written(
         &mut self,
-        key: &'static str,
+        setting: Setting<impl Copy>,
         report: &mut Report,
     ) -> Option<Located<Zeroizing<String>>> {
+        let key = setting.key;
         let Entry { node, .. } = self.take(key, report)?;
         match node.value {
             Value::Text(text) => Some(Located::new(text, node.at)),
-            Value::Number(number) => Some(Located::new(Zeroizing::new(number), node.at)),
+            Value::Number(number) if setting.is_verbatim => {
+                Some(Located::new(number.written, node.at))
+            }
+            Value::Number(number) => {
+                if matches!(number.written.as_bytes(), [b'0', b'0'..=b'9', ..]) {
+                    let what = "is read as a decimal number without its leading zeros; put it in quotes to keep them";
+                    report.warn(&node.at, format!("{} {what}", self.name(key)));
+                }
+                Some(Located::new(number.normalized, node.at))
+            }
             Value::Bool(boolean) => {
                 Some(Located::new(Zeroizing::new(boolean.to_string()), node.at))
             }
@@ -167,10 +177,7 @@ impl Section {
         setting: Setting<impl Copy>,
         report: &mut Report,
     ) -> Option<Located<Zeroizing<String>>> {
-        setting.choose(
-            self.take_written(setting.key, report),
-            self.variable(setting),
-        )
+        setting.choose(self.take_written(setting, report), self.variable(setting))
     }
 
     /// A text that is no secret and, when given, not empty: the empty one counts as absent.
@@ -210,14 +217,14 @@ impl Section {
     }
 
     /// Takes a scalar and parses its text.
-    fn take_parsed<T>(
+    pub(super) fn take_parsed<T>(
         &mut self,
         setting: Setting<impl Copy>,
         wanted: &str,
         parse: impl Fn(&str) -> Option<T>,
         report: &mut Report,
     ) -> Option<Located<T>> {
-        let in_file = self.take_written(setting.key, report);
+        let in_file = self.take_written(setting, report);
         let mut parsed = |text: Located<Zeroizing<String>>, subject: &str| {
             let parsed = parse(&text.value);
             if parsed.is_none() {

@@ -11,6 +11,8 @@ pub(super) struct Setting<T = Described> {
     pub(super) variable: Option<&'static str>,
     /// Whether the file goes before that variable.
     file_first: bool,
+    /// Whether a value without quotes keeps its digits as they are written.
+    pub(super) is_verbatim: bool,
 }
 
 /// Words in place of a default that is not a fixed value, such as "required" or "none".
@@ -34,7 +36,14 @@ impl<T: Copy> Setting<T> {
             default,
             variable: None,
             file_first: false,
+            is_verbatim: false,
         }
+    }
+
+    /// Takes a number as it is written, with its leading zeros.
+    pub(super) const fn verbatim(mut self) -> Self {
+        self.is_verbatim = true;
+        self
     }
 
     /// Adds a variable that goes before the file.

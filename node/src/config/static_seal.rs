@@ -8,10 +8,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use base64::{
-    Engine as _,
-    engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as BASE64_URL},
-};
+use strongroom_kit::encoding;
 use strongroom_seal::hsm::StaticKey;
 use zeroize::Zeroizing;
 
@@ -111,21 +108,28 @@ fn key(reader: &mut Reader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
 
 /// Tells the forms apart by their length.
 fn decode(given: &[u8]) -> Option<Zeroizing<[u8; 32]>> {
-    let text = given.trim_ascii();
-    let decoded = Zeroizing::new(match (given.len(), text.len()) {
-        // Before anything is trimmed: the last byte of a key may be a line break.
-        (32, _) => given.to_vec(),
-        (_, 64) => hex::decode(text).ok()?,
-        (_, 44) => BASE64.decode(text).ok()?,
-        (_, 43) => BASE64_URL.decode(text).ok()?,
+    // Before anything is trimmed: the last byte of a key may be a line break.
+    if let Ok(key) = <[u8; 32]>::try_from(given) {
+        return Some(Zeroizing::new(key));
+    }
+    let text = encoding::trimmed(str::from_utf8(given).ok()?);
+    let decoded = match text.len() {
+        64 => Zeroizing::new(hex::decode(text).ok()?),
+        44 => encoding::base64(text).ok()?,
+        43 => encoding::base64_url(text).ok()?,
         _ => return None,
-    });
+    };
     let key: [u8; 32] = decoded.as_slice().try_into().ok()?;
     Some(Zeroizing::new(key))
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::{
+        Engine as _,
+        engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD as BASE64_URL},
+    };
+
     use super::*;
 
     #[test]
@@ -140,6 +144,7 @@ mod tests {
             (&ends_with_a_line_break, Some(ends_with_a_line_break)),
             (hex.as_bytes(), Some(key)),
             (format!("{hex}\n").as_bytes(), Some(key)),
+            (format!("\u{feff}{hex}\r\n").as_bytes(), Some(key)),
             (base64.as_bytes(), Some(key)),
             (format!("{base64}\r\n").as_bytes(), Some(key)),
             (BASE64_URL.encode(key).as_bytes(), Some(key)),

@@ -7,12 +7,13 @@ use std::{
     time::Duration,
 };
 
+use strongroom_kit::tls::ServerVerifier;
 use strongroom_raft::{ScrubOptions, SnapshotOptions};
 use zeroize::Zeroizing;
 
 use super::{
     Peers, RaftStorage, RetryJoin,
-    addresses::NodeUrl,
+    addresses::{NodeUrl, expanded},
     known,
     report::{Origin, Report},
     section::{Labelled, Located, Section},
@@ -62,6 +63,12 @@ settings! {
     SCRUB_INTERVAL = Setting::described("scrub_interval", "24h");
     /// bytes per second that a periodic scrub may read; at least 65536, or 0 for no limit. Our own
     SCRUB_RATE: u64 = Setting::new("scrub_rate", ScrubOptions::DEFAULT.bytes_per_second);
+    /// the older place of `api_addr`, which goes first
+    REDIRECT_ADDR = Setting::described("redirect_addr", "none");
+    /// the older name of `redirect_addr`
+    ADVERTISE_ADDR = Setting::described("advertise_addr", "none");
+    /// the older place of the top level's `cluster_addr`, which goes first
+    CLUSTER_ADDR = Setting::described("cluster_addr", "none");
 }
 
 settings! {
@@ -86,7 +93,7 @@ settings! {
     LEADER_CLIENT_KEY_FILE = Setting::described("leader_client_key_file", "none");
     /// instead of that: PEM text
     LEADER_CLIENT_KEY = Setting::described("leader_client_key", "none");
-    /// name to expect in the other node's certificate
+    /// name to expect in the other node's certificate; `*.example.com` expects that wildcard
     LEADER_TLS_SERVERNAME = Setting::described("leader_tls_servername", "the one in the URL");
 }
 
@@ -132,8 +139,19 @@ impl RaftStorage {
     }
 }
 
+/// The node's own addresses, where the storage block has them.
+#[derive(Default)]
+pub(super) struct Advertised {
+    pub(super) api_addr: Option<Located<String>>,
+    pub(super) cluster_addr: Option<Located<String>>,
+}
+
 /// The one storage block.
-pub(super) fn check(top: &mut Section, report: &mut Report) -> Option<RaftStorage> {
+pub(super) fn check(
+    top: &mut Section,
+    advertised: &mut Advertised,
+    report: &mut Report,
+) -> Option<RaftStorage> {
     let mut blocks = top.take_labelled("storage", report).into_iter();
     let Some(block) = blocks.next() else {
         report.problem(&Origin::Whole, "no storage \"raft\" is configured");
@@ -156,20 +174,24 @@ pub(super) fn check(top: &mut Section, report: &mut Report) -> Option<RaftStorag
         );
     } else if block.label != "raft" {
         let hint = if known::OTHER_STORAGES.contains(&block.label.as_str()) {
-            "is not supported here"
+            "is not supported, and its data cannot be read in place. To move: replace this block with storage \"raft\" { path = \"…\" } \
+             on an empty directory, run `strongroom operator init`, then copy from the running Vault with \
+             `strongroom migrate -from=URL` (docs/migrate.md)"
         } else {
-            "is not a known storage"
+            "is not a known storage; use storage \"raft\""
         };
-        report.problem(
-            &block.at,
-            format!("storage {:?} {hint}; use storage \"raft\"", block.label),
-        );
+        report.problem(&block.at, format!("storage {:?} {hint}", block.label));
         return None;
     }
-    raft(top, block, report)
+    raft(top, block, advertised, report)
 }
 
-fn raft(top: &Section, block: Labelled, report: &mut Report) -> Option<RaftStorage> {
+fn raft(
+    top: &Section,
+    block: Labelled,
+    advertised: &mut Advertised,
+    report: &mut Report,
+) -> Option<RaftStorage> {
     let temporary = block.label == IN_MEMORY;
     let title = format!("storage {:?}", block.label);
     let mut section = top.inner(title, block.at, block.entries);
@@ -208,6 +230,11 @@ fn raft(top: &Section, block: Labelled, report: &mut Report) -> Option<RaftStora
         .into_iter()
         .filter_map(|join| retry_join(top.inner("retry_join", join.at, join.value), report))
         .collect();
+    let redirect_addr = section.take_string(REDIRECT_ADDR, report);
+    *advertised = Advertised {
+        api_addr: redirect_addr.or(section.take_string(ADVERTISE_ADDR, report)),
+        cluster_addr: section.take_string(CLUSTER_ADDR, report),
+    };
     section.finish(known::STORAGE, report);
     let (node_id, node_id_is_new) = node_id?;
     Some(RaftStorage {
@@ -426,7 +453,7 @@ fn peers(section: &mut Section, report: &mut Report) -> Option<Peers> {
         .and_then(|port| port.try_into().ok())
         .unwrap_or(AUTO_JOIN_PORT.default);
     let (at, why) = match (&address, &auto_join) {
-        (Some(found), None) => match NodeUrl::parse(&found.value) {
+        (Some(found), None) => match expanded(&found.value, NodeUrl::parse) {
             Ok(url) => return Some(Peers::Listed(url.to_string())),
             Err(why) => (&found.at, format!("leader_api_addr {why}")),
         },
@@ -451,9 +478,17 @@ fn peers(section: &mut Section, report: &mut Report) -> Option<Peers> {
 
 /// Files or PEM text for each of the three, not both.
 fn join_tls(section: &mut Section, report: &mut Report) -> TlsParameters {
-    let server_name = section
-        .take_string(LEADER_TLS_SERVERNAME, report)
-        .map(|name| name.value);
+    let server_name = section.take_string(LEADER_TLS_SERVERNAME, report);
+    // Only a warning: a node that has joined does not use it any more.
+    if let Some(name) = &server_name
+        && let Err(error) = ServerVerifier::server_name(&name.value)
+    {
+        report.warn(
+            &name.at,
+            format!("retry_join: leader_tls_servername: {error}"),
+        );
+    }
+    let server_name = server_name.map(|name| name.value);
     let ca = pem_setting(section, LEADER_CA_CERT, LEADER_CA_CERT_FILE, report);
     let cert = pem_setting(section, LEADER_CLIENT_CERT, LEADER_CLIENT_CERT_FILE, report);
     let key = pem_setting(section, LEADER_CLIENT_KEY, LEADER_CLIENT_KEY_FILE, report);

@@ -9,6 +9,8 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod vault_files;
+
 const GOOD: &str = r#"
 listener "tcp" {
   address     = "127.0.0.1:8200"
@@ -650,13 +652,13 @@ fn single_mistakes() {
     for (from, to, want) in [
         (
             "listener \"tcp\"",
-            "listener \"unix\"",
-            "c.hcl:2:10: listener \"unix\" is not supported; use listener \"tcp\"",
+            "listener \"udp\"",
+            "c.hcl:2:10: listener \"udp\" is not supported; use listener \"tcp\" or \"unix\"",
         ),
         (
             "storage \"raft\"",
-            "storage \"consul\"",
-            "c.hcl:6:9: storage \"consul\" is not supported here; use storage \"raft\"",
+            "storage \"rafts\"",
+            "c.hcl:6:9: storage \"rafts\" is not a known storage; use storage \"raft\"",
         ),
         (
             "seal \"pkcs11\"",
@@ -689,14 +691,14 @@ fn single_mistakes() {
             "c.hcl:7:13: storage \"raft\": path must be a string, not a list",
         ),
         (
-            "\"data\"",
-            "\"${x}\"",
-            "c.hcl:7:13: ${…} and %{…} are not expanded; write $${ or %%{ for the characters themselves",
+            "\"1234\"",
+            "\"${PIN}\"",
+            "c.hcl:13:17: pin: ${…} is not expanded; write env://NAME for a variable, or string://PIN if this is the PIN",
         ),
         (
             "\"data\"",
             "dir()",
-            "c.hcl:7:13: expressions are not supported here; write a string (in quotes), a number, true, false, a list or an object",
+            "c.hcl:7:13: not valid HCL: a string must be in quotes",
         ),
         (
             "key_label   = \"k\"",
@@ -791,11 +793,11 @@ fn files_and_directories_merge() {
 #[test]
 fn syntax_errors_have_a_place() {
     for (text, want) in [
-        ("listener \"tcp\" {\n  address = \n}\n", "c.hcl:2:"),
+        ("listener \"tcp\" {\n  address = \n}\n", "c.hcl:3:1:"),
         ("a = \"x", "c.hcl:1:"),
         ("{\"a\": }", "c.hcl:1:"),
         ("{\n \"a\": 1,\n \"b\" 2}", "c.hcl:3:"),
-        ("a = 1\na = 2\n", "c.hcl:2:"),
+        ("a = 1\n\"ä\" = [1 2]\n", "c.hcl:2:10:"),
     ] {
         let found = problems(text);
         assert!(
@@ -1104,5 +1106,8 @@ fn several_seals_have_names_and_priorities() {
 fn a_block_with_endless_labels_is_a_mistake() {
     let text = format!("listener {}{{}}\n{GOOD}", "a ".repeat(20_000));
     let found = problems(&text);
-    assert_eq!(found, ["c.hcl:1:1: the block has too many labels"]);
+    assert_eq!(
+        found,
+        ["c.hcl:1:1: not valid HCL: expected `{` or `=` after this name"]
+    );
 }

@@ -8,6 +8,7 @@
 
 use std::path::{Path, PathBuf};
 
+use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use super::{
@@ -78,13 +79,17 @@ impl std::fmt::Debug for Token {
 }
 
 impl Token {
+    fn given(text: &str) -> Self {
+        Self::Given(Zeroizing::new(encoding::trimmed(text).to_owned()))
+    }
+
     /// The token as of now.
     pub(crate) fn get(&self) -> Result<Zeroizing<String>, String> {
         match self {
             Self::Given(token) => Ok(token.clone()),
             Self::File(path) => {
                 let bytes = secret_file(TOKEN.key, path)?;
-                let text = std::str::from_utf8(&bytes).map(str::trim);
+                let text = std::str::from_utf8(&bytes).map(encoding::trimmed);
                 match text {
                     Ok(token) if !token.is_empty() => Ok(Zeroizing::new(token.to_owned())),
                     Ok(_) | Err(_) => Err(format!("token: {} holds none", path.display())),
@@ -176,10 +181,10 @@ fn token(reader: &mut Reader<'_>) -> Option<Token> {
         return Some(token);
     }
     let Some(name) = found.value.strip_prefix("env://") else {
-        return Some(Token::Given(found.value));
+        return Some(Token::given(&found.value));
     };
     match reader.section.environment.get(name) {
-        Some(token) => Some(Token::Given(Zeroizing::new(token))),
+        Some(token) => Some(Token::given(&Zeroizing::new(token))),
         None => {
             let what = format!("token: the environment variable {name} is not set");
             reader.problem(&found.at, what);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Longest duration taken: a hundred years. Keeps sums with it in range.
-const MAX_SECONDS: f64 = 100.0 * 366.0 * 86_400.0;
+const MAX_DURATION: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// A boolean as Go's `strconv.ParseBool` reads it; the empty text is false.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
@@ -14,51 +14,9 @@ pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A duration: digits alone are seconds, else a sum of numbers with units (`ns`, `us`, `ms`, `s`, `m`, `h`, `d`).
-/// Negative and absurdly long ones are refused.
+/// A duration, as the API takes it. Absurdly long ones are refused.
 pub(crate) fn parse_duration(text: &str) -> Option<Duration> {
-    let text = text.trim();
-    if text.is_empty() {
-        return None;
-    }
-    if text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return seconds(text.parse().ok()?);
-    }
-    let mut rest = text;
-    let mut total = 0.0;
-    while !rest.is_empty() {
-        let digits = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(digits);
-        let unit_end = tail
-            .find(|c: char| c.is_ascii_digit() || c == '.')
-            .unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let number: f64 = number.parse().ok()?;
-        total += number * unit_seconds(unit)?;
-        rest = tail;
-    }
-    seconds(total)
-}
-
-fn unit_seconds(unit: &str) -> Option<f64> {
-    Some(match unit {
-        "ns" => 1e-9,
-        "us" | "µs" | "μs" => 1e-6,
-        "ms" => 1e-3,
-        "s" => 1.0,
-        "m" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => return None,
-    })
-}
-
-fn seconds(value: f64) -> Option<Duration> {
-    (value <= MAX_SECONDS)
-        .then(|| Duration::try_from_secs_f64(value).ok())
-        .flatten()
+    strongroom_kit::duration::exact(text).filter(|duration| *duration <= MAX_DURATION)
 }
 
 /// Bytes from hex, with or without `0x`; at least one.
@@ -76,6 +34,14 @@ pub(super) fn parse_number(text: &str) -> Option<u64> {
     match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
         Some(digits) => u64::from_str_radix(digits, 16).ok(),
         None => text.parse().ok(),
+    }
+}
+
+/// As [`parse_number`], with an optional minus sign.
+pub(super) fn parse_signed(text: &str) -> Option<i64> {
+    match text.trim().strip_prefix('-') {
+        Some(digits) => 0_i64.checked_sub_unsigned(parse_number(digits)?),
+        None => parse_number(text)?.try_into().ok(),
     }
 }
 

@@ -40,12 +40,12 @@ use crate::{
         cluster::leave,
         keys::{attempt::Unsealing, bundle::SealBundle, seals::seals},
         lifecycle::{development, development::Development, stage::FatalError},
-        net::{listen, listen::ReloadableCert},
+        net::{listen, listen::ReloadableCert, unix},
         port::NodePort,
         process::{
             chain, harden, memory,
             options::{limits, listener_settings},
-            scheduling,
+            scheduling, systemd,
         },
         shared::{Phase, Shared},
         unsealed::stop,
@@ -153,6 +153,24 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         ));
     }
 
+    for listener in &config.unix_listeners {
+        let path = listener.socket.path.display();
+        let socket = unix::bind(&listener.socket)
+            .await
+            .map_err(|error| format!("listening on {path}: {error}"))?;
+        tracing::info!(%path, "listening");
+        let node = Arc::new(NodePort(Arc::clone(&shared)));
+        let settings = listener_settings(&shared.config, &listener.http, &shared.limits);
+        clients.spawn(listen::serve(
+            socket,
+            listener.http.http_read_header_timeout,
+            listener.http.proxies.clone(),
+            None,
+            Service::for_clients(node, settings),
+            stop_clients.clone(),
+        ));
+    }
+
     let signals = tokio::spawn(watch_signals(
         stop.clone(),
         certificates,
@@ -167,6 +185,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
     };
     stop.cancel();
     reloads.abort();
+    systemd::stopping().await;
     let drain = match &outcome {
         Ok(()) => {
             stop::leave(&shared).await;
@@ -210,7 +229,7 @@ fn first_phase(config: &Config) -> Phase {
     }
 }
 
-/// First TERM or INT stops in order, a second exits at once; HUP reads the TLS certificates again and opens audit files anew.
+/// First TERM or INT stops in order, a second exits at once; HUP reads the TLS certificates again and opens the log and audit files anew.
 async fn watch_signals(
     stop: CancellationToken,
     certificates: Vec<Arc<ReloadableCert>>,
@@ -224,9 +243,16 @@ async fn watch_signals(
         tracing::error!("signals cannot be watched; stop the node with SIGKILL");
         return;
     };
+    // Not earlier: the service manager may answer with a signal.
+    systemd::ready().await;
     loop {
         tokio::select! {
             _ = hup.recv() => {
+                let is_running = !stop.is_cancelled();
+                if is_running {
+                    systemd::reloading().await;
+                }
+                crate::telemetry::log_file::reopen();
                 for certificate in &certificates {
                     match certificate.reload() {
                         Ok(()) => tracing::info!("TLS certificates were read again"),
@@ -235,6 +261,9 @@ async fn watch_signals(
                 }
                 if let Some(core) = shared.running().and_then(|running| running.core()) {
                     core.audit().reopen().await;
+                }
+                if is_running {
+                    systemd::ready().await;
                 }
                 continue;
             }

@@ -6,6 +6,7 @@
 
 pub(crate) mod levels;
 pub(crate) mod monitor;
+pub(crate) mod log_file;
 mod registry;
 mod show;
 

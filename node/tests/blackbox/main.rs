@@ -45,6 +45,7 @@ mod restore_proof;
 mod rotation;
 mod seal_keys;
 mod seals;
+mod service;
 mod snapshot;
 mod snapshots;
 mod starting;

@@ -1,4 +1,4 @@
-//! The client port: accepts TCP, speaks TLS, hands requests to a router, and drains at shutdown.
+//! The client port: accepts connections, speaks TLS, hands requests to a router, and drains at shutdown.
 //!
 //! Invariants
 //! - Connections are bounded. Past [`MAX_CONNECTIONS`] the client that has most of those on which no valid token was shown loses one.
@@ -10,7 +10,6 @@ use std::{
     io,
     io::IoSlice,
     net::IpAddr,
-    path::PathBuf,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -30,17 +29,17 @@ use hyper_util::{
     },
 };
 use rustls::{
-    RootCertStore, ServerConfig, SupportedProtocolVersion,
-    server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier},
+    ServerConfig, SupportedProtocolVersion,
+    server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
     version::{TLS12, TLS13},
 };
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use strongroom_api::{
     Certificates, Connection, Service,
     alarm::{Alarm, Alarms},
     places::Places,
 };
+use strongroom_kit::tls::ClientVerifier;
 use strongroom_raft::ReadAhead;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
@@ -50,8 +49,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{ClientAuth, ListenerTls, Proxies, TlsVersion},
-    server::net::{any_client::AnyClient, proxy},
+    config::{ClientAuth, ListenerTls, Proxies, TlsVersion, pem},
+    server::net::proxy,
 };
 
 /// Open connections per listener. See [`Places`] for who gets them.
@@ -60,10 +59,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a listener's TLS could not be set up.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ListenTlsError {
-    #[error("{}: {why}", path.display())]
-    File { path: PathBuf, why: String },
-}
+#[error("{0}")]
+pub(crate) struct ListenTlsError(String);
 
 /// The certificate in use, replaceable while connections are served.
 #[derive(Debug)]
@@ -94,27 +91,16 @@ impl ReloadableCert {
                 (TlsVersion::Tls12, TlsVersion::Tls12) => &[&TLS12],
             };
         let builder = ServerConfig::builder_with_protocol_versions(versions);
-        let client_ca = match &self.settings.client_auth {
-            ClientAuth::Off | ClientAuth::Asked => None,
-            ClientAuth::Optional { ca_file } => Some((ca_file, false)),
-            ClientAuth::Required { ca_file } => Some((ca_file, true)),
+        let verifier = |ca_file| pem::client_verifier(ca_file).map_err(ListenTlsError);
+        let verifier = match &self.settings.client_auth {
+            ClientAuth::Off => None,
+            ClientAuth::Asked => Some(ClientVerifier::any()),
+            ClientAuth::Optional { ca_file } => Some(verifier(ca_file)?.optional()),
+            ClientAuth::Required { ca_file } => Some(verifier(ca_file)?),
         };
-        let builder = match client_ca {
-            None if self.settings.client_auth == ClientAuth::Asked => {
-                builder.with_client_cert_verifier(Arc::new(AnyClient::new()))
-            }
+        let builder = match verifier {
+            Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
             None => builder.with_no_client_auth(),
-            Some((path, required)) => {
-                let mut verifier = WebPkiClientVerifier::builder(Arc::new(read_roots(path)?));
-                if !required {
-                    verifier = verifier.allow_unauthenticated();
-                }
-                let verifier = verifier.build().map_err(|e| ListenTlsError::File {
-                    path: path.clone(),
-                    why: e.to_string(),
-                })?;
-                builder.with_client_cert_verifier(verifier)
-            }
         };
         let mut config =
             builder.with_cert_resolver(Arc::clone(self) as Arc<dyn ResolvesServerCert>);
@@ -130,52 +116,35 @@ impl ResolvesServerCert for ReloadableCert {
 }
 
 fn read_pair(settings: &ListenerTls) -> Result<CertifiedKey, ListenTlsError> {
-    let file_error = |path: &PathBuf, why: String| ListenTlsError::File {
-        path: path.clone(),
-        why,
-    };
-    let chain = CertificateDer::pem_file_iter(&settings.cert_file)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|e| file_error(&settings.cert_file, e.to_string()))?;
-    if chain.is_empty() {
-        return Err(file_error(
-            &settings.cert_file,
-            "holds no PEM certificate".to_owned(),
-        ));
-    }
-    let key = PrivateKeyDer::from_pem_file(&settings.key_file)
-        .map_err(|e| file_error(&settings.key_file, e.to_string()))?;
-    let signing_key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key)
-        .map_err(|e| file_error(&settings.key_file, e.to_string()))?;
-    let pair = CertifiedKey::new(chain, signing_key);
-    pair.keys_match()
-        .map_err(|e| file_error(&settings.key_file, e.to_string()))?;
-    Ok(pair)
+    pem::pair(&settings.cert_file, &settings.key_file)
+        .map_err(|problems| ListenTlsError(problems.cert.or(problems.key).unwrap_or_default()))
 }
 
-fn read_roots(path: &PathBuf) -> Result<RootCertStore, ListenTlsError> {
-    let file_error = |why: String| ListenTlsError::File {
-        path: path.clone(),
-        why,
-    };
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).map_err(|e| file_error(e.to_string()))? {
-        let certificate = certificate.map_err(|e| file_error(e.to_string()))?;
-        roots
-            .add(certificate)
-            .map_err(|e| file_error(e.to_string()))?;
+/// A listening socket.
+pub(crate) trait Accept: Send + Sync {
+    type Stream: AsyncRead + AsyncWrite + Unpin + Send + 'static;
+
+    /// The next connection, and the address of its other end.
+    fn next_client(&self) -> impl Future<Output = io::Result<(Self::Stream, IpAddr)>> + Send;
+}
+
+impl Accept for TcpListener {
+    type Stream = TcpStream;
+
+    async fn next_client(&self) -> io::Result<(TcpStream, IpAddr)> {
+        let (stream, from) = self.accept().await?;
+        if let Err(error) = stream.set_nodelay(true) {
+            tracing::debug!(%error, "TCP_NODELAY was refused");
+        }
+        Ok((stream, from.ip()))
     }
-    if roots.is_empty() {
-        return Err(file_error("holds no PEM certificate".to_owned()));
-    }
-    Ok(roots)
 }
 
 /// Serves `service` on `listener` until `stop`, then lets open requests end (the caller bounds the wait).
 ///
 /// A client has `head_timeout` to send a request's head.
 pub(crate) async fn serve(
-    listener: TcpListener,
+    listener: impl Accept,
     head_timeout: Duration,
     proxies: Option<Proxies>,
     tls: Option<Arc<ServerConfig>>,
@@ -227,12 +196,12 @@ pub(crate) async fn serve(
 }
 
 /// Who connects, and a place for it; `None`: it is closed.
-async fn identify(
-    stream: TcpStream,
+async fn identify<S: AsyncRead + Unpin>(
+    stream: S,
     from: IpAddr,
     proxies: &Option<Proxies>,
     places: &Places,
-) -> Option<(Begun<TcpStream>, Connection)> {
+) -> Option<(Begun<S>, Connection)> {
     let place = places.enter(from)?;
     let named = proxy::client(stream, from, proxies.as_ref());
     let named = place.hold(tokio::time::timeout(HANDSHAKE_TIMEOUT, named));
@@ -431,19 +400,14 @@ fn shown<S>(stream: &tokio_rustls::server::TlsStream<S>) -> Certificates {
     chain.iter().map(|one| one.to_vec()).collect()
 }
 
-enum Either {
-    Plain(Begun<TcpStream>),
-    Tls(Box<tokio_rustls::server::TlsStream<ReadAhead<Begun<TcpStream>>>>),
+enum Either<S> {
+    Plain(Begun<S>),
+    Tls(Box<tokio_rustls::server::TlsStream<ReadAhead<Begun<S>>>>),
 }
 
-async fn accept(listener: &TcpListener) -> Option<(TcpStream, IpAddr)> {
-    match listener.accept().await {
-        Ok((stream, from)) => {
-            if let Err(error) = stream.set_nodelay(true) {
-                tracing::debug!(%error, "TCP_NODELAY was refused");
-            }
-            Some((stream, from.ip()))
-        }
+async fn accept<L: Accept>(listener: &L) -> Option<(L::Stream, IpAddr)> {
+    match listener.next_client().await {
+        Ok(accepted) => Some(accepted),
         Err(error) => {
             // Out of descriptors, usually: wait for some connection to end instead of spinning.
             tracing::warn!(%error, "accepting a client connection failed");
@@ -453,7 +417,10 @@ async fn accept(listener: &TcpListener) -> Option<(TcpStream, IpAddr)> {
     }
 }
 
-async fn handshake(stream: Begun<TcpStream>, acceptor: Option<TlsAcceptor>) -> Option<Either> {
+async fn handshake<S>(stream: Begun<S>, acceptor: Option<TlsAcceptor>) -> Option<Either<S>>
+where
+    S: AsyncRead + AsyncWrite + Unpin,
+{
     let Some(acceptor) = acceptor else {
         return Some(Either::Plain(stream));
     };

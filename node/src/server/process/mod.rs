@@ -7,6 +7,7 @@ pub(crate) mod memory;
 pub(crate) mod options;
 pub(crate) mod scheduling;
 pub(crate) mod scratch;
+pub(crate) mod systemd;
 
 use std::time::Duration;
 

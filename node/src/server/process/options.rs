@@ -30,7 +30,7 @@ pub(crate) fn listener_settings(
 
 /// What all listeners together take: the largest body any of them takes must find room.
 pub(crate) fn limits(config: &Config) -> Limits {
-    let bodies = config.listeners.iter();
+    let bodies = config.all_listeners();
     let largest = bodies.map(|listener| listener.max_request_size.unwrap_or(LARGEST_BODY));
     Limits::for_bodies(largest.max().unwrap_or(0))
 }
@@ -41,7 +41,7 @@ pub(crate) fn forwarded_settings(config: &Config, limits: &Limits) -> HttpSettin
         limits: limits.clone(),
         ..HttpSettings::default()
     };
-    let listeners = config.listeners.iter();
+    let listeners = config.all_listeners();
     listeners.fold(narrowest, |widest, listener| {
         let one = listener_settings(config, listener, limits);
         HttpSettings {

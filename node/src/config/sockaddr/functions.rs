@@ -1,0 +1,252 @@
+//! The functions of address templates: sources, filters, sorting and output.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use ipnet::IpNet;
+use regex::Regex;
+use strongroom_kit::addresses;
+
+use super::{
+    interfaces::{self, Address},
+    ranges,
+};
+
+/// What a function takes and returns. Numbers are text.
+pub(super) enum Value {
+    Text(String),
+    Addresses(Vec<Address>),
+}
+
+/// Calls `function`. `all`: the addresses of the machine.
+pub(super) fn call(
+    function: &str,
+    mut arguments: Vec<Value>,
+    all: &[Address],
+) -> Result<Value, String> {
+    let input = arguments.pop_if(|last| matches!(last, Value::Addresses(_)));
+    let texts = arguments.iter().map(|argument| match argument {
+        Value::Text(text) => Ok(text.as_str()),
+        Value::Addresses(_) => Err(unknown(function)),
+    });
+    let texts = texts.collect::<Result<Vec<_>, _>>()?;
+    match input {
+        Some(Value::Addresses(input)) => transform(function, &texts, input),
+        Some(Value::Text(_)) | None => source(function, &texts, all.to_vec()),
+    }
+}
+
+fn unknown(function: &str) -> String {
+    format!("{function} is not a supported function, or has the wrong arguments")
+}
+
+fn source(function: &str, arguments: &[&str], mut list: Vec<Address>) -> Result<Value, String> {
+    let is_forwardable = |address: &Address| ranges::is_forwardable(&address.net);
+    let order = match (function, arguments) {
+        ("GetAllInterfaces", []) => return Ok(Value::Addresses(list)),
+        ("GetDefaultInterfaces", []) => {
+            list.retain(|address| address.is_default);
+            return Ok(Value::Addresses(list));
+        }
+        ("GetPrivateInterfaces" | "GetPrivateIP" | "GetPublicInterfaces" | "GetPublicIP", []) => {
+            list.retain(|address| is_forwardable(address) && address.flags & interfaces::UP != 0);
+            "default,type,size"
+        }
+        ("GetPrivateIPs" | "GetPublicIPs", []) | ("GetInterfaceIP", [_]) => {
+            list.retain(is_forwardable);
+            "type,size"
+        }
+        ("GetInterfaceIPs", [_]) => "type,size",
+        _ => return Err(unknown(function)),
+    };
+    let list = match arguments {
+        [name] => filter(list, "name", name, true)?,
+        _ => filter(list, "rfc", "6890", function.starts_with("GetPrivate"))?,
+    };
+    let list = sorted(list, order)?;
+    if function.ends_with("IP") {
+        transform("attr", &["address"], list)
+    } else if function.ends_with("IPs") {
+        transform("join", &["address", " "], list)
+    } else {
+        Ok(Value::Addresses(list))
+    }
+}
+
+fn transform(function: &str, arguments: &[&str], mut list: Vec<Address>) -> Result<Value, String> {
+    Ok(Value::Addresses(match (function, arguments) {
+        ("attr", [name]) => {
+            let first = list.first().map(|first| attribute(first, name));
+            return Ok(Value::Text(first.transpose()?.unwrap_or_default()));
+        }
+        ("join", [name, separator]) => {
+            let values = list.iter().map(|address| attribute(address, name));
+            let values = values.collect::<Result<Vec<_>, _>>()?;
+            return Ok(Value::Text(values.join(separator)));
+        }
+        ("include", [selector, wanted]) => filter(list, selector, wanted, true)?,
+        ("exclude", [selector, unwanted]) => filter(list, selector, unwanted, false)?,
+        ("sort", [order]) => sorted(list, order)?,
+        ("limit", [count]) => list.into_iter().take(number(count)?).collect(),
+        ("offset", [offset]) => {
+            let offset: isize = number(offset)?;
+            let from = if offset < 0 { list.len() } else { 0 };
+            let rest = from
+                .checked_add_signed(offset)
+                .and_then(|at| list.get(at..));
+            rest.ok_or("offset is beyond the last address")?.to_vec()
+        }
+        ("unique", [name]) if name.eq_ignore_ascii_case("name") => {
+            list.dedup_by(|a, b| a.name == b.name);
+            list
+        }
+        ("unique", [name]) if name.eq_ignore_ascii_case("address") => {
+            list.dedup_by_key(|address| address.net);
+            list
+        }
+        ("math", [operation, operand]) => {
+            for address in &mut list {
+                address.net = math(address.net, operation, number(operand)?)?;
+            }
+            list
+        }
+        _ => return Err(unknown(function)),
+    }))
+}
+
+fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
+    text.parse()
+        .map_err(|_| format!("{text:?} is not a valid number here"))
+}
+
+fn attribute(address: &Address, name: &str) -> Result<String, String> {
+    let net = &address.net;
+    Ok(match name.to_ascii_lowercase().as_str() {
+        "address" | "host" => net.addr().to_string(),
+        "string" => addresses::shown(net),
+        "name" => address.name.clone(),
+        "network" => net.network().to_string(),
+        "netmask" => net.netmask().to_string(),
+        "broadcast" => net.broadcast().to_string(),
+        "mask_bits" => net.prefix_len().to_string(),
+        _ => return Err(format!("the attribute {name:?} is not supported")),
+    })
+}
+
+/// Keeps the addresses for which the selector's result is `keep`.
+fn filter(
+    list: Vec<Address>,
+    selector: &str,
+    parameter: &str,
+    keep: bool,
+) -> Result<Vec<Address>, String> {
+    let selector = selector.to_ascii_lowercase();
+    let regex = matches!(selector.as_str(), "name" | "address").then(|| Regex::new(parameter));
+    let regex = regex
+        .transpose()
+        .map_err(|_| format!("{parameter:?} is not a valid regular expression"))?;
+    let mut kept = Vec::new();
+    for address in list {
+        let is_match = match (selector.as_str(), &regex) {
+            ("name", Some(regex)) => regex.is_match(&address.name),
+            (_, Some(regex)) => regex.is_match(&addresses::shown(&address.net)),
+            ("flag" | "flags", None) => has_flags(&address, parameter)?,
+            (_, None) => parameter.split('|').try_fold(false, |any, alternative| {
+                is_selected(&address.net, &selector, alternative).map(|is_match| any || is_match)
+            })?,
+        };
+        if is_match == keep {
+            kept.push(address);
+        }
+    }
+    Ok(kept)
+}
+
+fn is_selected(net: &IpNet, selector: &str, parameter: &str) -> Result<bool, String> {
+    match (selector, parameter.to_ascii_lowercase().as_str()) {
+        ("network", block) => addresses::block(block)
+            .map(|block| block.contains(net))
+            .ok_or_else(|| format!("{parameter:?} is not a network such as 10.0.0.0/8")),
+        ("rfc" | "rfcs", rfc) => ranges::is_in_rfc(rfc, net),
+        ("size", bits) => Ok(net.prefix_len() == number::<u8>(bits)?),
+        ("type", "ip") => Ok(true),
+        ("type", "ipv4") => Ok(net.addr().is_ipv4()),
+        ("type", "ipv6") => Ok(net.addr().is_ipv6()),
+        ("type", "unix") => Ok(false),
+        _ => Err(format!(
+            "the selector {selector:?} {parameter:?} is not supported"
+        )),
+    }
+}
+
+/// As in go-sockaddr: the interface has all of the named flags, or the address has one of the named properties.
+fn has_flags(address: &Address, names: &str) -> Result<bool, String> {
+    let ip = address.net.addr();
+    let is_link_local = match ip {
+        IpAddr::V4(ip) => ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_unicast_link_local(),
+    };
+    let is_special = ip.is_loopback() || ip.is_multicast() || ip.is_unspecified() || is_link_local;
+    let (mut flags, mut has_property) = (0, false);
+    for name in names.to_ascii_lowercase().split('|') {
+        match name {
+            "up" => flags |= interfaces::UP,
+            "broadcast" => flags |= interfaces::BROADCAST,
+            "loopback" => flags |= interfaces::LOOPBACK,
+            "multicast" => flags |= interfaces::MULTICAST,
+            "point-to-point" => flags |= interfaces::POINT_TO_POINT,
+            "down" => has_property |= address.flags & interfaces::UP == 0,
+            "forwardable" => has_property |= ranges::is_forwardable(&address.net),
+            "global unicast" => has_property |= !is_special,
+            "link-local unicast" => has_property |= is_link_local,
+            "unspecified" => has_property |= ip.is_unspecified(),
+            // No interface lists a multicast group among its addresses.
+            "interface-local multicast" | "link-local multicast" => {}
+            _ => return Err(format!("the flag {name:?} is not supported")),
+        }
+    }
+    Ok(has_property || (flags != 0 && address.flags & flags == flags))
+}
+
+/// `order`: keys with commas between them; `-` before one reverses it.
+fn sorted(mut list: Vec<Address>, order: &str) -> Result<Vec<Address>, String> {
+    // Stable sorts, from the least significant key.
+    for key in order.to_ascii_lowercase().rsplit(',').map(str::trim) {
+        let compare: fn(&Address, &Address) -> std::cmp::Ordering =
+            match key.trim_start_matches(['+', '-']) {
+                "address" => |a, b| a.net.addr().cmp(&b.net.addr()),
+                "default" => |a, b| b.is_default.cmp(&a.is_default),
+                "name" => |a, b| a.name.cmp(&b.name),
+                "private" => |a, b| ranges::is_private(&b.net).cmp(&ranges::is_private(&a.net)),
+                "size" => |a, b| a.net.prefix_len().cmp(&b.net.prefix_len()),
+                "type" => |a, b| a.net.addr().is_ipv6().cmp(&b.net.addr().is_ipv6()),
+                // An interface's addresses have none.
+                "port" => continue,
+                _ => return Err(format!("sorting by {key:?} is not supported")),
+            };
+        if key.starts_with('-') {
+            list.sort_by(|a, b| compare(b, a));
+        } else {
+            list.sort_by(compare);
+        }
+    }
+    Ok(list)
+}
+
+/// `address` adds to the address; `network` counts from the network's first address, or back from its end.
+fn math(net: IpNet, operation: &str, operand: i128) -> Result<IpNet, String> {
+    let bits = |ip: IpAddr| match ip {
+        IpAddr::V4(ip) => u128::from(ip.to_bits()),
+        IpAddr::V6(ip) => ip.to_bits(),
+    };
+    let result = match operation.to_ascii_lowercase().as_str() {
+        "address" => bits(net.addr()).wrapping_add_signed(operand),
+        "network" => bits(net.network()) | (operand.cast_unsigned() & bits(net.hostmask())),
+        _ => return Err(format!("math {operation:?} is not supported")),
+    };
+    let ip = match net {
+        // Wraps around, as in go-sockaddr.
+        IpNet::V4(_) => IpAddr::V4(Ipv4Addr::from_bits(result as u32)),
+        IpNet::V6(_) => IpAddr::V6(Ipv6Addr::from_bits(result)),
+    };
+    IpNet::new(ip, net.prefix_len()).map_err(|error| error.to_string())
+}

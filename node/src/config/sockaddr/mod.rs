@@ -1,0 +1,153 @@
+//! Address templates, such as `https://{{ GetPrivateIP }}:8200`.
+//!
+//! In: the text of a setting. Out: that text with each `{{ … }}` replaced by its value on this machine.
+//!
+//! Invariant: an action that finds no address is an error. It would otherwise turn `{{ … }}:8200` into `:8200`, which is every address.
+//!
+//! Source: the documentation of `hashicorp/go-sockaddr/template`. Of Go's template language it has pipelines and parentheses.
+
+mod functions;
+mod interfaces;
+mod ranges;
+#[cfg(test)]
+mod tests;
+
+use self::{
+    functions::{Value, call},
+    interfaces::Address,
+};
+
+/// Parentheses inside one another.
+const MAX_DEPTH: usize = 16;
+/// Longest template, bytes.
+const MAX_LEN: usize = 4096;
+
+/// `text` with its templates expanded. An error continues a sentence that begins with the setting's name.
+pub(super) fn expand(text: &str) -> Result<String, String> {
+    if !text.contains("{{") {
+        return Ok(text.to_owned());
+    }
+    let addresses = interfaces::list().map_err(|error| {
+        format!("has a template, and the network interfaces cannot be listed (under systemd that needs AF_NETLINK): {error}")
+    })?;
+    render(text, &addresses).map_err(|why| format!("has a template that fails: {why}"))
+}
+
+fn render(text: &str, all: &[Address]) -> Result<String, String> {
+    if text.len() > MAX_LEN {
+        return Err("it is too long".to_owned());
+    }
+    let (mut output, mut rest) = (String::new(), text);
+    while let Some((before, action)) = rest.split_once("{{") {
+        let (before, action) = match action.strip_prefix("- ") {
+            Some(action) => (before.trim_end(), action),
+            None => (before, action),
+        };
+        let mut action = Action { rest: action, all };
+        let value = match action.pipeline(0)? {
+            Value::Text(value) => value,
+            Value::Addresses(_) => return Err("it must end with attr \"address\"".to_owned()),
+        };
+        if value.is_empty() {
+            return Err("it finds no address on this machine".to_owned());
+        }
+        if value.contains(' ') {
+            return Err(format!(
+                "it finds several addresses ({value}); add `limit 1`"
+            ));
+        }
+        output.extend([before, &value]);
+        let trimmed = action.rest.strip_prefix("-}}").map(str::trim_start);
+        let after = trimmed.or_else(|| action.rest.strip_prefix("}}"));
+        rest = after.ok_or("expected }}")?;
+    }
+    output.push_str(rest);
+    Ok(output.trim().to_owned())
+}
+
+/// Evaluates what follows a `{{`.
+struct Action<'a> {
+    rest: &'a str,
+    all: &'a [Address],
+}
+
+impl<'a> Action<'a> {
+    /// The value of each command is the last argument of the next.
+    fn pipeline(&mut self, depth: usize) -> Result<Value, String> {
+        if depth > MAX_DEPTH {
+            return Err("parentheses are nested too deeply".to_owned());
+        }
+        let mut value = self.command(None, depth)?;
+        while let Some(rest) = self.rest.strip_prefix('|') {
+            self.rest = rest;
+            value = self.command(Some(value), depth)?;
+        }
+        Ok(value)
+    }
+
+    fn command(&mut self, piped: Option<Value>, depth: usize) -> Result<Value, String> {
+        self.rest = self.rest.trim_start();
+        let function = self.rest.starts_with(char::is_alphabetic);
+        let function = function.then(|| self.word());
+        let mut arguments = Vec::new();
+        while !self.is_at_end_of_command() {
+            arguments.push(self.argument(depth)?);
+        }
+        arguments.extend(piped);
+        match function {
+            Some(function) => call(function, arguments, self.all),
+            None => <[Value; 1]>::try_from(arguments)
+                .map(|[value]| value)
+                .map_err(|_| "expected a function".to_owned()),
+        }
+    }
+
+    fn is_at_end_of_command(&mut self) -> bool {
+        self.rest = self.rest.trim_start();
+        let ends = ["|", ")", "}}", "-}}"];
+        self.rest.is_empty() || ends.iter().any(|end| self.rest.starts_with(end))
+    }
+
+    fn argument(&mut self, depth: usize) -> Result<Value, String> {
+        if let Some(inner) = self.rest.strip_prefix('(') {
+            self.rest = inner;
+            let value = self.pipeline(depth + 1)?;
+            self.rest = self.rest.strip_prefix(')').ok_or("expected )")?;
+            return Ok(value);
+        }
+        if self.rest.starts_with(['"', '`']) {
+            let string = self.string().ok_or("a string is malformed")?;
+            return Ok(Value::Text(string));
+        }
+        match self.word() {
+            "." => Ok(Value::Addresses(self.all.to_vec())),
+            word if word.parse::<i64>().is_ok() => Ok(Value::Text(word.to_owned())),
+            word if word.starts_with(char::is_alphabetic) => call(word, Vec::new(), self.all),
+            _ => Err(
+                "only functions, strings, numbers and | are supported, no variables or fields"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    fn string(&mut self) -> Option<String> {
+        if let Some(raw) = self.rest.strip_prefix('`') {
+            let (string, rest) = raw.split_once('`')?;
+            self.rest = rest;
+            return Some(string.to_owned());
+        }
+        let mut strings = serde_json::Deserializer::from_str(self.rest).into_iter();
+        let string = strings.next()?.ok()?;
+        self.rest = self.rest.get(strings.byte_offset()..)?;
+        Some(string)
+    }
+
+    fn word(&mut self) -> &'a str {
+        let end = self
+            .rest
+            .find(|c: char| !c.is_alphanumeric() && !"_.+-".contains(c));
+        let word;
+        (word, self.rest) = self.rest.split_at(end.unwrap_or(self.rest.len()));
+        word
+    }
+}

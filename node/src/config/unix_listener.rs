@@ -1,0 +1,103 @@
+//! `listener "unix"`: the socket's path, mode and owner. Its settings for requests are those of `listener "tcp"`.
+
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    path::PathBuf,
+};
+
+use super::{
+    Listener,
+    report::Report,
+    section::Section,
+    setting::{Setting, settings},
+};
+
+settings! {
+    table:
+    /// path of the socket; its directory must exist
+    ADDRESS: &str = Setting::new("address", "/run/vault.sock");
+    /// permissions in octal, such as `"660"`; a client needs write permission
+    SOCKET_MODE = Setting::described("socket_mode", "by the umask").verbatim();
+    /// owner: a numeric ID, or a name in `/etc/passwd`
+    SOCKET_USER = Setting::described("socket_user", "the server's");
+    /// group: a numeric ID, or a name in `/etc/group`
+    SOCKET_GROUP = Setting::described("socket_group", "the server's");
+}
+
+/// Bytes of `sun_path`, without its NUL. Source: unix(7).
+const MAX_PATH: usize = 107;
+
+/// One `listener "unix"`.
+#[derive(Clone, Debug)]
+pub(crate) struct UnixListener {
+    pub(crate) socket: SocketFile,
+    /// Limits and rules for requests. It has no TLS, and its addresses are [`UnixListener::CLIENT`].
+    pub(crate) http: Listener,
+}
+
+impl UnixListener {
+    /// The address that its clients are recorded with. Not a loopback address: what is bound to one must not work here.
+    pub(crate) const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+}
+
+/// Where a Unix socket is, and who may connect to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SocketFile {
+    pub(crate) path: PathBuf,
+    pub(crate) mode: Option<u32>,
+    pub(crate) user: Option<u32>,
+    pub(crate) group: Option<u32>,
+}
+
+pub(super) fn socket_file(section: &mut Section, report: &mut Report) -> SocketFile {
+    let path = parsed(section, ADDRESS, report, |path| {
+        let path = path.strip_prefix("unix://").unwrap_or(path);
+        if path.starts_with('@') {
+            Err("must be a path: an abstract socket has no permissions".to_owned())
+        } else if path.len() > MAX_PATH {
+            Err(format!("must not be longer than {MAX_PATH} bytes"))
+        } else {
+            Ok(PathBuf::from(path))
+        }
+    });
+    let mode = parsed(section, SOCKET_MODE, report, |mode| {
+        let mode = u32::from_str_radix(mode, 8).ok();
+        mode.filter(|mode| *mode <= 0o777)
+            .ok_or_else(|| "must be permissions in octal, such as \"660\"".to_owned())
+    });
+    SocketFile {
+        path: path.unwrap_or_else(|| ADDRESS.default.into()),
+        mode,
+        user: parsed(section, SOCKET_USER, report, |name| id(name, "/etc/passwd")),
+        group: parsed(section, SOCKET_GROUP, report, |name| id(name, "/etc/group")),
+    }
+}
+
+fn parsed<T>(
+    section: &mut Section,
+    setting: Setting<impl Copy>,
+    report: &mut Report,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Option<T> {
+    let text = section.take_string(setting, report)?;
+    let problem = |why| {
+        report.problem(
+            &text.at,
+            format!("{}: {} {why}", section.title, setting.key),
+        )
+    };
+    parse(&text.value).map_err(problem).ok()
+}
+
+/// A numeric ID, or that of `name` in a file with lines of `name:password:ID:…`.
+fn id(name: &str, file: &str) -> Result<u32, String> {
+    if let Ok(id) = name.parse() {
+        return Ok(id);
+    }
+    let bytes = std::fs::read(file).unwrap_or_default();
+    let id = String::from_utf8_lossy(&bytes).lines().find_map(|line| {
+        let fields = line.strip_prefix(name)?.strip_prefix(':')?;
+        fields.split(':').nth(1)?.parse().ok()
+    });
+    id.ok_or_else(|| format!("{name:?} is not in {file}; write its numeric ID"))
+}

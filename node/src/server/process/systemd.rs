@@ -1,0 +1,58 @@
+//! Tells the service manager how the node is doing, for units with `Type=notify` or `Type=notify-reload`.
+//!
+//! As in Vault, ready means that the listeners accept connections, not that the node is unsealed: that may take an operator.
+//!
+//! Source: sd_notify(3).
+
+use std::{
+    io,
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{SocketAddr, UnixDatagram},
+    },
+    time::Duration,
+};
+
+use sd_notify::NotifyState;
+
+/// A service manager that does not read its socket must not hold the node up.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// After the start, and after a reload.
+pub(crate) async fn ready() {
+    notify(vec![NotifyState::Ready]).await;
+}
+
+pub(crate) async fn reloading() {
+    let mut states = vec![NotifyState::Reloading];
+    states.extend(NotifyState::monotonic_usec_now());
+    notify(states).await;
+}
+
+pub(crate) async fn stopping() {
+    notify(vec![NotifyState::Stopping]).await;
+}
+
+async fn notify(states: Vec<NotifyState<'static>>) {
+    let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else {
+        return;
+    };
+    let sending =
+        tokio::task::spawn_blocking(move || match socket.as_encoded_bytes().strip_prefix(b"@") {
+            Some(name) => notify_abstract(name, &states),
+            None => sd_notify::notify(&states),
+        });
+    match tokio::time::timeout(TIMEOUT, sending).await {
+        Ok(Ok(Ok(()))) => {}
+        Ok(Ok(Err(error))) => tracing::warn!(%error, "the service manager could not be notified"),
+        Ok(Err(_)) | Err(_) => tracing::warn!("the service manager does not take notifications"),
+    }
+}
+
+/// `sd_notify` takes every name for a path.
+fn notify_abstract(name: &[u8], states: &[NotifyState<'_>]) -> io::Result<()> {
+    let lines: Vec<_> = states.iter().map(ToString::to_string).collect();
+    let address = SocketAddr::from_abstract_name(name)?;
+    UnixDatagram::unbound()?.send_to_addr(lines.join("\n").as_bytes(), &address)?;
+    Ok(())
+}
