@@ -6,7 +6,48 @@ use std::{
     sync::Arc,
 };
 
+use http::HeaderValue;
+
 use super::*;
+use crate::errors::chain;
+
+/// A port of this test that refuses connections: bound, and not listening. It is free again when the socket is dropped.
+pub(crate) fn closed_port() -> (tokio::net::TcpSocket, String) {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = format!("http://{}", socket.local_addr().unwrap());
+    (socket, address)
+}
+
+fn client(tls: TlsParameters, max_retries: u32) -> Client {
+    Client::new(ClientSettings {
+        tls,
+        timeout: Duration::from_secs(20),
+        max_retries,
+    })
+}
+
+async fn get(client: &mut Client, url: &str) -> Result<Response<Bytes>, ClientError> {
+    let (headers, body) = (HeaderMap::new(), Bytes::new());
+    client.send(&Method::GET, url, &headers, &body).await
+}
+
+/// Reads one request with its body.
+fn read_request(stream: &mut impl std::io::Read) -> String {
+    let mut request = Vec::new();
+    while !request.ends_with(b"\r\n\r\n") {
+        let mut byte = [0];
+        stream.read_exact(&mut byte).unwrap();
+        request.push(byte[0]);
+    }
+    let mut request = String::from_utf8(request).unwrap();
+    let length = request
+        .lines()
+        .find_map(|line| line.strip_prefix("content-length: "))
+        .map_or(0, |length| length.parse().unwrap());
+    stream.take(length).read_to_string(&mut request).unwrap();
+    request
+}
 
 /// Answers each connection with the next text; `None` closes it unanswered. Gives back the heads of the requests.
 fn serve(answers: Vec<Option<String>>) -> (String, std::thread::JoinHandle<Vec<String>>) {
@@ -16,9 +57,7 @@ fn serve(answers: Vec<Option<String>>) -> (String, std::thread::JoinHandle<Vec<S
         let mut seen = Vec::new();
         for answer in answers {
             let (mut stream, _) = listener.accept().unwrap();
-            let mut request = vec![0; 4096];
-            let length = stream.read(&mut request).unwrap();
-            seen.push(String::from_utf8_lossy(&request[..length]).into_owned());
+            seen.push(read_request(&mut stream));
             if let Some(answer) = answer {
                 stream.write_all(answer.as_bytes()).unwrap();
             }
@@ -41,11 +80,7 @@ async fn send(
     body: &'static str,
     max_retries: u32,
 ) -> Result<Response<Bytes>, ClientError> {
-    let mut client = Client::new(ClientSettings {
-        tls: TlsParameters::default(),
-        timeout: Duration::from_secs(10),
-        max_retries,
-    });
+    let mut client = client(TlsParameters::default(), max_retries);
     let mut headers = HeaderMap::new();
     headers.insert("x-vault-token", HeaderValue::from_static("hvs.t"));
     client
@@ -97,12 +132,13 @@ fn tokens_stay_on_tls() {
             .body(Bytes::new())
             .unwrap()
     };
-    let from: Uri = "https://a:1/x".parse().unwrap();
+    let from: Url = "https://a:1/x".parse().unwrap();
     for (location, want) in [
         ("https://b:2/y", Some("https://b:2/y")),
         ("/y", Some("https://a:1/y")),
         ("http://b:2/y", None),
         ("ftp://b", None),
+        ("//b:2/y", Some("https://b:2/y")),
     ] {
         let got = redirect(&from, &Method::GET, &response(location))
             .ok()
@@ -164,7 +200,11 @@ async fn every_request_ends() {
     let error = one_request(Method::GET, &url, None, &none, timeout)
         .await
         .unwrap_err();
-    assert!(matches!(error, ClientError::Timeout), "{error:?}");
+    // On a busy machine the time may run out before the connection is seen.
+    assert!(
+        matches!(error, ClientError::Timeout) || chain(&error).contains("timed out"),
+        "{error:?}"
+    );
     for url in [
         "",
         "x",
@@ -172,6 +212,7 @@ async fn every_request_ends() {
         "ftp://a",
         "http://",
         "http:// a",
+        "http:///v1/x",
         "unix:///x",
     ] {
         let error = one_request(Method::GET, url, None, &none, timeout)
@@ -181,14 +222,18 @@ async fn every_request_ends() {
     }
 }
 
-/// A TLS server for `localhost` that answers one request if the handshake works; its certificate as PEM.
-async fn serve_tls() -> (u16, String) {
+/// A TLS server with a self-signed `CA:TRUE` certificate for `name`, as `openssl req -x509` writes one. It responds with the SNI name
+/// and the request. Returns its port, and the certificate as PEM.
+async fn serve_tls(name: &str) -> (u16, String) {
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-    let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-    let key = rustls_pki_types::PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
+    let mut params = rcgen::CertificateParams::new([name.to_owned()]).unwrap();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = params.self_signed(&key).unwrap();
+    let key = rustls_pki_types::PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let config = rustls::ServerConfig::builder()
         .with_no_client_auth()
-        .with_single_cert(vec![made.cert.der().clone()], key)
+        .with_single_cert(vec![certificate.der().clone()], key)
         .unwrap();
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -199,19 +244,21 @@ async fn serve_tls() -> (u16, String) {
             let (stream, _) = listener.accept().await.unwrap();
             if let Ok(mut stream) = acceptor.accept(stream).await {
                 let mut request = [0; 1024];
-                let _length = stream.read(&mut request).await.unwrap();
-                let text = answer("200 OK", "", "secure").unwrap();
+                let length = stream.read(&mut request).await.unwrap();
+                let sni = stream.get_ref().1.server_name().unwrap_or("-");
+                let body = format!("{sni} {}", String::from_utf8_lossy(&request[..length]));
+                let text = answer("200 OK", "", &body).unwrap();
                 stream.write_all(text.as_bytes()).await.unwrap();
                 stream.shutdown().await.unwrap();
             }
         }
     });
-    (port, made.cert.pem())
+    (port, certificate.pem())
 }
 
 #[tokio::test]
 async fn verifies_the_server() {
-    let (port, pem) = serve_tls().await;
+    let (port, pem) = serve_tls("localhost").await;
     let trusting = TlsParameters::from_pem(&pem, "", "", "").unwrap();
     let renamed = TlsParameters {
         server_name: Some("localhost".to_owned()),
@@ -232,13 +279,15 @@ async fn verifies_the_server() {
         (&by_address, &blind, true),
         (&by_name, &foreign, false),
     ] {
-        let outcome = one_request(Method::GET, url, None, tls, Duration::from_secs(5)).await;
+        let outcome = get(&mut client(tls.clone(), 0), url).await;
         match outcome {
-            Ok(response) => assert!(works && response.body() == "secure", "{url}"),
+            Ok(response) => assert!(works && response.status() == 200, "{url}"),
             Err(error) => {
+                assert!(!works && error.is_tls_refusal(), "{url}: {error:?}");
+                let text = chain(&error);
                 assert!(
-                    !works && matches!(error, ClientError::Connect { .. }),
-                    "{url}: {error:?}"
+                    text.contains("invalid peer certificate: ") && !text.contains("Other("),
+                    "{text}"
                 );
             }
         }
@@ -249,13 +298,17 @@ async fn verifies_the_server() {
 fn parameters_are_checked() {
     let made = rcgen::generate_simple_self_signed(vec!["x".to_owned()]).unwrap();
     let (cert, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let other_key = rcgen::KeyPair::generate().unwrap().serialize_pem();
     assert!(TlsParameters::from_pem("", "", "", "").is_ok());
+    assert!(TlsParameters::from_pem(&cert.replace('\n', "\n    "), "", "", "*.a.test").is_ok());
+    assert!(TlsParameters::from_pem("", "", "", "a b").is_err());
     assert!(TlsParameters::from_pem(&cert, &cert, &key, "n").is_ok());
     for (ca, client_cert, client_key) in [
         ("junk", "", ""),
         ("", cert.as_str(), ""),
         ("", "", key.as_str()),
         ("", cert.as_str(), "junk"),
+        ("", cert.as_str(), other_key.as_str()),
     ] {
         let error = TlsParameters::from_pem(ca, client_cert, client_key, "").unwrap_err();
         assert!(!error.to_string().contains("PRIVATE"), "{error}");
@@ -265,4 +318,130 @@ fn parameters_are_checked() {
         TlsParameters::from_pem(&cert, &cert, &key, "").unwrap()
     );
     assert!(!shown.contains("BEGIN"), "{shown}");
+}
+
+#[tokio::test]
+async fn the_server_name_is_verified_and_sent_as_sni() {
+    let (port, pem) = serve_tls("*.dev.localhost").await;
+    let url = format!("https://127.0.0.1:{port}/");
+    for (name, sni) in [
+        ("a.dev.localhost", Some("a.dev.localhost")),
+        ("*.dev.localhost", Some("-")),
+        ("*.prod.localhost", None),
+    ] {
+        let tls = TlsParameters::from_pem(&pem, "", "", name).unwrap();
+        let response = get(&mut client(tls, 0), &url).await.ok();
+        let body = response.map(|response| String::from_utf8_lossy(response.body()).into_owned());
+        assert_eq!(
+            body.as_deref().and_then(|body| body.split(' ').next()),
+            sni,
+            "{name}"
+        );
+        assert!(body.is_none_or(|body| body.contains(&format!("host: 127.0.0.1:{port}\r\n"))));
+    }
+}
+
+#[tokio::test]
+async fn a_refused_connection_is_known_as_not_sent() {
+    let (_socket, url) = closed_port();
+    let error = send(Method::PUT, &url, "x", 0).await.unwrap_err();
+    assert!(error.is_retryable(false), "{error:?}");
+    assert!(chain(&error).contains("Connection refused"), "{error:?}");
+    let error = send(Method::DELETE, &format!("{url}/v1/a/../b"), "", 0)
+        .await
+        .unwrap_err();
+    assert!(matches!(error, ClientError::DotSegment), "{error:?}");
+}
+
+#[tokio::test]
+async fn requests_go_through_the_proxy() {
+    let (_socket, target) = closed_port();
+    let (proxy, seen) = serve(vec![
+        answer("200 OK", "", "proxied"),
+        answer("403 X", "", ""),
+    ]);
+    let with_password = proxy.replace("://", "://u:hunter2@");
+    let blind = TlsParameters {
+        skip_verify: true,
+        ..TlsParameters::default()
+    };
+    let mut client = client(blind, 0);
+    client.set_proxies(Proxies::from_variables(|name| {
+        (name == "VAULT_PROXY_ADDR").then(|| with_password.clone())
+    }));
+    assert_eq!(get(&mut client, &target).await.unwrap().body(), "proxied");
+    let error = get(&mut client, &target.replace("http", "https"))
+        .await
+        .unwrap_err();
+    let error = chain(&error);
+    assert!(
+        error.contains("through the proxy 127.0.0.1:") && !error.contains("hunter2"),
+        "{error}"
+    );
+    let seen = seen.join().unwrap();
+    assert!(seen[0].starts_with(&format!("GET {target}/ ")), "{seen:?}");
+    assert!(seen[1].starts_with("CONNECT 127.0.0.1:"), "{seen:?}");
+    assert!(
+        seen.iter()
+            .all(|request| request.contains("Basic dTpodW50ZXIy")),
+        "{seen:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_redirect_leaves_the_unix_socket() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("socket");
+    let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
+    let (leader, _) = serve(vec![answer("200 OK", "", "leader")]);
+    let redirect = answer("307 X", &format!("location: {leader}/v1/x\r\n"), "").unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming().take(2) {
+            let mut stream = stream.unwrap();
+            read_request(&mut stream);
+            stream.write_all(redirect.as_bytes()).unwrap();
+        }
+    });
+    let mut client = client(TlsParameters::default(), 0);
+    client.set_socket(path);
+    assert_eq!(
+        get(&mut client, SOCKET_ADDRESS).await.unwrap().body(),
+        "leader"
+    );
+    client.disable_redirects();
+    assert_eq!(
+        get(&mut client, SOCKET_ADDRESS).await.unwrap().status(),
+        307
+    );
+}
+
+#[tokio::test]
+async fn files_are_streamed_whole() {
+    let content = "0123456789".repeat(100_000);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("snapshot");
+    std::fs::write(&file, &content).unwrap();
+    let (url, seen) = serve(vec![
+        answer("307 X", "location: /leader\r\n", ""),
+        answer("204 X", "", ""),
+        answer("200 OK", "", &content),
+        Some("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\ncut".to_owned()),
+    ]);
+    let (mut client, headers) = (client(TlsParameters::default(), 2), HeaderMap::new());
+    assert_eq!(
+        client.upload(&url, &headers, &file).await.unwrap().status(),
+        204
+    );
+    let mut received = Vec::new();
+    client
+        .download(&url, &headers, &mut received)
+        .await
+        .unwrap();
+    assert!(received == content.as_bytes());
+    let error = client
+        .download(&url, &headers, &mut received)
+        .await
+        .unwrap_err();
+    assert!(matches!(error, ClientError::Broken(_)), "{error:?}");
+    assert!(seen.join().unwrap()[1].ends_with(&format!("\r\n\r\n{content}")));
 }

@@ -5,14 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use rustls::{
-    ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
-    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    crypto::{CryptoProvider, aws_lc_rs},
-};
-use rustls_pki_types::{
-    CertificateDer, PrivateKeyDer, ServerName, UnixTime,
-    pem::{self, PemObject as _},
+use rustls::{AlertDescription, CertificateError, ClientConfig, Error, sign::CertifiedKey};
+use rustls_pki_types::CertificateDer;
+use strongroom_kit::{
+    pem::{self, PemError},
+    tls::{self, ServerVerifier, Verification},
 };
 use zeroize::Zeroizing;
 
@@ -64,13 +61,19 @@ pub(crate) enum TlsError {
     },
     /// The text is no certificate.
     #[error("{0} holds no usable PEM certificate")]
-    Certificate(String),
+    Certificate(String, #[source] Box<dyn std::error::Error + Send + Sync>),
     /// The text is no private key.
     #[error("{0} holds no usable, unencrypted PEM private key")]
-    Key(String),
+    Key(String, #[source] PemError),
     /// Certificate and key do not fit.
     #[error("the client certificate and its key cannot be used together")]
-    Pair(#[source] rustls::Error),
+    Pair(#[source] tls::TlsError),
+    /// Another setting cannot be used, such as the server name.
+    #[error(transparent)]
+    Setting(#[from] tls::TlsError),
+    /// The directory has no certificate.
+    #[error("{} holds no PEM certificate", .0.display())]
+    EmptyDirectory(PathBuf),
     /// The system has no certificate authorities and none were named.
     #[error("this system lists no certificate authorities; name one with -ca-cert or VAULT_CACERT")]
     NoRoots,
@@ -105,164 +108,147 @@ impl TlsParameters {
     /// The first thing that cannot be used.
     pub(crate) fn check(&self) -> Result<(), TlsError> {
         if let Some(ca) = &self.ca {
-            add_roots(&mut RootCertStore::empty(), ca)?;
+            trusting(ca)?;
         }
-        self.client_pair().map(drop)
+        if let Some(name) = &self.server_name {
+            ServerVerifier::server_name(name)?;
+        }
+        self.identity().map(drop)
     }
 
     /// The rustls configuration; offers HTTP/1.1 only.
     ///
     /// # Errors
     /// As [`TlsParameters::check`], or no certificate authority at all.
-    pub(crate) fn client_config(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let builder = ClientConfig::builder();
-        let builder = if self.skip_verify {
-            let provider = CryptoProvider::get_default()
-                .cloned()
-                .unwrap_or_else(|| Arc::new(aws_lc_rs::default_provider()));
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(AcceptAny(provider)))
-        } else {
-            builder.with_root_certificates(self.roots()?)
-        };
-        let mut config = match self.client_pair()? {
-            None => builder.with_no_client_auth(),
-            Some((chain, key)) => builder
-                .with_client_auth_cert(chain, key)
-                .map_err(TlsError::Pair)?,
-        };
+    pub(crate) fn client_config(&self) -> Result<ClientConfig, TlsError> {
+        let verifier = self.verifier()?.with_names(self.server_name.as_slice())?;
+        let mut config = tls::client_config(Arc::new(verifier), self.identity()?)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Ok(Arc::new(config))
+        Ok(config)
     }
 
-    fn roots(&self) -> Result<RootCertStore, TlsError> {
-        let mut roots = RootCertStore::empty();
-        if let Some(ca) = &self.ca {
-            add_roots(&mut roots, ca)?;
-        } else if let Some(dir) = &self.ca_dir {
-            add_directory(&mut roots, dir)?;
-        } else {
-            // Single files that do not parse are skipped, as every TLS stack does with the system's store.
-            let found = rustls_native_certs::load_native_certs();
-            roots.add_parsable_certificates(found.certs);
-        }
-        if roots.is_empty() {
-            return Err(TlsError::NoRoots);
-        }
-        Ok(roots)
+    /// For plain HTTP, where reqwest still needs a configuration: it reads no file and trusts no server.
+    pub(super) fn unused_config() -> Result<ClientConfig, TlsError> {
+        let verifier = ServerVerifier::new(Verification::Full, Vec::new())?;
+        Ok(tls::client_config(Arc::new(verifier), None)?)
     }
 
-    fn client_pair(
-        &self,
-    ) -> Result<Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>, TlsError> {
+    fn verifier(&self) -> Result<ServerVerifier, TlsError> {
+        if self.skip_verify {
+            return Ok(ServerVerifier::new(Verification::None, Vec::new())?);
+        }
+        let (trusted, if_empty) = match (&self.ca, &self.ca_dir) {
+            (Some(ca), _) => return trusting(ca),
+            (None, Some(dir)) => (directory(dir)?, TlsError::EmptyDirectory(dir.clone())),
+            (None, None) => (tls::system_roots(), TlsError::NoRoots),
+        };
+        if trusted.is_empty() {
+            return Err(if_empty);
+        }
+        Ok(ServerVerifier::new(Verification::Full, trusted)?)
+    }
+
+    fn identity(&self) -> Result<Option<CertifiedKey>, TlsError> {
         let Some((cert, key)) = &self.client else {
             return Ok(None);
         };
         let chain = certificates(cert)?;
-        let text = read(key)?;
-        let key =
-            PrivateKeyDer::from_pem_slice(&text).map_err(|_| TlsError::Key(format!("{key:?}")))?;
-        Ok(Some((chain, key)))
+        let parsed = pem::private_key(&read(key)?);
+        let parsed = parsed.map_err(|error| TlsError::Key(format!("{key:?}"), error))?;
+        tls::identity(chain, parsed)
+            .map(Some)
+            .map_err(TlsError::Pair)
     }
 }
 
-fn read(pem: &Pem) -> Result<Zeroizing<Vec<u8>>, TlsError> {
+/// What a refused handshake means. rustls prints several of its errors as Rust values.
+pub(super) fn explain(error: &Error) -> String {
+    let why = if let Error::InvalidCertificate(problem) = error {
+        let Some(why) = certificate_problem(problem) else {
+            return error.to_string();
+        };
+        return format!("invalid peer certificate: {why}");
+    } else if matches!(error, Error::InvalidMessage(_)) {
+        "the response is not TLS; if the server has tls_disable, use an http:// address"
+    } else if *error == Error::AlertReceived(AlertDescription::CertificateRequired) {
+        "the server requires a client certificate"
+    } else if matches!(
+        error,
+        Error::AlertReceived(
+            AlertDescription::BadCertificate
+                | AlertDescription::UnknownCA
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateUnknown
+        )
+    ) {
+        "the server refused the client certificate"
+    } else {
+        return error.to_string();
+    };
+    format!("{why} ({error})")
+}
+
+fn certificate_problem(problem: &CertificateError) -> Option<&'static str> {
+    if matches!(problem, CertificateError::UnknownIssuer) {
+        Some("it is signed by an unknown authority; check the configured CA certificate")
+    } else if matches!(problem, CertificateError::BadSignature) {
+        Some(
+            "it is not signed by the configured CA certificate, although that has its issuer's name",
+        )
+    } else if matches!(problem, CertificateError::BadEncoding) {
+        Some("it cannot be parsed")
+    } else if format!("{problem:?}").contains("CaUsedAsEndEntity") {
+        Some(
+            "it is a CA certificate that is neither configured as trusted nor signed directly by one that is",
+        )
+    } else {
+        None
+    }
+}
+
+/// Text between the blocks may be in any encoding.
+fn text(bytes: &[u8]) -> Zeroizing<String> {
+    Zeroizing::new(String::from_utf8_lossy(bytes).into_owned())
+}
+
+fn read(pem: &Pem) -> Result<Zeroizing<String>, TlsError> {
     match pem {
-        Pem::Inline(text) => Ok((**text).clone()),
+        Pem::Inline(bytes) => Ok(text(bytes)),
         Pem::File(path) => read_file(path),
     }
 }
 
-fn read_file(path: &Path) -> Result<Zeroizing<Vec<u8>>, TlsError> {
+fn read_file(path: &Path) -> Result<Zeroizing<String>, TlsError> {
     std::fs::read(path)
-        .map(Zeroizing::new)
+        .map(|bytes| text(&Zeroizing::new(bytes)))
         .map_err(|source| TlsError::Read {
             path: path.to_owned(),
             source,
         })
 }
 
-fn certificates(pem: &Pem) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, pem::Error> = CertificateDer::pem_slice_iter(&read(pem)?).collect();
-    match found {
-        Ok(found) if !found.is_empty() => Ok(found),
-        Ok(_) | Err(_) => Err(TlsError::Certificate(format!("{pem:?}"))),
-    }
+fn certificates(source: &Pem) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    pem::certificates(&read(source)?)
+        .map_err(|error| TlsError::Certificate(format!("{source:?}"), error.into()))
 }
 
-fn add_roots(roots: &mut RootCertStore, pem: &Pem) -> Result<(), TlsError> {
-    for certificate in certificates(pem)? {
-        roots
-            .add(certificate)
-            .map_err(|_| TlsError::Certificate(format!("{pem:?}")))?;
-    }
-    Ok(())
+fn trusting(ca: &Pem) -> Result<ServerVerifier, TlsError> {
+    ServerVerifier::new(Verification::Full, certificates(ca)?)
+        .map_err(|error| TlsError::Certificate(format!("{ca:?}"), error.into()))
 }
 
-/// Every file of a directory; those without certificates are passed over.
-fn add_directory(roots: &mut RootCertStore, dir: &Path) -> Result<(), TlsError> {
+/// The certificates of every file in a directory; other files are ignored.
+fn directory(dir: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let unreadable = |source| TlsError::Read {
         path: dir.to_owned(),
         source,
     };
+    let mut found = Vec::new();
     for entry in std::fs::read_dir(dir).map_err(unreadable)? {
         let path = entry.map_err(unreadable)?.path();
         if path.is_file() {
-            let found: Vec<_> = CertificateDer::pem_slice_iter(&read_file(&path)?)
-                .filter_map(Result::ok)
-                .collect();
-            roots.add_parsable_certificates(found);
+            found.extend(pem::certificates(&read_file(&path)?).unwrap_or_default());
         }
     }
-    Ok(())
-}
-
-/// Takes any certificate, for `-tls-skip-verify`; signatures are still checked, so the peer holds its key.
-#[derive(Debug)]
-struct AcceptAny(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAny {
-    fn verify_server_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        _ocsp_response: &[u8],
-        _now: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls12_signature(
-            message,
-            cert,
-            dss,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        rustls::crypto::verify_tls13_signature(
-            message,
-            cert,
-            dss,
-            &self.0.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+    Ok(found)
 }
