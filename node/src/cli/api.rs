@@ -1,25 +1,30 @@
 //! The server as the command line sees it: flags and environment in, JSON answers out.
-//!
-//! Precedence of every setting: flag, `STRONGROOM_…`, `VAULT_…`, `BAO_…`, default.
 
-use std::{fmt::Write as _, io::Write, path::Path, time::Duration};
+mod preview;
+mod settings;
+
+use std::{
+    io::Write,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header::CONTENT_TYPE};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
+use tokio::runtime::Runtime;
+use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
+pub(super) use self::settings::{switch, timeout};
+use self::{preview::Preview, settings::Settings};
 use super::{Failure, options::ServerOptions, token};
 use crate::{
-    client::{Client, ClientError, ClientSettings, Pem, TlsParameters},
-    config::{Environment, parse_bool, parse_duration},
+    client::{Client, ClientError, Proxies},
+    config::Environment,
     errors::chain,
 };
-
-const DEFAULT_ADDRESS: &str = "https://127.0.0.1:8200";
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
-const DEFAULT_RETRIES: u32 = 2;
 
 const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
 const WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
@@ -45,15 +50,22 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'@')
     .remove(b'/');
 
+/// The same for a name or value in a query.
+const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
+
 /// A server to talk to.
 pub(crate) struct Api {
     client: Client,
-    runtime: tokio::runtime::Runtime,
+    runtime: Runtime,
     address: String,
     token: Option<Zeroizing<String>>,
     headers: HeaderMap,
-    /// Do not send; say how one would with curl.
+    /// Least time between two requests: `VAULT_RATE_LIMIT`.
+    spacing: Duration,
+    last_sent: Option<Instant>,
+    /// Do not send; print the `preview`.
     pub(crate) only_show: bool,
+    preview: Preview,
 }
 
 /// Why a request has no useful answer.
@@ -76,7 +88,7 @@ pub(crate) enum ApiError {
     },
     /// The body is not JSON.
     NotJson { url: String },
-    /// Not sent: `-output-curl-string`.
+    /// Not sent: `-output-curl-string` or `-output-policy`.
     Shown(String),
 }
 
@@ -156,56 +168,43 @@ impl Api {
     /// # Errors
     /// A setting that cannot be used.
     pub(crate) fn new(given: &ServerOptions, environment: &Environment) -> Result<Self, Failure> {
-        let setting = |flag: &Option<String>, suffix: &str| {
-            flag.clone()
-                .or_else(|| environment.find(suffix).map(|(_, value)| value))
-        };
-        let address = setting(&given.address, "ADDR").unwrap_or_else(|| DEFAULT_ADDRESS.to_owned());
-        let file = |flag, suffix| setting(flag, suffix).map(|path| Pem::File(path.into()));
-        let client = match (
-            file(&given.client_cert, "CLIENT_CERT"),
-            file(&given.client_key, "CLIENT_KEY"),
-        ) {
-            (Some(cert), Some(key)) => Some((cert, key)),
-            (None, None) => None,
-            (Some(_), None) | (None, Some(_)) => {
-                return Err(Failure::Remote(
-                    "both a client certificate and its key must be provided".to_owned(),
-                ));
-            }
-        };
-        let skip_verify = given.tls_skip_verify
-            || environment
-                .find("SKIP_VERIFY")
-                .is_some_and(|(_, value)| parse_bool(&value) == Some(true));
-        let tls = TlsParameters {
-            ca: file(&given.ca_cert, "CACERT"),
-            ca_dir: setting(&given.ca_path, "CAPATH").map(Into::into),
-            client,
-            server_name: setting(&given.tls_server_name, "TLS_SERVER_NAME"),
-            skip_verify,
-        };
-        let settings = ClientSettings {
-            tls,
-            timeout: timeout(environment)?,
-            max_retries: retries(environment)?,
-        };
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(|error| {
-                Failure::Remote(format!("the runtime could not be started: {error}"))
-            })?;
+        let settings = Settings::read(given, environment)?;
         let token = token::current(environment)
             .map_err(|error| Failure::Remote(format!("error getting the token: {error}")))?;
         Ok(Self {
-            client: Client::new(settings),
-            runtime,
-            address: address.trim_end_matches('/').to_owned(),
+            client: settings.client,
+            runtime: runtime()?,
+            address: settings.address,
             token,
-            headers: headers(given, environment)?,
-            only_show: given.output_curl_string,
+            headers: settings.headers,
+            spacing: settings.spacing,
+            last_sent: None,
+            only_show: given.output_curl_string || given.output_policy,
+            preview: settings.preview,
         })
+    }
+
+    /// The same server and token, for another thread.
+    pub(crate) fn try_clone(&self) -> Result<Self, Failure> {
+        Ok(Self {
+            client: self.client.clone(),
+            runtime: runtime()?,
+            address: self.address.clone(),
+            token: self.token.clone(),
+            headers: self.headers.clone(),
+            preview: self.preview.clone(),
+            ..*self
+        })
+    }
+
+    /// Connects through `proxies` from now on.
+    pub(crate) fn set_proxies(&mut self, proxies: Proxies) {
+        self.client.set_proxies(proxies);
+    }
+
+    /// The token that is sent.
+    pub(crate) fn token(&self) -> Option<&str> {
+        self.token.as_ref().map(|token| token.as_str())
     }
 
     /// Uses this token from now on.
@@ -276,14 +275,7 @@ impl Api {
         path: &str,
         query: &[(String, String)],
     ) -> Result<Option<Value>, ApiError> {
-        let escaped = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-        let query: Vec<String> = query
-            .iter()
-            .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)))
-            .collect();
-        let mark = if query.is_empty() { "" } else { "?" };
-        let target = format!("{}{mark}{}", encode(path), query.join("&"));
-        self.send(method, &target, None)
+        self.send(method, &target(path, query), None)
     }
 
     fn send(
@@ -292,10 +284,29 @@ impl Api {
         target: &str,
         body: Option<&Value>,
     ) -> Result<Option<Value>, ApiError> {
-        let url = format!("{}/v1/{target}", self.address);
+        let body = self.exchange(method, target, body)?;
+        if body.iter().all(u8::is_ascii_whitespace) {
+            return Ok(None);
+        }
+        serde_json::from_slice(&body)
+            .map(Some)
+            .map_err(|_| ApiError::NotJson {
+                url: self.url(target),
+            })
+    }
+
+    /// The body of a successful response.
+    fn exchange(
+        &mut self,
+        method: Method,
+        target: &str,
+        body: Option<&Value>,
+    ) -> Result<Bytes, ApiError> {
+        let url = self.url(target);
         let body = body.map(Value::to_string);
         if self.only_show {
-            return Err(ApiError::Shown(self.curl(&method, &url, body.as_deref())));
+            let data = body.as_deref().map(preview::Data::Json);
+            return Err(self.show(&method, target, data));
         }
         let failed = |source| ApiError::Client {
             method: method.clone(),
@@ -304,25 +315,53 @@ impl Api {
         };
         let headers = self.request_headers(&method).map_err(failed)?;
         let bytes = Bytes::from(body.unwrap_or_default());
+        if let Some(last) = self.last_sent {
+            std::thread::sleep(self.spacing.saturating_sub(last.elapsed()));
+        }
+        self.last_sent = Some(Instant::now());
         let sending = Box::pin(self.client.send(&method, &url, &headers, &bytes));
         let response = self.runtime.block_on(sending).map_err(failed)?;
-        let status = response.status();
-        let body = response.into_body();
-        if !status.is_success() {
-            return Err(ApiError::Status {
-                errors: errors_of(&body),
-                method,
-                url,
-                status,
-                body,
-            });
+        let body = response.body().clone();
+        succeeded(method, url, response).map(|()| body)
+    }
+
+    /// `GET`s a body that need not be JSON.
+    pub(crate) fn get_raw(
+        &mut self,
+        path: &str,
+        query: &[(String, String)],
+    ) -> Result<Bytes, ApiError> {
+        self.exchange(Method::GET, &target(path, query), None)
+    }
+
+    /// `GET`s a stream into `sink`, until the server ends it or `stop` is cancelled.
+    pub(crate) fn tail(
+        &mut self,
+        path: &str,
+        query: &[(String, String)],
+        sink: &mut dyn Write,
+        stop: &CancellationToken,
+    ) -> Result<(), ApiError> {
+        let target = target(path, query);
+        if self.only_show {
+            return Err(self.show(&Method::GET, &target, None));
         }
-        if body.iter().all(u8::is_ascii_whitespace) {
-            return Ok(None);
+        let url = self.url(&target);
+        let failed = |source| ApiError::Client {
+            method: Method::GET,
+            url: url.clone(),
+            source,
+        };
+        let headers = self.request_headers(&Method::GET).map_err(failed)?;
+        let receiving = Box::pin(self.client.tail(&url, &headers, sink));
+        match self.runtime.block_on(stop.run_until_cancelled(receiving)) {
+            Some(response) => succeeded(Method::GET, url.clone(), response.map_err(failed)?),
+            None => Ok(()),
         }
-        serde_json::from_slice(&body)
-            .map(Some)
-            .map_err(|_| ApiError::NotJson { url })
+    }
+
+    fn url(&self, target: &str) -> String {
+        format!("{}/v1/{target}", self.address)
     }
 
     /// `GET`s something of any length into `sink`.
@@ -347,9 +386,7 @@ impl Api {
     ) -> Result<http::Response<Bytes>, ApiError> {
         let url = format!("{}/v1/{target}", self.address);
         if self.only_show {
-            let shown = self.curl(&Method::POST, &url, None);
-            let data = quoted(&format!("@{}", file.display()));
-            return Err(ApiError::Shown(format!("{shown} --data-binary {data}")));
+            return Err(self.show(&Method::POST, target, Some(preview::Data::File(file))));
         }
         let failed = |source| ApiError::Client {
             method: Method::POST,
@@ -376,31 +413,13 @@ impl Api {
         }
         Ok(headers)
     }
+}
 
-    /// What `-output-curl-string` prints; the token stays out of it.
-    fn curl(&self, method: &Method, url: &str, body: Option<&str>) -> String {
-        let mut line = "curl ".to_owned();
-        if method != Method::GET {
-            // Writing to a String cannot fail.
-            let _ = write!(line, "-X {method} ");
-        }
-        line.push_str("-H \"X-Vault-Request: true\" ");
-        if self.token.is_some() {
-            line.push_str("-H \"X-Vault-Token: $(strongroom print token)\" ");
-        }
-        if *method == Method::PATCH {
-            line.push_str("-H \"Content-Type: application/merge-patch+json\" ");
-        }
-        for (name, value) in &self.headers {
-            let shown = value.to_str().unwrap_or_default();
-            let _ = write!(line, "-H {} ", quoted(&format!("{name}: {shown}")));
-        }
-        if let Some(body) = body {
-            let _ = write!(line, "-d {} ", quoted(body));
-        }
-        line.push_str(&quoted(url));
-        line
-    }
+fn runtime() -> Result<Runtime, Failure> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::Remote(format!("the runtime could not be started: {error}")))
 }
 
 fn succeeded(method: Method, url: String, response: http::Response<Bytes>) -> Result<(), ApiError> {
@@ -417,9 +436,15 @@ fn succeeded(method: Method, url: String, response: http::Response<Bytes>) -> Re
     })
 }
 
-/// In single quotes for a shell.
-fn quoted(text: &str) -> String {
-    format!("'{}'", text.replace('\'', "'\\''"))
+/// The encoded path with its query.
+fn target(path: &str, query: &[(String, String)]) -> String {
+    let escaped = |text: &str| utf8_percent_encode(text, QUERY).to_string();
+    let query: Vec<String> = query
+        .iter()
+        .map(|(name, value)| format!("{}={}", escaped(name), escaped(value)))
+        .collect();
+    let mark = if query.is_empty() { "" } else { "?" };
+    format!("{}{mark}{}", encode(path), query.join("&"))
 }
 
 fn encode(path: &str) -> String {
@@ -434,54 +459,4 @@ fn errors_of(body: &[u8]) -> Option<Vec<String>> {
         None => error.to_string(),
     });
     Some(texts.collect())
-}
-
-pub(super) fn timeout(environment: &Environment) -> Result<Duration, Failure> {
-    let Some((name, value)) = environment.find("CLIENT_TIMEOUT") else {
-        return Ok(DEFAULT_TIMEOUT);
-    };
-    parse_duration(&value)
-        .filter(|timeout| !timeout.is_zero())
-        .ok_or_else(|| Failure::Remote(format!("could not parse {name}: {value:?}")))
-}
-
-fn retries(environment: &Environment) -> Result<u32, Failure> {
-    let Some((name, value)) = environment.find("MAX_RETRIES") else {
-        return Ok(DEFAULT_RETRIES);
-    };
-    value
-        .parse()
-        .map_err(|_| Failure::Remote(format!("could not parse {name}: {value:?}")))
-}
-
-fn headers(given: &ServerOptions, environment: &Environment) -> Result<HeaderMap, Failure> {
-    let mut headers = HeaderMap::new();
-    let bad = |header: &str| {
-        Failure::Local(format!(
-            "Failed to parse header {header:?}: it must be key=value"
-        ))
-    };
-    for header in &given.header {
-        let (name, value) = header.split_once('=').ok_or_else(|| bad(header))?;
-        if name.to_ascii_lowercase().starts_with("x-vault-") {
-            return Err(Failure::Local(format!(
-                "Header key cannot start by \"X-Vault-\": {name}"
-            )));
-        }
-        headers.append(
-            name.parse::<HeaderName>().map_err(|_| bad(header))?,
-            HeaderValue::from_str(value).map_err(|_| bad(header))?,
-        );
-    }
-    for (name, flag, suffix) in [
-        (NAMESPACE, &given.namespace, "NAMESPACE"),
-        (WRAP_TTL, &given.wrap_ttl, "WRAP_TTL"),
-    ] {
-        let variable = || environment.find(suffix).map(|(_, value)| value);
-        if let Some(value) = flag.clone().or_else(variable) {
-            let parsed = HeaderValue::from_str(&value).map_err(|_| bad(name.as_str()))?;
-            headers.insert(name, parsed);
-        }
-    }
-    Ok(headers)
 }

@@ -6,10 +6,12 @@ use super::{
     Context, Failure, VERSION_LINE, about,
     audit::Audit,
     auth::Auth,
+    debug::Bundle,
     kv::Kv,
     leases::Lease,
     logical, login, manual,
     migrate::Migrate,
+    monitor::Monitor,
     namespaces::Namespace,
     operator::Operator,
     options::{OnServer, Run, WithField, WithFormat},
@@ -63,7 +65,7 @@ enum Command {
     ///
     /// It is no error if nothing is at the given path.
     #[command(after_help = "Example:\n  $ strongroom delete kv/app")]
-    Delete(OnServer<WithFormat<logical::Delete>>),
+    Delete(OnServer<WithField<logical::Delete>>),
     /// List data or secrets.
     ///
     /// Names that end in a slash have more below.
@@ -71,7 +73,7 @@ enum Command {
     List(OnServer<WithFormat<logical::List>>),
     /// Authenticate, and keep the token for the commands that follow.
     ///
-    /// The token is kept in ~/.vault-token. Without TOKEN it is asked for and not shown; "-" reads it from standard input.
+    /// The token is kept in ~/.vault-token, or by the token_helper that ~/.vault names. Without TOKEN it is asked for and not shown; "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom login")]
     Login(OnServer<WithField<login::Login>>),
     /// Start a server.
@@ -91,6 +93,9 @@ enum Command {
     /// It can be used once. Without an argument: the token in use.
     #[command(after_help = "Example:\n  $ strongroom unwrap hvs.CAESIJ")]
     Unwrap(OnServer<WithField<logical::Unwrap>>),
+    /// Not included: use the agent of Vault or OpenBao.
+    #[command(hide = true)]
+    Agent(Elsewhere),
     /// Interact with audit devices.
     #[command(subcommand)]
     Audit(Audit),
@@ -102,6 +107,14 @@ enum Command {
         after_help = "Example:\n  $ strongroom completion bash > /etc/bash_completion.d/strongroom"
     )]
     Completion(manual::Completion),
+    /// Collect a support bundle from a server.
+    ///
+    /// Records configuration, status, metrics and log of the node at -address for some time, and writes them to a tar.gz file. It reads no
+    /// secret, and removes tokens. A target that the token may not read is reported and left out. Ctrl-C ends the capture early.
+    #[command(
+        after_help = "Example:\n  $ strongroom debug -duration=1m -target=metrics -target=log"
+    )]
+    Debug(OnServer<Bundle>),
     /// Subscribe to events. There are none.
     #[command(hide = true)]
     Events(Events),
@@ -120,6 +133,11 @@ enum Command {
     /// code 3.
     #[command(after_help = "Example:\n  $ strongroom migrate -from=https://vault.example.com:8200")]
     Migrate(OnServer<WithFormat<Migrate>>),
+    /// Stream the log of a server.
+    ///
+    /// The level is independent of the one that the server logs at. Runs until it is interrupted.
+    #[command(after_help = "Example:\n  $ strongroom monitor -log-level=debug")]
+    Monitor(OnServer<Monitor>),
     /// Interact with namespaces.
     #[command(subcommand)]
     Namespace(Namespace),
@@ -139,6 +157,9 @@ enum Command {
     /// Print settings of this command line.
     #[command(subcommand)]
     Print(Print),
+    /// Not included: use the proxy of Vault or OpenBao.
+    #[command(hide = true)]
+    Proxy(Elsewhere),
     /// Interact with secrets engines.
     #[command(subcommand)]
     Secrets(Secrets),
@@ -162,25 +183,48 @@ impl Run for Cli {
             Command::Server(command) => command.run(cx),
             Command::Status(command) => command.run(cx),
             Command::Unwrap(command) => command.run(cx),
+            Command::Agent(_) => Err(Elsewhere::refusal("agent")),
             Command::Audit(command) => command.run(cx),
             Command::Auth(command) => command.run(cx),
             Command::Completion(command) => command.run(cx),
+            Command::Debug(command) => command.run(cx),
             Command::Events(command) => command.run(cx),
             Command::Kv(command) => command.run(cx),
             Command::Lease(command) => command.run(cx),
             Command::Man(command) => command.run(cx),
             Command::Migrate(command) => command.run(cx),
+            Command::Monitor(command) => command.run(cx),
             Command::Namespace(command) => command.run(cx),
             Command::Operator(command) => command.run(cx),
             Command::Patch(command) => command.run(cx),
             Command::PathHelp(command) => command.run(cx),
             Command::Policy(command) => command.run(cx),
             Command::Print(command) => command.run(cx),
+            Command::Proxy(_) => Err(Elsewhere::refusal("proxy")),
             Command::Secrets(command) => command.run(cx),
             Command::Token(command) => command.run(cx),
             Command::Version(command) => command.run(cx),
             Command::VersionHistory(command) => command.run(cx),
         }
+    }
+}
+
+/// `agent …` and `proxy …`, which are programs of Vault and OpenBao.
+#[derive(Args)]
+struct Elsewhere {
+    #[arg(
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "ARGUMENTS"
+    )]
+    _arguments: Vec<String>,
+}
+
+impl Elsewhere {
+    fn refusal(name: &str) -> Failure {
+        Failure::Local(format!(
+            "Strongroom has no {name} of its own. Run \"vault {name}\" or \"bao {name}\" with the address of a Strongroom server."
+        ))
     }
 }
 

@@ -3,11 +3,11 @@
 //! It talks to `sys/generate-root/…`, which every server knows. The token never leaves the server in the clear: it comes encrypted by a
 //! PGP key, or under a one-time password, which `-decode` takes off on this machine.
 
-use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use clap::Args;
 use http::Method;
 use rand::{RngExt as _, distr::Alphanumeric};
 use serde_json::{Value, json};
+use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use super::{
@@ -160,8 +160,10 @@ fn decode(cx: &mut Context<'_>, encoded: String, password: &str) -> Result<(), F
         Zeroizing::new(encoded)
     };
     let cannot = |why: String| Failure::Local(format!("Error decoding root token: {why}"));
-    let hidden = STANDARD_NO_PAD
-        .decode(encoded.trim().trim_end_matches('='))
+    // Servers leave the padding out.
+    let bare = encoding::trimmed(&encoded).trim_end_matches('=');
+    let padding = "=".repeat(bare.len().next_multiple_of(4) - bare.len());
+    let hidden = encoding::base64(&[bare, &padding].concat())
         .map_err(|_| cannot("it is not valid base64".to_owned()))?;
     if hidden.len() != password.len() {
         let (token, password) = (hidden.len(), password.len());

@@ -53,6 +53,9 @@ pub(crate) struct Init {
     /// Feature level to start at; a lower one lets nodes of an older version join [default: the highest].
     #[arg(long, value_name = "NUMBER")]
     feature_level: Option<u32>,
+    /// Has no effect, as in Vault.
+    #[arg(long, value_name = "NUMBER", hide = true)]
+    stored_shares: Option<i64>,
     /// Print whether the server is initialized.
     ///
     /// The exit code is 0 if it is, 2 if not, 1 for an error.
@@ -65,6 +68,9 @@ impl Run for Init {
         let mut api = cx.api()?;
         if self.status {
             return status(cx, &mut api);
+        }
+        if self.stored_shares.is_some_and(|shares| shares != -1) {
+            cx.complain("-stored-shares has no effect.\n");
         }
         let owners = |files: &[String]| match files {
             [] => Ok(Value::Null),

@@ -1,5 +1,7 @@
 //! `read`, `write`, `patch`, `delete`, `list` and `unwrap`: any path and any answer, as they are.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
@@ -7,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::{
     Context, Failure,
-    api::{Api, ApiError},
+    api::{self, Api, ApiError},
     data,
     options::Run,
     output::{Format, plain, table},
@@ -71,9 +73,16 @@ pub(crate) struct Read {
 }
 
 impl Run for Read {
+    const HAS_RAW_FORMAT: bool = true;
+
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
         let path = sanitize(&self.path);
         let query = query(cx, &self.data)?;
+        if cx.is_raw {
+            let body = cx.api()?.get_raw(&path, &query);
+            let body = body.map_err(|error| error.during(&format!("Error reading {path}")))?;
+            return cx.out.write_all(&body).map_err(|_| Failure::Quiet(1));
+        }
         let answer = or_nothing(cx.api()?.ask(Method::GET, &path, &query))
             .map_err(|error| error.during(&format!("Error reading {path}")))?;
         match answer {
@@ -177,7 +186,10 @@ impl Run for Delete {
         let path = sanitize(&self.path);
         let query = query(cx, &self.data)?;
         let answer = cx.api()?.ask(Method::DELETE, &path, &query);
-        deleted(cx, &path, answer)
+        match (&answer, cx.field.clone()) {
+            (Ok(Some(response)), Some(field)) => secret::print_field(cx, response, &field),
+            _ => deleted(cx, &path, answer),
+        }
     }
 }
 
@@ -212,6 +224,11 @@ pub(crate) struct List {
     /// List at most so many, where the server can.
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u64>,
+    /// Also print the details that the server has for each key.
+    ///
+    /// Environment: STRONGROOM_DETAILED, VAULT_DETAILED, BAO_DETAILED.
+    #[arg(long)]
+    detailed: bool,
 }
 
 impl Run for List {
@@ -224,7 +241,8 @@ impl Run for List {
                 .map(|number| ("limit".to_owned(), number.to_string())),
         );
         let mut api = cx.api()?;
-        list(cx, &mut api, &path, query)
+        let detailed = self.detailed || api::switch(cx.environment, "DETAILED")?;
+        list_with(cx, &mut api, &path, query, detailed)
     }
 }
 
@@ -236,7 +254,17 @@ pub(crate) fn list(
     cx: &mut Context<'_>,
     api: &mut Api,
     path: &str,
+    query: Vec<(String, String)>,
+) -> Result<(), Failure> {
+    list_with(cx, api, path, query, false)
+}
+
+fn list_with(
+    cx: &mut Context<'_>,
+    api: &mut Api,
+    path: &str,
     mut query: Vec<(String, String)>,
+    detailed: bool,
 ) -> Result<(), Failure> {
     query.push(("list".to_owned(), "true".to_owned()));
     let answer = or_nothing(api.ask(Method::GET, path, &query))
@@ -252,17 +280,39 @@ pub(crate) fn list(
         cx.print("{}\n")?;
         return Err(Failure::Quiet(2));
     };
+    let whole = answer.as_ref().filter(|_| detailed);
     if cx.format != Format::Table {
-        return secret::print_structured(cx, keys);
+        return match whole {
+            Some(whole) => secret::print(cx, whole),
+            None => secret::print_structured(cx, keys),
+        };
     }
-    let mut rows = vec![vec!["Keys".to_owned()]];
-    for key in keys.as_array().into_iter().flatten() {
-        rows.push(vec![key.as_str().unwrap_or_default().to_owned()]);
-    }
+    let rows = key_rows(
+        keys,
+        whole.and_then(|whole| whole.pointer("/data/key_info")),
+    );
     if let Some(answer) = &answer {
         secret::print_warnings(cx, answer);
     }
     cx.print(&table(&rows))
+}
+
+/// A heading and a row for each key, with a column for each field of `key_info`.
+fn key_rows(keys: &Value, key_info: Option<&Value>) -> Vec<Vec<String>> {
+    let details = key_info.and_then(Value::as_object).into_iter();
+    let details = details.flat_map(Map::values).filter_map(Value::as_object);
+    let columns: BTreeSet<&String> = details.flat_map(Map::keys).collect();
+    let mut heading = vec!["Keys".to_owned()];
+    heading.extend(columns.iter().map(|name| (*name).clone()));
+    let mut rows = vec![heading];
+    for key in keys.as_array().into_iter().flatten() {
+        let key = key.as_str().unwrap_or_default();
+        let cell = |name: &&String| Some(plain(key_info?.get(key)?.get(name.as_str())?));
+        let mut row = vec![key.to_owned()];
+        row.extend(columns.iter().map(|name| cell(name).unwrap_or_default()));
+        rows.push(row);
+    }
+    rows
 }
 
 /// `unwrap`.

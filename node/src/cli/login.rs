@@ -3,6 +3,7 @@
 use clap::Args;
 use http::Method;
 use serde_json::{Map, Value, json};
+use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
 use super::{
@@ -162,7 +163,7 @@ impl Run for Login {
         let mut api = cx.api()?;
         let mut answer = match takes {
             Takes::Token => by_token(cx, &mut api, &self.data)?,
-            Takes::Password => by_password(cx, &mut api, &path, &self.data)?,
+            Takes::Password => by_password(cx, &mut api, name, &path, &self.data)?,
             Takes::AccessToken => by_access_token(cx, &mut api, &path, &self.data)?,
             Takes::Fields => {
                 let fields = parameters(cx, &self.data)?;
@@ -283,12 +284,19 @@ fn log_in(api: &mut Api, path: &str, fields: Map<String, Value>) -> Result<Value
 fn by_password(
     cx: &mut Context<'_>,
     api: &mut Api,
+    method: &str,
     path: &str,
     words: &[String],
 ) -> Result<Value, Failure> {
     let cannot = |why: &str| Failure::Remote(format!("Error authenticating: {why}"));
     let mut fields = parameters(cx, words)?;
-    let name = fields.remove("username");
+    // As in Vault, only LDAP takes its defaults from the environment.
+    let environment = Some(cx.environment).filter(|_| method == "ldap");
+    let own_name = environment.and_then(|it| it.get("LOGNAME").or_else(|| it.get("USER")));
+    if let Some((_, password)) = environment.and_then(|it| it.find("LDAP_PASSWORD")) {
+        fields.entry("password").or_insert(password.into());
+    }
+    let name = fields.remove("username").or(own_name.map(Value::from));
     let name = name.as_ref().and_then(Value::as_str).unwrap_or_default();
     if name.is_empty() {
         return Err(cannot("'username' must be specified"));
@@ -318,7 +326,7 @@ fn by_access_token(
         let token = cx
             .secret(set, "GitHub Personal Access Token")
             .map_err(|error| Failure::Remote(format!("Error authenticating: {error}")))?;
-        fields.insert("token".to_owned(), Value::from(token.trim()));
+        fields.insert("token".to_owned(), Value::from(encoding::trimmed(&token)));
     }
     log_in(api, path, fields)
 }
@@ -339,7 +347,7 @@ fn by_token(cx: &mut Context<'_>, api: &mut Api, words: &[String]) -> Result<Val
     let text = cx
         .secret(word, "Token")
         .map_err(|error| cannot(format!("error reading token: {error}")))?;
-    let token = Zeroizing::new(text.trim().to_owned());
+    let token = Zeroizing::new(encoding::trimmed(&text).to_owned());
     if token.is_empty() {
         return Err(cannot("a token must be supplied".to_owned()));
     }

@@ -13,7 +13,9 @@ mod autopilot;
 mod commands;
 mod convert;
 mod data;
+mod debug;
 mod dev;
+mod diagnose;
 mod generate_root;
 mod hcl;
 mod init;
@@ -23,6 +25,7 @@ mod logical;
 mod login;
 mod manual;
 mod migrate;
+mod monitor;
 mod mounts;
 mod namespaces;
 mod offline_snapshot;
@@ -77,7 +80,7 @@ pub(crate) enum Failure {
     Local(String),
     /// The server, or the way to it: exit code 2.
     Remote(String),
-    /// `-output-curl-string`: printed, exit code 0.
+    /// `-output-curl-string` or `-output-policy`: printed, exit code 0.
     Shown(String),
     /// All is said already.
     Quiet(u8),
@@ -89,6 +92,8 @@ pub(crate) struct Context<'a> {
     pub(crate) server: ServerOptions,
     /// How results are printed.
     pub(crate) format: Format,
+    /// `-format=raw`: the response body is printed unchanged.
+    pub(crate) is_raw: bool,
     /// The one field to print.
     pub(crate) field: Option<String>,
     /// Environment variables.
@@ -217,6 +222,7 @@ pub(crate) fn run(
     let mut cx = Context {
         server: ServerOptions::default(),
         format: Format::Table,
+        is_raw: false,
         field: None,
         environment,
         input,

@@ -82,6 +82,15 @@ pub(crate) struct Tuning {
     /// Version of the plugin, where there are plugins.
     #[arg(long, value_name = "VERSION")]
     plugin_version: Option<String>,
+    /// Whether a trailing slash is removed from the path of a write.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    trim_request_trailing_slashes: Option<bool>,
+    /// Accessor of an auth method that the mount may delegate authentication to; can be given several times.
+    #[arg(long, value_name = "ACCESSOR")]
+    delegated_auth_accessors: Vec<String>,
+    /// Key that signs the mount's plugin identity tokens, where there are any.
+    #[arg(long, value_name = "NAME")]
+    identity_token_key: Option<String>,
 }
 
 /// Options that belong to the type of a mount.

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::{
     Context, Failure,
     convert::Convert,
+    diagnose::Diagnose,
     generate_root::GenerateRoot,
     init::Init,
     options::{OnServer, Run, WithFormat},
@@ -32,6 +33,14 @@ pub(crate) enum Operator {
   $ strongroom operator convert -config=strongroom.hcl -from=data -from=node-2 -from=node-3 -to=data.new
   $ strongroom operator convert -config=strongroom.hcl -from=old.snap -to=new.snap")]
     Convert(Convert),
+    /// Check whether a node can start: configuration, TLS, disk, seal and peers.
+    ///
+    /// Run it on the node's machine, with the server's user and environment. If the server is stopped, it logs in to the HSM under the server's
+    /// PIN guard; a running server is asked instead. The exit code is 0 if all checks pass, 2 for warnings, and 1 for a failure.
+    #[command(
+        after_help = "Example:\n  $ strongroom operator diagnose -config=/etc/strongroom/strongroom.hcl"
+    )]
+    Diagnose(WithFormat<Diagnose>),
     /// Make a new root token out of recovery shares.
     ///
     /// One share after the other, when enough of their owners agree. Without SHARE it is asked for and not shown; "-" reads it from standard input.
@@ -120,6 +129,7 @@ impl Run for Operator {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
         match self {
             Self::Convert(command) => command.run(cx),
+            Self::Diagnose(command) => command.run(cx),
             Self::GenerateRoot(command) => command.run(cx),
             Self::Init(command) => command.run(cx),
             Self::KeyStatus(command) => command.run(cx),

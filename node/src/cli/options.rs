@@ -3,15 +3,22 @@
 //! `OnServer<WithFormat<List>>` is a command `List` that also takes the flags for reaching a server and `-format`. The wrappers put what was
 //! given into the [`Context`], where the functions that connect and print find it.
 
-use clap::{Args, ValueEnum as _};
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{Context, Failure, output::Format};
-use crate::config::parse_duration;
+
+/// Longest duration taken, about a hundred years: sums with it stay in range.
+const LONGEST: Duration = Duration::from_secs(100 * 366 * 86_400);
 
 /// A command: the arguments it takes, and what it does with them.
 pub(crate) trait Run {
+    /// Whether it takes `-format=raw`.
+    const HAS_RAW_FORMAT: bool = false;
+
     /// Does it.
     ///
     /// # Errors
@@ -36,10 +43,14 @@ pub(crate) fn given(flags: &impl Serialize) -> Value {
 
 /// A duration as the server reads it, checked here so that a mistake is reported at its flag.
 pub(crate) fn duration(text: &str) -> Result<String, &'static str> {
-    match parse_duration(text) {
-        Some(_) => Ok(text.to_owned()),
-        None => Err("not a duration such as 30s or 1h30m"),
-    }
+    parsed_duration(text).map(|_| text.to_owned())
+}
+
+/// A duration for the command itself.
+pub(crate) fn parsed_duration(text: &str) -> Result<Duration, &'static str> {
+    strongroom_kit::duration::exact(text)
+        .filter(|duration| *duration <= LONGEST)
+        .ok_or("not a duration such as 30s or 1h30m")
 }
 
 /// `KEY=VALUE`.
@@ -52,11 +63,16 @@ pub(crate) fn key_value(text: &str) -> Result<(String, String), &'static str> {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "HTTP Options")]
 pub(crate) struct ServerOptions {
-    /// Address of the server [default: https://127.0.0.1:8200].
+    /// Address of the server: https://…, http://… or unix://PATH [default: https://127.0.0.1:8200].
     ///
     /// Environment: STRONGROOM_ADDR, VAULT_ADDR, BAO_ADDR.
     #[arg(long)]
     pub(crate) address: Option<String>,
+    /// Address of a Vault Agent or Proxy; takes precedence over -address.
+    ///
+    /// Environment: STRONGROOM_AGENT_ADDR, VAULT_AGENT_ADDR, BAO_AGENT_ADDR.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) agent_address: Option<String>,
     /// File with the CA certificates (PEM) that the server's certificate is verified by.
     ///
     /// Goes before -ca-path. Environment: STRONGROOM_CACERT, VAULT_CACERT, BAO_CACERT.
@@ -77,11 +93,21 @@ pub(crate) struct ServerOptions {
     /// Environment: STRONGROOM_CLIENT_KEY, VAULT_CLIENT_KEY, BAO_CLIENT_KEY.
     #[arg(long, value_name = "FILE")]
     pub(crate) client_key: Option<String>,
+    /// Do not follow redirects.
+    ///
+    /// Environment: STRONGROOM_DISABLE_REDIRECTS, VAULT_DISABLE_REDIRECTS, BAO_DISABLE_REDIRECTS.
+    #[arg(long)]
+    pub(crate) disable_redirects: bool,
     /// Header to add to every request; can be given several times.
     ///
     /// Headers that start with X-Vault- are refused.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) header: Vec<String>,
+    /// MFA credentials for the X-Vault-MFA header; can be given several times.
+    ///
+    /// Environment: STRONGROOM_MFA, VAULT_MFA, BAO_MFA.
+    #[arg(long, value_name = "METHOD:PASSCODE")]
+    pub(crate) mfa: Vec<String>,
     /// Namespace to use for the command.
     ///
     /// Environment: STRONGROOM_NAMESPACE, VAULT_NAMESPACE, BAO_NAMESPACE.
@@ -93,6 +119,12 @@ pub(crate) struct ServerOptions {
     /// Print a cURL command that does the same instead of sending the request.
     #[arg(long)]
     pub(crate) output_curl_string: bool,
+    /// Print the ACL policy that the request needs instead of sending it.
+    #[arg(long, conflicts_with = "output_curl_string")]
+    pub(crate) output_policy: bool,
+    /// Ask Vault Enterprise to override a soft-mandatory Sentinel policy. Strongroom has none.
+    #[arg(long)]
+    pub(crate) policy_override: bool,
     /// Name that the server's certificate must be for, when it is not the host of the address.
     ///
     /// Environment: STRONGROOM_TLS_SERVER_NAME, VAULT_TLS_SERVER_NAME, BAO_TLS_SERVER_NAME.
@@ -127,15 +159,27 @@ impl<C: Args + Run> Run for OnServer<C> {
     }
 }
 
+/// Values of `-format`.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum FormatName {
+    // Without help of their own, so that they are shown in one line.
+    #[value(alias = "pretty")]
+    Table,
+    Json,
+    #[value(alias = "yml")]
+    Yaml,
+    Raw,
+}
+
 /// `-format`.
 #[derive(Args)]
 #[command(next_help_heading = "Output Options")]
 struct FormatOption {
-    /// Print the output in this format [default: table].
+    /// Print the output in this format; raw is for "read" only [default: table].
     ///
     /// Environment: STRONGROOM_FORMAT, VAULT_FORMAT, BAO_FORMAT.
     #[arg(long, value_enum, ignore_case = true)]
-    format: Option<Format>,
+    format: Option<FormatName>,
 }
 
 /// A command that prints in the format one wants.
@@ -149,11 +193,21 @@ pub(crate) struct WithFormat<C: Args> {
 
 impl<C: Args + Run> Run for WithFormat<C> {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        cx.format = match (self.output.format, cx.environment.find("FORMAT")) {
-            (Some(format), _) => format,
-            (None, Some((_, named))) => Format::from_str(&named, true)
+        let name = match (self.output.format, cx.environment.find("FORMAT")) {
+            (Some(name), _) => name,
+            (None, Some((_, named))) => FormatName::from_str(&named, true)
                 .map_err(|_| Failure::Local(format!("Invalid output format: {named}")))?,
-            (None, None) => Format::Table,
+            (None, None) => FormatName::Table,
+        };
+        cx.is_raw = name == FormatName::Raw;
+        if cx.is_raw && !C::HAS_RAW_FORMAT {
+            let why = "The raw output format is only supported by \"read\"";
+            return Err(Failure::Local(why.to_owned()));
+        }
+        cx.format = match name {
+            FormatName::Table | FormatName::Raw => Format::Table,
+            FormatName::Json => Format::Json,
+            FormatName::Yaml => Format::Yaml,
         };
         self.command.run(cx)
     }

@@ -9,12 +9,10 @@ const GAP: &str = "    ";
 const EMPTY: &str = "n/a";
 
 /// A form of output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
-    // Without help of their own, so that they are shown in one line.
     Table,
     Json,
-    #[value(alias = "yml")]
     Yaml,
 }
 

@@ -3,6 +3,7 @@
 use std::{fs, io::Read as _, path::Path};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use strongroom_kit::encoding;
 
 use super::Failure;
 
@@ -31,13 +32,14 @@ pub(crate) fn read(file: &str) -> Result<String, Failure> {
     let Ok(text) = std::str::from_utf8(&content) else {
         return Ok(BASE64.encode(content));
     };
-    let encoded = if text.trim_start().starts_with("-----BEGIN") {
+    let text = encoding::trimmed(text);
+    let encoded = if text.starts_with("-----BEGIN") {
         armored(text).ok_or_else(|| bad("it is no armored public key"))?
     } else {
         text.split_whitespace().collect()
     };
-    match BASE64.decode(&encoded) {
-        Ok(key) if !key.is_empty() => Ok(encoded),
+    match encoding::base64(&encoded) {
+        Ok(key) if !key.is_empty() => Ok(BASE64.encode(&*key)),
         Ok(_) | Err(_) => Err(bad("it is neither binary, nor armored, nor base64")),
     }
 }
@@ -77,6 +79,11 @@ mod tests {
                 Some(()),
             ),
             ("armored", armored.clone().into_bytes(), Some(())),
+            (
+                "marked",
+                format!("\u{feff}{armored}").into_bytes(),
+                Some(()),
+            ),
             ("cut", armored.as_bytes()[..90].to_vec(), None),
             ("text", b"my key".to_vec(), None),
             ("empty", Vec::new(), None),

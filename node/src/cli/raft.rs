@@ -41,7 +41,7 @@ pub(crate) enum Raft {
     /// It stops serving; to come back it needs an empty data directory. A removal that would leave the cluster without a quorum is refused. If
     /// the node leads, another one takes over first.
     #[command(after_help = "Example:\n  $ strongroom operator raft remove-peer node-3")]
-    RemovePeer(OnServer<RemovePeer>),
+    RemovePeer(OnServer<WithFormat<RemovePeer>>),
     /// Save, restore and inspect snapshots of all data.
     #[command(subcommand)]
     Snapshot(Snapshot),

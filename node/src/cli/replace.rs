@@ -23,7 +23,6 @@ use super::{
     api::Api,
     options::{Run, key_value},
 };
-use crate::config::parse_duration;
 
 const POLL: Duration = Duration::from_millis(500);
 
@@ -37,7 +36,7 @@ pub(crate) struct Replace {
     #[arg(long, value_name = "COMMAND")]
     stop: String,
     /// How long to wait for the cluster at each step.
-    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = |text: &str| parse_duration(text).ok_or("not a duration such as 10m"))]
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = super::options::parsed_duration)]
     wait: Duration,
     /// The node_id of a member, and that of its successor.
     #[arg(value_name = "OLD=NEW", required = true, value_parser = key_value)]

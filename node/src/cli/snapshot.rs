@@ -50,7 +50,7 @@ pub(crate) enum Snapshot {
     ///
     /// Encrypted as they are stored. Any node can be asked. To be used the file needs the cluster's HSM key.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot save cluster.snap")]
-    Save(OnServer<Save>),
+    Save(OnServer<WithFormat<Save>>),
 }
 
 impl Run for Snapshot {

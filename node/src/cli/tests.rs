@@ -9,12 +9,17 @@ use std::{
 };
 
 use super::*;
+use crate::client::tests::closed_port;
 
 mod cluster;
 mod commands;
 mod data;
+mod diagnose;
+mod flags;
 mod local;
 mod rekey;
+mod support;
+mod token_helper;
 mod tokens;
 
 /// What the server is to be asked, and what it answers.
@@ -213,26 +218,21 @@ fn status_of_a_follower_and_of_a_sealed_node() {
 
 #[test]
 fn nobody_there_is_1_for_status_and_2_for_the_rest() {
-    let variables = [
-        ("VAULT_ADDR", "http://127.0.0.1:1"),
-        ("VAULT_MAX_RETRIES", "0"),
-    ];
+    let (_socket, address) = closed_port();
+    let variables = [("VAULT_ADDR", address.as_str()), ("VAULT_MAX_RETRIES", "0")];
     for (line, code, want) in [
         (
             "status",
             1,
-            "Error checking seal status: Get \"http://127.0.0.1:1/v1/sys/seal-status\": ",
+            "Error checking seal status: Get \"ADDR/v1/sys/seal-status\": ",
         ),
-        (
-            "read a",
-            2,
-            "Error reading a: Get \"http://127.0.0.1:1/v1/a\": ",
-        ),
+        ("read a", 2, "Error reading a: Get \"ADDR/v1/a\": "),
         ("operator init -status", 1, "Error checking init status: "),
     ] {
         let outcome = execute(line, &variables, "");
         assert_eq!(outcome.code, code, "{line}");
-        assert!(outcome.err.starts_with(want), "{line}: {}", outcome.err);
+        let err = outcome.err.replace(&address, "ADDR");
+        assert!(err.starts_with(want), "{line}: {err}");
         assert_eq!(outcome.out, "");
     }
 }

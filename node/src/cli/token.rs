@@ -1,4 +1,6 @@
-//! Where the command line keeps its token between two calls: `~/.vault-token`, shared with Vault's own tools.
+//! Where the command line keeps its token between two calls: a token helper or `~/.vault-token`, shared with Vault's own tools.
+
+mod helper;
 
 use std::{
     io::Write as _,
@@ -6,8 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use strongroom_kit::encoding;
 use zeroize::Zeroizing;
 
+use self::helper::Helper;
 use crate::config::Environment;
 
 const FILE: &str = ".vault-token";
@@ -22,19 +26,27 @@ fn path(environment: &Environment) -> Option<PathBuf> {
 /// The token of the environment, else the kept one.
 ///
 /// # Errors
-/// The file is there and cannot be read.
+/// The helper fails, or the file is there and cannot be read.
 pub(crate) fn current(environment: &Environment) -> std::io::Result<Option<Zeroizing<String>>> {
     if let Some((_, token)) = environment.find("TOKEN") {
-        return Ok(Some(Zeroizing::new(token)));
+        return Ok(trimmed(&Zeroizing::new(token)));
+    }
+    if let Some(helper) = Helper::configured(environment)? {
+        return Ok(trimmed(&helper.get()?));
     }
     let Some(path) = path(environment) else {
         return Ok(None);
     };
     match std::fs::read_to_string(path).map(Zeroizing::new) {
-        Ok(text) => Ok(Some(Zeroizing::new(text.trim().to_owned())).filter(|t| !t.is_empty())),
+        Ok(text) => Ok(trimmed(&text)),
         Err(error) if is_missing(&error) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+fn trimmed(text: &str) -> Option<Zeroizing<String>> {
+    let token = encoding::trimmed(text);
+    (!token.is_empty()).then(|| Zeroizing::new(token.to_owned()))
 }
 
 fn is_missing(error: &std::io::Error) -> bool {
@@ -44,11 +56,14 @@ fn is_missing(error: &std::io::Error) -> bool {
     )
 }
 
-/// Keeps `token`, readable by its owner only.
+/// Gives `token` to the helper or, if none is configured, keeps it in a file that only its owner can read.
 ///
 /// # Errors
-/// There is no home directory, or it cannot be written to.
+/// The helper fails, or there is no home directory, or it cannot be written to.
 pub(crate) fn store(environment: &Environment, token: &str) -> std::io::Result<()> {
+    if let Some(helper) = Helper::configured(environment)? {
+        return helper.store(token);
+    }
     let path = path(environment)
         .ok_or_else(|| std::io::Error::other("HOME is not set, so there is nowhere to keep it"))?;
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));

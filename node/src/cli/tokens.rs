@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{
     Context, Failure,
     logical::sanitize,
-    options::{OnServer, Run, WithField, WithFormat, duration, given, key_value},
+    options::{OnServer, Run, WithField, WithFormat, duration, given, key_value, parsed_duration},
     output::{Format, plain},
     secret,
 };
@@ -197,6 +197,9 @@ pub(crate) struct Renew {
     /// How long it shall live from now on, if the server agrees.
     #[arg(long, visible_alias = "i", value_name = "DURATION", value_parser = duration)]
     increment: Option<String>,
+    /// Exit with 1 if the new TTL is shorter than -increment.
+    #[arg(long)]
+    fail_if_not_fulfilled: bool,
     #[arg(value_name = "TOKEN | ACCESSOR")]
     token: Option<String>,
 }
@@ -219,7 +222,19 @@ impl Run for Renew {
             .api()?
             .call(method, &format!("auth/token/{path}"), Some(&given(&body)))
             .map_err(|error| error.during("Error renewing token"))?;
-        secret::print(cx, &renewed.unwrap_or_default())
+        let renewed = renewed.unwrap_or_default();
+        let requested = increment.and_then(|text| parsed_duration(&text).ok());
+        let granted = renewed
+            .pointer("/auth/lease_duration")
+            .and_then(Value::as_u64);
+        if self.fail_if_not_fulfilled
+            && requested.is_some_and(|requested| granted.unwrap_or(0) < requested.as_secs())
+        {
+            return Err(Failure::Local(
+                "Token renewal completed with capped duration, failing the command because of -fail-if-not-fulfilled".to_owned(),
+            ));
+        }
+        secret::print(cx, &renewed)
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) enum Kv {
     Destroy(OnServer<WithFormat<Destroy>>),
     /// Let a store keep versions from now on.
     #[command(after_help = "Example:\n  $ strongroom kv enable-versioning kv")]
-    EnableVersioning(OnServer<EnableVersioning>),
+    EnableVersioning(OnServer<WithFormat<EnableVersioning>>),
     /// Print a secret.
     #[command(
         after_help = "Example:\n  $ strongroom kv get -mount=kv app\n  $ strongroom kv get kv/app"

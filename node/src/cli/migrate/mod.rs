@@ -25,7 +25,7 @@ use super::{
     options::{Run, ServerOptions},
     output::{self, Format},
 };
-use crate::config::Environment;
+use crate::{client::Proxies, config::Environment};
 
 /// Exit code: it ran to its end, and something has not moved.
 const INCOMPLETE: u8 = 3;
@@ -82,6 +82,8 @@ impl Run for Migrate {
             ..ServerOptions::default()
         };
         let mut source = Api::new(&options, &Environment::empty())?;
+        let proxies = Proxies::from_variables(|name| cx.environment.get(name));
+        source.set_proxies(proxies.standard_only());
         let token = cx.environment.get("STRONGROOM_FROM_TOKEN");
         let token = cx
             .secret(token, "Token for the source")

@@ -73,7 +73,7 @@ pub(super) fn all(
         for path in table.keys() {
             let mount: Mount = field(&table, path)?;
             let kind = match mount.kind.trim_start_matches("ns_") {
-                "system" | "cubbyhole" | "identity" => continue,
+                "system" | "cubbyhole" | "identity" | "agent_registry" => continue,
                 "generic" => "kv".to_owned(),
                 kind => kind.to_owned(),
             };
@@ -148,5 +148,29 @@ impl Migration {
             .collect();
         self.target
             .write(&path, json!({"user_lockout_config": lockout}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn built_in_engines_are_left_out() {
+        let engines = json!({"agent-registry/": {"type": "agent_registry"}, "kv/": {"type": "kv"}});
+        let engines = engines.as_object().unwrap();
+        let read = |table: &str| {
+            Ok(if table == "sys/mounts" {
+                engines.clone()
+            } else {
+                Object::new()
+            })
+        };
+        let paths: Vec<_> = all(read)
+            .unwrap()
+            .into_iter()
+            .map(|mount| mount.path)
+            .collect();
+        assert_eq!(paths, ["kv/"]);
     }
 }

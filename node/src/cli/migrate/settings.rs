@@ -4,6 +4,7 @@
 //! lost something is removed again.
 
 use serde_json::{Value, json};
+use strongroom_kit::hcl;
 
 use super::{
     Error, Migration,
@@ -12,6 +13,19 @@ use super::{
 
 pub(super) const ACL: &str = "sys/policies/acl/";
 pub(super) const PASSWORDS: &str = "sys/policies/password/";
+
+/// Whether it is Vault 2.0's `default-ceiling`, which serves its agent registry. One that an operator has extended is copied.
+fn is_builtin_ceiling(path: &str, text: &str) -> bool {
+    let is_builtin = |path: &str| {
+        path.starts_with("agent-registry/")
+            || matches!(path, "policy/default" | "policy/default-ceiling")
+    };
+    path.strip_prefix(ACL) == Some("default-ceiling")
+        && hcl::parse(text).is_ok_and(|items| {
+            let rules = hcl::labelled(&items, "path");
+            rules.is_ok_and(|rules| rules.iter().all(|(rule, _)| is_builtin(&rule.name)))
+        })
+}
 
 impl Migration {
     pub(super) fn policies(&mut self) -> Result<(), Error> {
@@ -24,6 +38,9 @@ impl Migration {
                 return Ok(());
             }
             let mut policy = this.source.need(path)?;
+            if is_builtin_ceiling(path, &field::<String>(&policy, "policy")?) {
+                return Ok(());
+            }
             policy.retain(|name, _| {
                 !matches!(
                     name.as_str(),
@@ -135,5 +152,23 @@ fn is_unset(value: &Value) -> bool {
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.is_empty(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_vaults_own_ceiling_is_ignored() {
+        let own = r#"path "agent-registry/registration/entity_id/{{identity.entity.id}}" { capabilities = ["read"] }
+                     path "policy/default" { capabilities = ["read"] }"#;
+        let extended = format!("{own}\npath \"kv/*\" {{ capabilities = [\"deny\"] }}");
+        assert!(is_builtin_ceiling(&format!("{ACL}default-ceiling"), own));
+        assert!(!is_builtin_ceiling(
+            &format!("{ACL}default-ceiling"),
+            &extended
+        ));
+        assert!(!is_builtin_ceiling(&format!("{ACL}other"), own));
     }
 }

@@ -74,6 +74,7 @@ fn login_keeps_the_token() {
 
 #[test]
 fn the_command_line_is_judged_before_anything_is_sent() {
+    let (_socket, address) = closed_port();
     for (line, code, err) in [
         ("read -nope x", 1, "unexpected argument '-nope' found"),
         (
@@ -121,6 +122,10 @@ fn the_command_line_is_judged_before_anything_is_sent() {
         ("lease revoke -force x", 1, "were not provided:\n  -prefix"),
         ("login -method=nope", 1, "Unknown auth method: nope."),
         ("login -method=userpass", 2, "'username' must be specified"),
+        ("agent -config=x", 1, "Run \"vault agent\" or \"bao agent\""),
+        ("proxy", 1, "Run \"vault proxy\" or \"bao proxy\""),
+        ("list -format=raw x", 1, "only supported by \"read\""),
+        ("monitor -log-level=loud", 1, "invalid value 'loud'"),
         ("events subscribe -x y", 1, "Strongroom sends no events"),
         (
             "read -header=X-Vault-Token=x y",
@@ -138,7 +143,7 @@ fn the_command_line_is_judged_before_anything_is_sent() {
             "Must specify at least one config path using -config\n",
         ),
     ] {
-        let outcome = execute(line, &[("VAULT_ADDR", "http://127.0.0.1:1")], "");
+        let outcome = execute(line, &[("VAULT_ADDR", &address)], "");
         assert_eq!(outcome.code, code, "{line}: {}", outcome.err);
         assert!(outcome.err.contains(err), "{line}: {}", outcome.err);
         assert_eq!(outcome.out, "", "{line}");

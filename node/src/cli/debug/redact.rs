@@ -1,0 +1,96 @@
+//! Removes from a support bundle what its reader must not get: tokens, passwords in URLs, and the names of secrets.
+
+use serde_json::{Map, Value};
+
+/// The field of a sample that has the requests in flight.
+pub(super) const REQUESTS: &str = "in_flight_requests";
+const REDACTED: &str = "[redacted]";
+/// What the tokens of Vault and OpenBao start with.
+const TOKEN_PREFIXES: [&str; 6] = ["hvs.", "hvb.", "hvr.", "s.", "b.", "r."];
+/// Fewest random characters after the prefix.
+const TOKEN_LENGTH: usize = 24;
+/// A shorter custom token, such as a development server's `root`, is an ordinary word too.
+const SHORTEST_CUSTOM: usize = 8;
+
+/// `text` without `own_token`, anything in the form of a token, and credentials in URLs.
+pub(super) fn text(text: &str, own_token: Option<&str>) -> String {
+    let text = match own_token.filter(|token| token.len() >= SHORTEST_CUSTOM) {
+        Some(token) => without_credentials(&text.replace(token, REDACTED)),
+        None => without_credentials(text),
+    };
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '.' | '_' | '-');
+    let mut redacted = String::with_capacity(text.len());
+    for piece in text.split_inclusive(is_separator) {
+        let (word, separator) = piece.split_at(piece.trim_end_matches(is_separator).len());
+        redacted.extend([if is_token(word) { REDACTED } else { word }, separator]);
+    }
+    redacted
+}
+
+/// Cuts the path of each request in flight after its mount or endpoint: the rest names a secret, a user or a token.
+pub(super) fn request_paths(sample: &mut Map<String, Value>) {
+    let requests = sample.get_mut(REQUESTS).and_then(Value::as_object_mut);
+    for request in requests.into_iter().flat_map(Map::values_mut) {
+        if let Some(Value::String(path)) = request.get_mut("request_path") {
+            let is_system = path.starts_with("/v1/sys/") || path.starts_with("/v1/auth/");
+            let kept = if is_system { 3 } else { 2 };
+            if let Some((at, _)) = path.match_indices('/').nth(kept) {
+                path.replace_range(at + 1.., REDACTED);
+            }
+        }
+    }
+}
+
+fn is_token(word: &str) -> bool {
+    let mut rests = TOKEN_PREFIXES.iter().filter_map(|prefix| {
+        // The current prefixes are distinctive enough to be found inside a word.
+        let (before, rest) = word.split_once(prefix)?;
+        (before.is_empty() || prefix.starts_with("hv")).then_some(rest)
+    });
+    rests.any(|rest| {
+        rest.split('.')
+            .next()
+            .is_some_and(|random| random.len() >= TOKEN_LENGTH)
+    })
+}
+
+fn without_credentials(text: &str) -> String {
+    let mut pieces = text.split("://");
+    let mut redacted = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let end = piece.find(|c: char| c.is_whitespace() || matches!(c, '/' | '"'));
+        let (authority, rest) = piece.split_at(end.unwrap_or(piece.len()));
+        match authority.rsplit_once('@') {
+            Some((_, host)) => redacted.extend(["://", REDACTED, "@", host, rest]),
+            None => redacted.extend(["://", piece]),
+        }
+    }
+    redacted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_and_credentials_are_removed() {
+        for (input, want) in [
+            (
+                "token=hvs.CAESIAAoef8huikBL8sIuphlln8E-_x, é",
+                "token=[redacted], é",
+            ),
+            (r"a\nhvb.AAAAAQLcTuXXvRrLgOJ0mwbYx3", r"a\[redacted]"),
+            ("\"s.iyNUhq8Ov4hIAx6snw5mB2nL.ns1\"", "\"[redacted]\""),
+            ("by my-custom-token", "by [redacted]"),
+            (
+                "postgres://app:p@ss@db:5432/x a@b",
+                "postgres://[redacted]@db:5432/x a@b",
+            ),
+        ] {
+            assert_eq!(text(input, Some("my-custom-token")), want);
+        }
+        let harmless =
+            "root at https://b.example.com/a@b: vault.leases.expired_by_the_background_sweep";
+        assert_eq!(text(harmless, Some("root")), harmless);
+    }
+}

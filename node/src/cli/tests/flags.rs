@@ -1,0 +1,231 @@
+//! Vault's environment variables and flags. The expected output is that of `vault` 2.0.1.
+
+use super::*;
+
+/// What `line` would send, with the address `http://server`.
+fn curl(line: &str, variables: &[(&str, &str)]) -> Outcome {
+    let variables = [&[("VAULT_ADDR", "http://server")], variables].concat();
+    execute(&format!("{line} -output-curl-string"), &variables, "")
+}
+
+#[test]
+fn variables_and_flags_shape_the_request() {
+    let headers = ("VAULT_HEADERS", r#"{"A": "env", "B": "env"}"#);
+    let agent = ("VAULT_AGENT_ADDR", "http://agent");
+    for (line, variable, want) in [
+        ("read a -address=http://flag", agent, " 'http://agent/v1/a'"),
+        (
+            "read a -agent-address=http://flag",
+            agent,
+            " 'http://flag/v1/a'",
+        ),
+        (
+            "read a",
+            ("VAULT_ADDR", "unix:///run/s"),
+            "--unix-socket '/run/s' -H \"X-Vault-Request: true\" 'http://localhost/v1/a'",
+        ),
+        ("read a", ("VAULT_MFA", "id:1"), "'x-vault-mfa: id:1'"),
+        (
+            "read a -mfa=a:1 -mfa=b:2",
+            ("VAULT_MFA", "id:1"),
+            "'x-vault-mfa: a:1' -H 'x-vault-mfa: b:2' 'http",
+        ),
+        (
+            "read a -header=a=flag",
+            headers,
+            "'a: flag' -H 'b: env' 'http",
+        ),
+        (
+            "read a -policy-override",
+            ("VAULT_CLIENT_TIMEOUT", "0"),
+            "'x-vault-policy-override: true'",
+        ),
+        (
+            "read a -ca-cert=ca.pem",
+            ("VAULT_SKIP_VERIFY", "1"),
+            "curl --insecure --cacert 'ca.pem' ",
+        ),
+        (
+            "login -method=ldap username=ann",
+            ("VAULT_LDAP_PASSWORD", "p"),
+            r#"'{"password":"p"}'"#,
+        ),
+        (
+            "login -method=ldap password=p",
+            ("USER", "ann"),
+            "/auth/ldap/login/ann'",
+        ),
+        (
+            "secrets tune -trim-request-trailing-slashes est",
+            ("VAULT_RATE_LIMIT", "2.5:10"),
+            r#"{"trim_request_trailing_slashes":true}"#,
+        ),
+        (
+            "operator raft snapshot save -format=json f",
+            agent,
+            "/snapshot'",
+        ),
+        (
+            "operator raft remove-peer -format=json n",
+            agent,
+            "/remove-peer'",
+        ),
+        ("kv enable-versioning -format=json kv", agent, "/tune'"),
+        ("operator init -stored-shares=1", agent, "/seal-status'"),
+    ] {
+        let outcome = curl(line, &[variable]);
+        assert!(
+            outcome.out.contains(want),
+            "{line}: {}{}",
+            outcome.out,
+            outcome.err
+        );
+    }
+}
+
+#[test]
+fn a_bad_variable_is_named() {
+    for (name, value, want) in [
+        (
+            "VAULT_HEADERS",
+            r#"{"A": ["secret"]}"#,
+            "could not parse VAULT_HEADERS",
+        ),
+        (
+            "VAULT_HEADERS",
+            r#"{"X-Vault-Token": "secret"}"#,
+            "cannot start by",
+        ),
+        ("VAULT_MFA", "secret\n", "\"x-vault-mfa\""),
+        (
+            "VAULT_DISABLE_REDIRECTS",
+            "maybe",
+            "VAULT_DISABLE_REDIRECTS",
+        ),
+        ("VAULT_RATE_LIMIT", "0", "VAULT_RATE_LIMIT"),
+        (
+            "VAULT_CLIENT_TIMEOUT",
+            "18446744073709551615",
+            "VAULT_CLIENT_TIMEOUT",
+        ),
+    ] {
+        let Outcome { code, err, .. } = curl("read a", &[(name, value)]);
+        assert!(
+            code != 0 && err.contains(want) && !err.contains("secret"),
+            "{name}: {err}"
+        );
+    }
+    let (_socket, address) = closed_port();
+    let address = address.replace("http", "https");
+    let outcome = execute(
+        "read a",
+        &[("VAULT_ADDR", &address), ("VAULT_CACERT_BYTES", "junk")],
+        "",
+    );
+    assert!(
+        outcome
+            .err
+            .contains("inline PEM holds no usable PEM certificate"),
+        "{}",
+        outcome.err
+    );
+}
+
+#[test]
+fn the_proxy_of_the_environment_is_used() {
+    let (_socket, address) = closed_port();
+    let request = format!("GET {address}/v1/a").leak();
+    let (proxy, server) = serve(vec![get(request, "not JSON\n")]);
+    let variables = [
+        ("VAULT_ADDR", address.as_str()),
+        ("VAULT_PROXY_ADDR", &proxy),
+    ];
+    assert_eq!(
+        execute("read -format=raw a", &variables, "").out,
+        "not JSON\n"
+    );
+    server.join().unwrap();
+}
+
+#[test]
+fn policies_are_printed() {
+    for (line, path, capabilities) in [
+        ("read sys/mounts", "sys/mounts", r#""read""#),
+        (
+            "list sys/leases/lookup/a",
+            "sys/leases/lookup/a",
+            r#""list", "sudo""#,
+        ),
+        (
+            "write sys/audit/x a=b",
+            "sys/audit/x",
+            r#""create", "update", "sudo""#,
+        ),
+        ("delete -namespace=n a/é", "a/é", r#""delete""#),
+        ("patch a b=c", "a", r#""patch""#),
+    ] {
+        let outcome = against(&format!("{line} -output-policy"), vec![]);
+        let want = format!("path \"{path}\" {{\n  capabilities = [{capabilities}]\n}}\n");
+        assert_eq!((outcome.code, outcome.out), (0, want));
+    }
+}
+
+#[test]
+fn a_detailed_list_has_the_key_info() {
+    let response = r#"{"data":{"keys":["a","b"],"key_info":{"a":{"name":"x"},"b":{"ttl":1}}}}"#;
+    let script = || vec![get("GET /v1/p?list=true", response)];
+    assert_eq!(
+        against("list -detailed p", script()).out,
+        "Keys    name    ttl\n----    ----    ---\na       x       n/a\nb       n/a     1\n"
+    );
+    assert!(
+        against("list -detailed -format=json p", script())
+            .out
+            .contains("key_info")
+    );
+    assert_eq!(
+        against("delete -field=keys p", vec![get("DELETE /v1/p", response)]).out,
+        "[a b]"
+    );
+}
+
+#[test]
+fn a_capped_renewal_can_fail() {
+    for (flags, code) in [
+        ("-increment=1.5m", 0),
+        ("-increment=1m -fail-if-not-fulfilled", 0),
+        ("-increment=1.5m -fail-if-not-fulfilled", 1),
+    ] {
+        let renewal = get(
+            "PUT /v1/auth/token/renew-self",
+            r#"{"auth":{"lease_duration":60}}"#,
+        );
+        let outcome = against(&format!("token renew {flags}"), vec![renewal]);
+        assert_eq!(outcome.code, code, "{flags}: {}", outcome.err);
+    }
+}
+
+#[test]
+fn an_invalid_token_is_reported_in_either_text() {
+    for (answer, want) in [
+        (
+            r#"{"errors":["permission denied"]}"#,
+            "* permission denied\n",
+        ),
+        (
+            r#"{"errors":["2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n"]}"#,
+            "* 2 errors occurred:\n\t* permission denied\n\t* invalid token\n",
+        ),
+    ] {
+        let refusal = Exchange {
+            status: 403,
+            ..get("GET /v1/a", answer)
+        };
+        let outcome = against("read a", vec![refusal]);
+        assert!(
+            outcome.code == 2 && outcome.err.contains(want),
+            "{}",
+            outcome.err
+        );
+    }
+}
