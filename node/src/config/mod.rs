@@ -61,7 +61,7 @@ pub(crate) use self::{
     telemetry::Telemetry,
     transit_seal::TransitSeal,
     unix_listener::{SocketFile, UnixListener},
-    values::{parse_bool, parse_duration},
+    values::parse_bool,
 };
 use crate::{
     client::{TlsError, TlsParameters},

@@ -18,6 +18,7 @@ mod crash;
 mod cut_off;
 mod database;
 mod development;
+mod diagnose;
 mod disk;
 mod failover;
 mod feature_level;

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use zeroize::Zeroizing;
 
 use crate::{
-    client::{Client, ClientSettings},
+    client::{Client, ClientSettings, Proxies},
     config::TransitSeal,
     server::process::{chain, jittered},
 };
@@ -117,6 +117,7 @@ async fn send(
         timeout: TIMEOUT,
         max_retries: 1,
     });
+    client.set_proxies(Proxies::of_process());
     let mut headers = HeaderMap::new();
     let token = settings.token.get().map_err(failed)?;
     let mut token = HeaderValue::from_str(&token)
