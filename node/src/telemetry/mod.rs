@@ -5,8 +5,8 @@
 //! dashboards work (`vault.…`, summaries in milliseconds), and ours otherwise (`strongroom.…`, histograms in seconds).
 
 pub(crate) mod levels;
-pub(crate) mod monitor;
 pub(crate) mod log_file;
+pub(crate) mod monitor;
 mod registry;
 mod show;
 
