@@ -61,7 +61,7 @@ pub(crate) use self::{
     telemetry::Telemetry,
     transit_seal::TransitSeal,
     unix_listener::{SocketFile, UnixListener},
-    values::parse_bool,
+    values::{parse_bool, parse_duration},
 };
 use crate::{
     client::{TlsError, TlsParameters},
