@@ -15,6 +15,7 @@ use super::{
 const NO_KEY: &str = "encryption key not found";
 const PADDING_OF_BATCH: &str =
     "a padding scheme outside batch_input is ignored: set it in each item";
+const PADDING_OF_OTHER_ENDPOINT: &str = "a padding scheme is ignored: decrypt takes padding_scheme, and rewrap takes decrypt_padding_scheme";
 const PADDING_AT_LEVEL_1: &str = "the ciphertext has OAEP padding: pkcs1v15 needs feature level 2; upgrade every node, then run `strongroom operator upgrade finalize`";
 
 /// Something to encrypt.
@@ -324,8 +325,10 @@ pub(super) struct Decrypt {
 }
 
 impl Decrypt {
-    /// The items, and a warning if a padding was meant for them.
-    fn items(&mut self) -> Result<(Items<Sealed>, Option<&'static str>), Failure> {
+    /// The items, each with the padding of its ciphertext in `padding_scheme`, and a warning if a padding is ignored.
+    ///
+    /// Only the endpoint's own field selects PKCS #1 v1.5, so that a policy can deny it by that name, as in Vault.
+    fn items(&mut self, is_rewrap: bool) -> Result<(Items<Sealed>, Option<&'static str>), Failure> {
         let alone = Sealed {
             ciphertext: self.ciphertext.take(),
             context: std::mem::take(&mut self.context),
@@ -339,7 +342,7 @@ impl Decrypt {
         if self.batch_input.is_none() {
             alone.ciphertext()?;
         }
-        let items = Items::of(self.batch_input.take(), alone, |item| {
+        let mut items = Items::of(self.batch_input.take(), alone, |item| {
             std::mem::take(&mut item.reference)
         })?;
         let paddings = [
@@ -347,7 +350,16 @@ impl Decrypt {
             self.decrypt_padding_scheme,
             self.encrypt_padding_scheme,
         ];
-        let warning = padding_of_batch(items.is_batch, &paddings);
+        let mut warning = padding_of_batch(items.is_batch, &paddings);
+        for item in items.iter_mut() {
+            if is_rewrap {
+                std::mem::swap(&mut item.padding_scheme, &mut item.decrypt_padding_scheme);
+            }
+            if item.padding_scheme == Padding::Oaep && item.decrypt_padding_scheme != Padding::Oaep
+            {
+                warning = Some(PADDING_OF_OTHER_ENDPOINT);
+            }
+        }
         Ok((items, warning))
     }
 }
@@ -366,14 +378,6 @@ impl Sealed {
             key_version: self.key_version,
             padding: self.encrypt_padding_scheme,
             nonce: &self.nonce,
-        }
-    }
-
-    /// The padding of its ciphertext, under either name.
-    fn padding(&self) -> Padding {
-        match self.decrypt_padding_scheme {
-            Padding::Oaep => self.padding_scheme,
-            Padding::Pkcs1v15 => Padding::Pkcs1v15,
         }
     }
 }
@@ -395,7 +399,7 @@ fn makers(key: &Key, items: &Items<Sealed>) -> Vec<u32> {
 
 /// The version that has made a ciphertext, and its bytes.
 fn parsed(key: &Key, item: &Sealed) -> Result<(u32, Bytes), Failure> {
-    key.kind.check_padding(item.padding())?;
+    key.kind.check_padding(item.padding_scheme)?;
     let (number, body) = key.parse(item.ciphertext()?, "ciphertext")?;
     let body = encoding::base64(body);
     let body = body.map_err(|_| Failure::bad("invalid ciphertext: could not decode base64"))?;
@@ -412,7 +416,7 @@ fn open(ring: &Ring, item: &Sealed) -> Result<Bytes, Failure> {
     let (number, body) = parsed(&ring.key, item)?;
     let (context, data) = (bytes(&item.context)?, bytes(&item.associated_data)?);
     let material = Material {
-        padding: item.padding(),
+        padding: item.padding_scheme,
         ..ring.material(number, &context)?
     };
     material.decrypt(&body, &data)
@@ -420,7 +424,7 @@ fn open(ring: &Ring, item: &Sealed) -> Result<Bytes, Failure> {
 
 /// Decrypts.
 pub(super) async fn decrypt(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failure> {
-    let (items, ignored) = ask.items()?;
+    let (items, ignored) = ask.items(false)?;
     let ring = Ring::of(cx, &ask.name).await?;
     let mut ring = ring.ok_or_else(|| Failure::bad(NO_KEY))?;
     check_kind(&ring.key)?;
@@ -449,7 +453,7 @@ pub(super) async fn decrypt(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Fail
 
 /// Encrypts anew.
 pub(super) async fn rewrap(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failure> {
-    let (mut items, ignored) = ask.items()?;
+    let (mut items, ignored) = ask.items(true)?;
     let ring = Ring::fresh(cx, &ask.name).await?;
     let mut ring = ring.ok_or_else(|| Failure::bad(NO_KEY))?;
     check_kind(&ring.key)?;

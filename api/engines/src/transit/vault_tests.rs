@@ -131,6 +131,8 @@ async fn options_that_cannot_be_honored_are_refused() {
         )
         .await;
         (body["plaintext"], body[field]) = (HELLO.into(), value.into());
+        // Its name in `rewrap`.
+        body["decrypt_padding_scheme"] = body["padding_scheme"].clone();
         for path in ["encrypt", "decrypt", "rewrap", "datakey/wrapped"] {
             refuses(&mount, &format!("{path}/{key}"), body.clone(), text).await;
         }
@@ -342,5 +344,21 @@ async fn a_backup_has_vaults_number_for_an_hmac_key() {
                 .unwrap()["type"],
             kind
         );
+    }
+}
+
+#[tokio::test]
+async fn only_the_field_of_the_endpoint_selects_pkcs1v15() {
+    let (mount, of_vault) = with_rsa_key().await;
+    let oaep = data(&mount, "encrypt/rsa", json!({"plaintext": HELLO})).await;
+    for (path, field) in [
+        ("decrypt/rsa", "decrypt_padding_scheme"),
+        ("rewrap/rsa", "padding_scheme"),
+    ] {
+        let body = json!({"ciphertext": of_vault, field: "pkcs1v15"});
+        refuses(&mount, path, body, "decryption error").await;
+        let body = json!({"ciphertext": oaep["ciphertext"], field: "pkcs1v15"});
+        let (_, answer) = write(&mount, path, body).await;
+        assert_eq!(answer.warnings.len(), 1, "{path}");
     }
 }
