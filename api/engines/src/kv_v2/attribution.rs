@@ -12,6 +12,11 @@ use strongroom_kit::{Cx, Failure, Kept, Operation};
 
 use super::{Config, Key};
 
+/// Versions with an attribution. The record is one Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
+const MAX_ATTRIBUTED: usize = 500;
+/// Characters of a display name that are kept.
+const MAX_ACTOR: usize = 128;
+
 /// Who made a change.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Attribution {
@@ -77,8 +82,9 @@ pub(super) async fn record(cx: Cx<'_>, path: &str, event: Event<'_>) -> Result<(
     };
     let caller = cx.request.caller;
     let entity_id = caller.map_or("", |caller| caller.entity_id);
+    let actor = caller.map_or("", |caller| caller.display_name);
     let attribution = Attribution {
-        actor: caller.map_or("", |caller| caller.display_name).to_owned(),
+        actor: actor.chars().take(MAX_ACTOR).collect(),
         client_id: entity_id.to_owned(),
         entity_id: entity_id.to_owned(),
         operation: operation.to_owned(),
@@ -101,6 +107,9 @@ pub(super) async fn record(cx: Cx<'_>, path: &str, event: Event<'_>) -> Result<(
     all.last_updated_by = Some(attribution);
     for by_version in [&mut all.created_by, &mut all.deleted_by] {
         by_version.retain(|number, _| *number >= key.oldest_version);
+        while by_version.len() > MAX_ATTRIBUTED {
+            by_version.pop_first();
+        }
     }
     cx.store.put(path, &all)
 }

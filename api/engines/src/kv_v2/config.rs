@@ -83,7 +83,7 @@ pub(super) struct Changes {
     max_versions: Option<u32>,
     /// Whether every change of a secret's settings must say which it replaces.
     metadata_cas_required: Option<bool>,
-    /// Records who writes and deletes each version, as `created_by`, `deleted_by` and `last_updated_by` in metadata. Cannot be disabled later.
+    /// Records who writes and deletes each version, as `created_by`, `deleted_by` and `last_updated_by` in metadata, for the newest 500 versions. Cannot be disabled later.
     record_attribution: Option<bool>,
 }
 

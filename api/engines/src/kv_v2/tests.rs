@@ -626,3 +626,16 @@ fn a_mount_can_record_who_changes_a_secret() {
             .all(|(path, _)| !path.starts_with("./attribution"))
     );
 }
+
+#[test]
+fn only_the_newest_versions_keep_their_attribution() {
+    let mount = TestMount::new(&KV_V2);
+    let config = json!({"record_attribution": true, "max_versions": 10_000});
+    mount.ask(Write, "config", config).unwrap();
+    for _ in 0..501 {
+        mount.ask(Write, "data/a", r#"{"data":{}}"#).unwrap();
+    }
+    let versions = &mount.data(Read, "metadata/a", "{}").unwrap()["versions"];
+    assert_eq!(versions["1"].get("created_by"), Some(&Value::Null));
+    assert_eq!(versions["2"]["created_by"]["operation"], "update");
+}
