@@ -245,6 +245,10 @@ impl ServiceAccount {
         if given.starts_with('{') {
             return serde_json::from_str(given).map_err(malformed);
         }
+        // Whoever writes the settings would get access tokens for a key that they cannot read.
+        if !options.api_url.is_empty() {
+            return Err("with api_url, gsuite_service_account must be the JSON key and not a path");
+        }
         if !cx.request.mounts.may_use_host() {
             return Err(
                 "in a namespace, gsuite_service_account must be the JSON key and not a path",

@@ -70,6 +70,10 @@ async fn a_provider_config_is_validated() {
             json!({"provider": "gsuite", "gsuite_service_account": "no-such-file"}),
             "nor a readable file",
         ),
+        (
+            json!({"provider": "gsuite", "gsuite_service_account": "key.json", "api_url": "http://127.0.0.1"}),
+            "with api_url",
+        ),
     ] {
         let error = fixture.configure(config).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
