@@ -6,7 +6,7 @@
 //! - Errors are for the log: they hold no name, and no text of the directory's.
 
 use std::{
-    io::{Error, Result},
+    io::{Error, ErrorKind, Result},
     sync::Arc,
     time::Duration,
 };
@@ -283,6 +283,10 @@ fn succeeded(what: &str, code: i64) -> Result<()> {
         4 => Err(Error::other(format!(
             "{what} exceeds the directory's size limit (result code 4); set max_page_size"
         ))),
+        50 => Err(Error::new(
+            ErrorKind::PermissionDenied,
+            format!("{what} lacks access rights (result code 50)"),
+        )),
         _ => Err(Error::other(format!("{what} has LDAP result code {code}"))),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    io::{Error, Result},
+    io::{Error, ErrorKind, Result},
 };
 
 use super::{
@@ -73,8 +73,23 @@ impl<'a> Directory<'a> {
     }
 
     /// The entry of whom [`Directory::bind_user`] has accepted without one. `userfilter` holds here too, and must find the very entry that
-    /// was bound.
+    /// was bound. An entry that the user may not read is `None`: that is no outage, and an error would confirm the password.
     pub(super) async fn bound_user(&mut self, password: &str) -> Result<Option<Entry>> {
+        match self.find_bound_user(password).await {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::NotFound | ErrorKind::PermissionDenied
+                ) =>
+            {
+                tracing::warn!(%error, "an LDAP user cannot read their own entry; the login counts as failed");
+                Ok(None)
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn find_bound_user(&mut self, password: &str) -> Result<Option<Entry>> {
         let Settings {
             userattr, userdn, ..
         } = self.settings;
@@ -220,7 +235,10 @@ impl<'a> Directory<'a> {
         };
         let found = self.connection.search(search, 0).await?;
         let mut found = found.ok_or_else(|| {
-            Error::other("userdn or the user's entry does not exist, or is not visible")
+            Error::new(
+                ErrorKind::NotFound,
+                "userdn or the user's entry does not exist, or is not visible",
+            )
         })?;
         let only = found.pop().filter(|_| found.is_empty());
         Ok(only.filter(|entry| {

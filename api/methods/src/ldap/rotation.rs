@@ -20,6 +20,8 @@ const PASSWORD_LEN: usize = 64;
 struct PendingPassword {
     binddn: String,
     password: Secret,
+    /// The `schema` under which it was sent.
+    schema: String,
 }
 
 impl Kept for PendingPassword {
@@ -27,11 +29,9 @@ impl Kept for PendingPassword {
     const WRAPPED: bool = true;
 }
 
-async fn pending(cx: Cx<'_>, binddn: &str) -> Result<Option<Secret>, Failure> {
+async fn pending(cx: Cx<'_>, binddn: &str) -> Result<Option<PendingPassword>, Failure> {
     let pending = cx.store.get::<PendingPassword>("").await?;
-    Ok(pending
-        .filter(|pending| pending.binddn == binddn)
-        .map(|pending| pending.password))
+    Ok(pending.filter(|pending| pending.binddn == binddn))
 }
 
 /// Replaces `bindpass` in `settings` if an incomplete rotation has changed it in the directory.
@@ -42,7 +42,7 @@ pub(super) async fn use_pending_password(
     let Some((dn, current)) = settings.service_account() else {
         return Ok(());
     };
-    let Some(password) = pending(cx, dn).await? else {
+    let Some(PendingPassword { password, .. }) = pending(cx, dn).await? else {
         return Ok(());
     };
     let mut connection = Connection::open(settings).await.map_err(away)?;
@@ -65,7 +65,7 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         .map_err(failed)?;
     let password = match pending(cx, dn).await? {
         // First, because Active Directory accepts the previous password for a while too.
-        Some(password)
+        Some(PendingPassword { password, .. })
             if connection
                 .bind(dn, password.reveal())
                 .await
@@ -73,10 +73,13 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         {
             return complete(cx, dn, password).await;
         }
-        // Another server of the directory may have it already, so it is not replaced.
-        Some(password) => password,
-        None if settings.password_policy.is_empty() => made::base62(PASSWORD_LEN)?.into(),
-        None => cx.store.new_password(&settings.password_policy).await?,
+        // Another server of the directory may have it already, so it is not replaced. But under the wrong schema it was written to an
+        // ordinary attribute, which others may read.
+        Some(PendingPassword {
+            password, schema, ..
+        }) if schema == settings.schema => password,
+        _ if settings.password_policy.is_empty() => made::base62(PASSWORD_LEN)?.into(),
+        _ => cx.store.new_password(&settings.password_policy).await?,
     };
     if !connection.bind(dn, current).await.map_err(failed)? {
         return Err(Failure::Refused(
@@ -87,6 +90,7 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let record = PendingPassword {
         binddn: dn.to_owned(),
         password,
+        schema: settings.schema.clone(),
     };
     cx.store.put("", &record)?;
     cx.store.save().await?;
@@ -96,10 +100,21 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
         .await
         .map_err(failed)?;
     if code == 0 {
+        // Active Directory accepts a write to `userPassword`, and by default does not change the password with it.
+        if !connection
+            .bind(dn, record.password.reveal())
+            .await
+            .map_err(failed)?
+        {
+            return Err(Failure::Refused(
+                "failed to rotate bindpass: the directory has accepted the change, but refuses the new password; \
+                 both are kept. Set schema=ad for Active Directory, and repeat the request".to_owned(),
+            ));
+        }
         return complete(cx, dn, record.password).await;
     }
-    // Insufficient rights, a password policy, a wrong attribute or no TLS: the password has certainly not changed.
-    if !was_pending && matches!(code, 13 | 16 | 17 | 19 | 50 | 53 | 65) {
+    // Insufficient rights, a password policy, a wrong attribute or DN, or no TLS: the password has certainly not changed.
+    if !was_pending && matches!(code, 8 | 13 | 16 | 17 | 19 | 21 | 32 | 34 | 50 | 53 | 65) {
         cx.store.remove::<PendingPassword>("");
         cx.store.save().await?;
     }

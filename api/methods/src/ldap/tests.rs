@@ -451,3 +451,65 @@ fn settings_read_back_as_in_vault() {
         assert_eq!(read("users/ada")["groups"], "x,y");
     }
 }
+
+#[tokio::test]
+async fn an_entry_that_its_user_cannot_read_does_not_confirm_the_password() {
+    for code in [32, 50] {
+        let mock = Mock::start(None, move |request| match request {
+            Request::Bind { password, .. } => {
+                Response::Code(if password == b"right" { 0 } else { 49 })
+            }
+            Request::Search { .. } | Request::Modify { .. } => Response::Code(code),
+        });
+        let mount = mount(&mock.await, json!({})).await;
+        let wrong = log_in(&mount, "ada", "wrong").await.err();
+        assert_eq!(groups(&mount).await.err(), wrong, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn a_rotation_under_the_wrong_schema_keeps_the_password() {
+    // The service account's password, and its `userPassword`, which is an ordinary attribute in Active Directory.
+    let state = Arc::new(Mutex::new((b"first".to_vec(), Vec::new())));
+    let (shared, mut users) = (Arc::clone(&state), with_ada(|_, _, _| Response::Code(0)));
+    let mock = Mock::start(None, move |request| {
+        let (current, readable) = &mut *shared.lock().unwrap();
+        match request {
+            Request::Bind { dn, password } if dn == "cn=service" => {
+                return Response::Code(if password == *current { 0 } else { 49 });
+            }
+            Request::Modify { attribute, value } if attribute == "userPassword" => {
+                *readable = value
+            }
+            Request::Modify { value, .. } => {
+                *current = value
+                    .into_iter()
+                    .filter(|byte| !b"\"\0".contains(byte))
+                    .collect();
+            }
+            Request::Bind { .. } | Request::Search { .. } => return users(request),
+        }
+        Response::Code(0)
+    });
+    let mount = mount(
+        &mock.await,
+        json!({"binddn": "cn=service", "bindpass": "first"}),
+    )
+    .await;
+    let rotate = async || mount.run(Write, "config/rotate-root", "{}").await;
+    assert!(
+        rotate()
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("schema=ad")
+    );
+    groups(&mount).await.unwrap();
+    mount
+        .data(Write, "config", json!({"schema": "ad"}))
+        .unwrap();
+    rotate().await.unwrap();
+    groups(&mount).await.unwrap();
+    let (current, readable) = state.lock().unwrap().clone();
+    assert!(current != b"first" && current != readable);
+}
