@@ -192,6 +192,13 @@ pub fn null_as_empty<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     NullAsEmpty::deserialize(from).map(|NullAsEmpty(value)| value)
 }
 
+/// For `deserialize_with`, on a map that also takes `a=1,b=2` as two entries. Vault takes no string for such a field.
+pub fn comma_pairs<'de, D: Deserializer<'de>>(from: D) -> Result<Texts, D::Error> {
+    #[derive(Deserialize)]
+    struct CommaPairs(Texts);
+    CommaPairs::deserialize(from).map(|CommaPairs(pairs)| pairs)
+}
+
 /// New values for some fields of a `T`: what was not sent stays as it is. Most of Vault's writes are that.
 pub struct Change<T> {
     /// From the path; empty if that has none.
@@ -531,6 +538,13 @@ impl<'de> Deserializer<'de> for Sent<'de> {
                 return Err(self.wrong(&visitor));
             }
             "NullAsEmpty" => return visitor.visit_newtype_struct(self.null_as(Form::Empty)),
+            "CommaPairs" if matches!(self.form, Form::Json(Value::String(_))) => {
+                let pairs = self.items(&visitor)?.into_iter();
+                let pairs = pairs.map(|pair| pair.entries(&visitor));
+                let entries = pairs.collect::<Result<Vec<_>, _>>()?.concat().into_iter();
+                let entries = entries.map(|entry| (entry.name.clone(), entry));
+                return visitor.visit_newtype_struct(MapDeserializer::new(entries));
+            }
             "Seconds" => {}
             _ => return visitor.visit_newtype_struct(self),
         }
@@ -946,6 +960,19 @@ mod tests {
         for (text, want) in [("", 0), (",", 1), (" ", 1), ("a,,b,", 2)] {
             let (role, _) = take::<Role>(&format!(r#"{{"list":"{text}"}}"#)).unwrap();
             assert_eq!(role.list.len(), want, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_map_can_take_pairs_between_commas() {
+        #[derive(Deserialize, JsonSchema)]
+        struct Options {
+            #[serde(deserialize_with = "comma_pairs")]
+            all: Texts,
+        }
+        for json in [r#"{"all":"a=1, b=2"}"#, r#"{"all":{"a":1,"b":"2"}}"#] {
+            let (options, _) = take::<Options>(json).unwrap();
+            assert_eq!(options.all.into_values().collect::<Vec<_>>(), ["1", "2"]);
         }
     }
 

@@ -51,8 +51,10 @@ pub(super) struct Role {
     /// `ca`: whether there are places such as `{{identity.entity.name}}` in it.
     pub(super) allowed_users_template: bool,
     /// `ca`: critical options, if a request has none.
+    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     pub(super) default_critical_options: Texts,
     /// `ca`: extensions, if a request has none.
+    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     pub(super) default_extensions: Texts,
     /// `ca`: whether there are places such as `{{identity.entity.name}}` in them.
     pub(super) default_extensions_template: bool,

@@ -38,8 +38,10 @@ pub(super) struct Sign {
     /// What servers log.
     key_id: String,
     /// Such as `force-command` and `source-address`.
+    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     critical_options: Texts,
     /// Such as `permit-pty`.
+    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     extensions: Texts,
 }
 
@@ -62,8 +64,10 @@ pub(super) struct Issue {
     /// What servers log.
     key_id: String,
     /// Such as `force-command` and `source-address`.
+    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     critical_options: Texts,
     /// Such as `permit-pty`.
+    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     extensions: Texts,
 }
 

@@ -73,6 +73,13 @@ pub(super) fn is_listed(
         && parse(certificate).is_some_and(|parsed| is_valid_at(&parsed, now))
 }
 
+/// Whether `certificate` has `CA:FALSE`.
+pub(super) fn denies_being_ca(certificate: &CertificateDer<'_>) -> bool {
+    parse(certificate).is_some_and(
+        |parsed| matches!(parsed.basic_constraints(), Ok(Some(found)) if !found.value.ca),
+    )
+}
+
 /// The public key of a version 1 certificate; `None` for every other.
 pub(super) fn version_1_key<'c>(
     certificate: &'c CertificateDer<'_>,

@@ -42,8 +42,11 @@ impl ServerVerifier {
         trusted: Vec<CertificateDer<'static>>,
     ) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trusted.iter().cloned());
-        if roots.is_empty() && !trusted.is_empty() {
+        // webpki lets every root sign, also a server's own certificate.
+        let (own, cas): (Vec<_>, Vec<_>) =
+            trusted.iter().partition(|one| legacy::denies_being_ca(one));
+        roots.add_parsable_certificates(cas.into_iter().cloned());
+        if roots.is_empty() && own.is_empty() && !trusted.is_empty() {
             return Err(TlsError::NoRoots);
         }
         Ok(Self {

@@ -197,3 +197,15 @@ async fn a_wildcard_name_needs_a_wildcard_certificate() {
         assert_eq!(got.await, want, "{name}");
     }
 }
+
+#[tokio::test]
+async fn a_trusted_end_entity_certificate_signs_for_nobody() {
+    let mut pinned = ca_params("pinned.test");
+    pinned.is_ca = IsCa::ExplicitNoCa;
+    let pinned = ca(pinned);
+    let server = issue(
+        &CertificateParams::new(["host.test".to_owned()]).unwrap(),
+        &pinned,
+    );
+    assert!(!is_trusted_server(&server, Verification::Full, pinned.der()).await);
+}

@@ -23,7 +23,7 @@ use crate::{
 
 /// Tokens remembered; past that all are forgotten and read again one by one.
 const MAX_REMEMBERED: usize = 16_384;
-/// Bytes of policy names and metadata above which a token counts as large.
+/// Bytes of an entry as JSON above which a token counts as large.
 const LARGE: usize = 12_000;
 /// As [`MAX_REMEMBERED`], for large tokens.
 const MAX_LARGE: usize = 256;
@@ -50,24 +50,13 @@ pub(crate) struct Remembered {
     /// Log index of its last write.
     pub(crate) mod_index: u64,
     pub(crate) entry: Arc<TokenEntry>,
+    /// See [`LARGE`].
+    pub(crate) is_large: bool,
     /// What it may do, as last asked for.
     pub(crate) standing: Arc<ArcSwapOption<Standing>>,
 }
 
 impl Remembered {
-    fn is_large(&self) -> bool {
-        let metadata = self
-            .entry
-            .metadata
-            .iter()
-            .flat_map(|(name, value)| [name, value]);
-        let texts = self.entry.policies.iter().chain(metadata);
-        texts
-            .map(|text| text.len() + size_of::<String>())
-            .sum::<usize>()
-            > LARGE
-    }
-
     async fn is_current(&self, storage: &Storage) -> Result<bool, StorageError> {
         match &self.stored_key {
             Some(key) => Ok(storage.mod_index(key).await? == Some(self.mod_index)),
@@ -134,6 +123,7 @@ impl Tokens {
             id: name.into(),
             stored_key,
             mod_index,
+            is_large: strongroom_kit::answer::text(&entry)?.len() > LARGE,
             entry: Arc::new(entry),
             standing: Arc::default(),
         };
@@ -141,8 +131,8 @@ impl Tokens {
         if known.len() >= MAX_REMEMBERED {
             known.clear();
         }
-        if remembered.is_large() && self.large.fetch_add(1, Ordering::Relaxed) >= MAX_LARGE {
-            known.retain(|_, known| !known.is_large());
+        if remembered.is_large && self.large.fetch_add(1, Ordering::Relaxed) >= MAX_LARGE {
+            known.retain(|_, known| !known.is_large);
             self.large.store(0, Ordering::Relaxed);
         }
         known.insert(id, remembered.clone());
