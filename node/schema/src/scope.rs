@@ -127,6 +127,7 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api OWN",
     "api SAVE",
     "api VERIFY",
+    "api monitor::PATH",
     "api/console/",
     "api/src/sys/diagnostics/metrics.rs",
     // X.509.
@@ -187,6 +188,8 @@ pub(crate) const NOT_ENCODINGS: &[&str] = &[
     "api/engines/src/ssh/",
     "api/engines/src/totp/",
     "api/engines/src/transit/",
+    "api/kit/src/encoding.rs",
+    "api/kit/src/pem.rs",
     "api/methods/src/cert/",
     "api/methods/src/jose/",
     "api/methods/src/ldap/",

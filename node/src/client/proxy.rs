@@ -26,9 +26,14 @@ pub(crate) struct Proxies {
 }
 
 impl Proxies {
-    /// From this process's environment.
+    /// For the server's own requests, only `VAULT_PROXY_ADDR`. Servers have `HTTPS_PROXY` for identity providers, and a node that sent its
+    /// seal's requests there would stay sealed.
     pub(crate) fn of_process() -> Self {
-        Self::from_variables(|name| std::env::var(name).ok())
+        let always = Self::from_variables(|name| std::env::var(name).ok()).always;
+        Self {
+            always,
+            ..Self::default()
+        }
     }
 
     /// From the variables that `lookup` finds.

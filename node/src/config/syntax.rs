@@ -153,7 +153,10 @@ impl Converter<'_, '_> {
     /// Nothing is interpolated, as in Vault. A placeholder that a deployment tool has left in a PIN would cost an attempt.
     fn text(&mut self, name: &str, text: Zeroizing<String>, at: &Origin) -> Zeroizing<String> {
         let has_placeholder = text.matches("${").count() > text.matches("$${").count();
-        if name == "pin" && text.starts_with("${") && text.ends_with('}') {
+        let is_closed = text
+            .split_once("${")
+            .is_some_and(|(_, rest)| rest.contains('}'));
+        if name == "pin" && has_placeholder && is_closed && !text.starts_with("string://") {
             let what = "pin: ${…} is not expanded; write env://NAME for a variable, or string://PIN if this is the PIN";
             self.report.problem(at, what);
         } else if has_placeholder && name != "pin" {

@@ -692,7 +692,7 @@ fn single_mistakes() {
         ),
         (
             "\"1234\"",
-            "\"${PIN}\"",
+            "\"user:${PIN}\"",
             "c.hcl:13:17: pin: ${…} is not expanded; write env://NAME for a variable, or string://PIN if this is the PIN",
         ),
         (

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Change, Cx, Data, Failure, Feature, Kept, Seconds, addresses,
-    fields::{self, Texts},
+    fields::{self, Sent, Texts, comma_pairs},
 };
 
 use crate::check_name_with_at as check_name;
@@ -51,10 +51,8 @@ pub(super) struct Role {
     /// `ca`: whether there are places such as `{{identity.entity.name}}` in it.
     pub(super) allowed_users_template: bool,
     /// `ca`: critical options, if a request has none.
-    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     pub(super) default_critical_options: Texts,
     /// `ca`: extensions, if a request has none.
-    #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     pub(super) default_extensions: Texts,
     /// `ca`: whether there are places such as `{{identity.entity.name}}` in them.
     pub(super) default_extensions_template: bool,
@@ -254,6 +252,23 @@ pub(super) struct Named {
 pub(super) async fn set(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failure> {
     check_name(&change.name)?;
     let mut role = change.onto(None)?;
+    for (name, pairs) in [
+        (
+            "default_critical_options",
+            &mut role.default_critical_options,
+        ),
+        ("default_extensions", &mut role.default_extensions),
+    ] {
+        if let Some(text) = cx
+            .request
+            .fields
+            .get(name)
+            .filter(|value| value.is_string())
+        {
+            let split = comma_pairs(Sent::json(name, text));
+            *pairs = split.map_err(|error| Failure::BadRequest(error.to_string()))?;
+        }
+    }
     role.settle()?;
     role.splits_metadata = !change.names(ALLOW_COMMAS)
         && role.has_metadata_template()

@@ -73,11 +73,11 @@ pub(super) fn resource_id(claims: &Value) -> &str {
 }
 
 impl Principal {
-    /// A token of a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` and hexadecimal digits.
+    /// A token of a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` and eight hexadecimal digits.
     pub(super) fn scale_set_name(&self) -> &str {
         match self.machine.rsplit_once('_') {
             Some((name, id))
-                if !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
+                if id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
             {
                 name
             }

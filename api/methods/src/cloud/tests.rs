@@ -260,6 +260,7 @@ async fn azure_admits_flexible_scale_sets_by_the_token_alone() {
     for resource in [
         "virtualMachines/web",
         "virtualMachines/web_test",
+        "virtualMachines/web_db",
         "virtualMachines/web_a_0a1b2c3d",
     ] {
         assert_eq!(

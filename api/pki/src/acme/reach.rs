@@ -81,7 +81,10 @@ impl Reach {
             let mut ranges = ranges.iter();
             ranges.any(|range| forms.iter().any(|address| range.contains(address)))
         };
-        !is_in(&self.excluded) && (self.permitted.is_empty() || is_in(&self.permitted))
+        // The unspecified address connects to this machine.
+        !address.to_canonical().is_unspecified()
+            && !is_in(&self.excluded)
+            && (self.permitted.is_empty() || is_in(&self.permitted))
     }
 
     async fn addresses(&self, name: &str) -> Result<Vec<IpAddr>, Problem> {

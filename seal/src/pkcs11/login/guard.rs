@@ -567,6 +567,26 @@ impl PinGuard {
     }
 }
 
+/// Whether the token or the session has disappeared. No module reports a wrong PIN that way, so recovery from an outage need not wait.
+fn is_gone(error: &Pkcs11Error) -> bool {
+    use RvError::{
+        CryptokiNotInitialized, DeviceRemoved, SessionClosed, SessionHandleInvalid, SlotIdInvalid,
+        TokenNotPresent,
+    };
+    matches!(
+        error,
+        Pkcs11Error::Pkcs11(
+            CryptokiNotInitialized
+                | DeviceRemoved
+                | SessionClosed
+                | SessionHandleInvalid
+                | SlotIdInvalid
+                | TokenNotPresent,
+            _
+        )
+    )
+}
+
 fn locked() -> HsmError {
     unavailable(
         "the token's user PIN is locked; its security officer must unlock it, then this node goes on by itself",
@@ -601,6 +621,7 @@ impl Login<'_> {
         guard.code = format!(" ({})", brief(&error));
         Err(match outcome {
             Outcome::Accepted => return Ok(()),
+            Outcome::NotJudged if is_gone(&error) => to_error(error.into()),
             Outcome::NotJudged => guard.back_off(error),
             Outcome::Suspect => {
                 guard.backoff = guard.backoff.max(SUSPECT_STEP);
@@ -898,6 +919,7 @@ mod tests {
             (RvError::DeviceError, &usual),
             (RvError::GeneralError, &usual),
             (RvError::ArgumentsBad, &usual),
+            (RvError::DeviceRemoved, &[0; 4]),
         ] {
             let (_dir, mut guard) = guard();
             for pause in pauses {
