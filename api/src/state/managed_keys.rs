@@ -160,9 +160,10 @@ pub(crate) struct Record {
     pub(crate) id: String,
     pub(crate) settings: Settings,
     pub(crate) public: KmsPublicKey,
-    /// `force_rw_session` was written, also if as `false`. Terraform tells that from a setting that was left out.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(crate) has_force_rw_session: bool,
+    /// Whether `force_rw_session` was written, also if as `false`: Terraform tells that from a setting that was left out. `None`: written
+    /// at feature level 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) has_force_rw_session: Option<bool>,
 }
 
 impl Kept for Record {

@@ -70,6 +70,16 @@ async fn a_token_with_900_policies_works() {
             .code(),
         200
     );
+    let huge = post(
+        "auth/token/create",
+        json!({"meta": {"a": "x".repeat(300_000)}}),
+    )
+    .await;
+    assert!(
+        huge.error()
+            .contains("a service token holds at most 262144"),
+        "{huge:?}"
+    );
     let batch = post(
         "auth/token/create",
         json!({"policies": names, "type": "batch"}),

@@ -270,18 +270,15 @@ async fn batch_tokens_have_no_uses_to_count() {
 async fn what_tokens_cannot_be() {
     let lab = Lab::new(1).await;
     let long = "x".repeat(20_000);
-    for kind in ["service", "batch"] {
-        for wanted in [
-            json!({ "policies": "response-wrapping" }),
-            json!({ "policies": "kv", "meta": { "a": long } }),
-        ] {
-            let mut wanted = wanted.clone();
-            wanted["type"] = kind.into();
-            let made = lab
-                .ask(0, "POST auth/token/create", &lab.root, wanted)
-                .await;
-            assert_eq!(made.code(), 400, "{made:?}");
-        }
+    for wanted in [
+        json!({ "type": "service", "policies": "response-wrapping" }),
+        json!({ "type": "batch", "policies": "response-wrapping" }),
+        json!({ "type": "batch", "policies": "kv", "meta": { "a": long } }),
+    ] {
+        let made = lab
+            .ask(0, "POST auth/token/create", &lab.root, wanted)
+            .await;
+        assert_eq!(made.code(), 400, "{made:?}");
     }
     lab.role(json!({ "token_policies": "response-wrapping" }))
         .await;

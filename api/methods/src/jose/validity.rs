@@ -172,7 +172,7 @@ mod tests {
             ),
             (json!({}), usual, "no issued at"),
             (json!({"exp": "2000"}), usual, "no number"),
-            (json!({"exp": 1e300}), none, "not yet"),
+            (json!({"exp": 1e300}), none, "no number"),
         ] {
             let expected = Expected {
                 leeways,

@@ -528,7 +528,9 @@ async fn an_excluded_range_covers_its_ipv4_mapped_addresses() {
         ..Settings::default()
     });
     reach.ports.0 = host.url.rsplit(':').next().unwrap().parse().unwrap();
-    assert!(reach.fetch("::ffff:127.0.0.1", "/").await.is_err());
+    for loopback in ["::ffff:127.0.0.1", "0.0.0.0"] {
+        assert!(reach.fetch(loopback, "/").await.is_err(), "{loopback}");
+    }
     assert!(host.asked().is_empty());
 }
 

@@ -86,8 +86,8 @@ async fn register(cx: At<'_>, change: Change<Settings>) -> Result<(), Failure> {
             id,
             settings,
             public,
-            has_force_rw_session: change.names("force_rw_session")
-                && level::stores_vault_settings(cx),
+            has_force_rw_session: level::stores_vault_settings(cx)
+                .then(|| change.names("force_rw_session")),
         },
     )
 }
@@ -130,7 +130,11 @@ fn response(name: String, record: Record) -> Result<Map<String, Value>, Failure>
         allow_store_key: false,
         settings,
     })?;
-    if force_rw_session || record.has_force_rw_session {
+    // A key from before feature level 2 reads as it always has, until it is written again.
+    let Some(has_force_rw_session) = record.has_force_rw_session else {
+        return Ok(data);
+    };
+    if force_rw_session || has_force_rw_session {
         data.insert(
             "force_rw_session".to_owned(),
             force_rw_session.to_string().into(),
@@ -217,9 +221,15 @@ mod tests {
     #[test]
     fn settings_read_back_as_terraform_wrote_them() {
         for (force_rw_session, has_force_rw_session, key_bits, want) in [
-            (false, false, 0, [None, None]),
-            (false, true, 0, [Some(json!("false")), None]),
-            (true, false, 2048, [Some(json!("true")), Some(json!(2048))]),
+            (false, None, 0, [Some(json!(false)), Some(json!(0))]),
+            (false, Some(false), 0, [None, None]),
+            (false, Some(true), 0, [Some(json!("false")), None]),
+            (
+                true,
+                Some(false),
+                2048,
+                [Some(json!("true")), Some(json!(2048))],
+            ),
         ] {
             let record = Record {
                 id: String::new(),
