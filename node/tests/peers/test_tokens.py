@@ -63,7 +63,8 @@ def test_gcp(server):
             raises(Refused, log_in, ISSUER, **by_google).match("not authorized|admits nobody")
         role("gce", bound_zones="europe-west1-b")
         raises(Refused, log_in, ISSUER, **by_google).match("admits nobody")
-        raises(Refused, role, "gce", bound_zone="a").match("not supported")
+        role("gce", bound_zone="a")
+        raises(Refused, log_in, ISSUER, **by_google).match("admits nobody")
 
 
 def test_azure(server):
