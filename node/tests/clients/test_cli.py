@@ -15,7 +15,7 @@ SCENARIOS = {
         ("vault operator key-status", r"Key Term"),
         ("vault operator members", r"Active Node"),
         ("vault operator usage", r"Entity Clients"),
-        ("vault path-help sys/mounts", r"DESCRIPTION"),
+        ("vault path-help sys/mounts", r"Matching Route"),
         ("vault read sys/replication/status", r"mode +disabled"),
     ],
     "kv": [
