@@ -127,9 +127,9 @@ pub(crate) const NOT_CONSTANTS: &[&str] = &[
     "api OWN",
     "api SAVE",
     "api VERIFY",
-    "api monitor::PATH",
     "api/console/",
     "api/src/sys/diagnostics/metrics.rs",
+    "api/src/sys/diagnostics/monitor.rs",
     // X.509.
     "api/engines/src/transit/certificates.rs",
 ];
