@@ -4,6 +4,8 @@ use std::{fmt::Write as _, time::Duration};
 
 use serde_json::Value;
 
+use crate::{Failure, Feature};
+
 /// Seconds in `value`, `None` if it is no duration.
 #[must_use]
 pub fn seconds(value: &Value) -> Option<u64> {
@@ -49,6 +51,17 @@ pub fn exact(text: &str) -> Option<Duration> {
             return Some(Duration::new(seconds, u32::try_from(nanos % SECOND).ok()?));
         }
     }
+}
+
+/// Rejects a duration that version 0.1.0 cannot parse, in a cluster at feature level `active`. Call it before storing one as text.
+///
+/// # Errors
+/// `BadRequest`, which names `field` and says how to raise the level.
+pub fn require_level(field: &str, text: &str, active: u32) -> Result<(), Failure> {
+    let is_new = text.trim().parse::<u64>().is_err()
+        && text.contains(['.', '+', '\u{3bc}'])
+        && exact(text).is_some();
+    Feature::VaultSettings.require_for(&format!("{field} with a fraction or sign"), is_new, active)
 }
 
 const SECOND: u128 = 1_000_000_000;

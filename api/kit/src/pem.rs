@@ -1,10 +1,11 @@
 //! PEM (RFC 7468), as files and clients bring it: with text between the blocks, indentation, any line ending, or all on one line.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::encoding;
+use crate::{Failure, Feature, encoding};
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -88,6 +89,37 @@ pub fn encode(label: &str, der: &[u8]) -> Zeroizing<String> {
     }
     out.extend(["-----END ", label, DASHES, "\n"]);
     out
+}
+
+/// Rejects PEM in a request's `field` that version 0.1.0 cannot read, in a cluster at feature level `active`.
+pub(crate) fn require_level(field: &str, value: &Value, active: u32) -> Result<(), Failure> {
+    match value {
+        Value::String(text) => {
+            let is_new = !is_read_by_level_1(field, text);
+            Feature::VaultSettings.require_for(
+                &format!("{field} with indented or joined PEM lines"),
+                is_new,
+                active,
+            )
+        }
+        Value::Array(items) => items
+            .iter()
+            .try_for_each(|item| require_level(field, item, active)),
+        Value::Object(fields) => fields
+            .iter()
+            .try_for_each(|(field, value)| require_level(field, value, active)),
+        Value::Null | Value::Bool(_) | Value::Number(_) => Ok(()),
+    }
+}
+
+/// Asks the parser that version 0.1.0 uses for this field.
+fn is_read_by_level_1(field: &str, text: &str) -> bool {
+    if ["jwt_validation_pubkeys", "pem_keys", "crl"].contains(&field) {
+        return first(text).is_none() || x509_parser::pem::parse_x509_pem(text.as_bytes()).is_ok();
+    }
+    let then = CertificateDer::pem_slice_iter(text.as_bytes()).map_while(Result::ok);
+    then.count() >= certificates(text).map_or(0, |now| now.len())
+        && (private_key(text).is_err() || PrivateKeyDer::from_pem_slice(text.as_bytes()).is_ok())
 }
 
 /// Decodes the blocks whose label `is_wanted`.

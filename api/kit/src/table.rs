@@ -10,6 +10,7 @@ use super::{
     Answer, Ask, Cx, Failure, Feature, Lease, Operation, Renewed, Reply, Request, Rights,
     TokenSettings, Transaction,
     fields::{Fields, Sent},
+    pem,
     reference::shape,
     unsupported::{self, Unsupported},
 };
@@ -144,6 +145,7 @@ pub struct Endpoint<E = ()> {
     call: Call<E, Answer>,
     exists: Option<Call<E, bool>>,
     since: Option<Feature>,
+    stores_pem: bool,
 }
 
 macro_rules! operations {
@@ -175,7 +177,7 @@ macro_rules! operations {
                 ask: shape::<A::Fields>,
                 answer: shape::<R::Body>,
             };
-            Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None, since: None }
+            Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None, since: None, stores_pem: false }
         }
     )*};
 }
@@ -290,6 +292,13 @@ impl<E: Sync + 'static> Endpoint<E> {
     #[must_use]
     pub fn since(mut self, feature: Feature) -> Self {
         self.since = Some(feature);
+        self
+    }
+
+    /// Stores PEM as it was sent. At feature level 1, a form that version 0.1.0 cannot read is a 400.
+    #[must_use]
+    pub fn stores_pem(mut self) -> Self {
+        self.stores_pem = true;
         self
     }
 
@@ -746,6 +755,11 @@ impl<E: Sync + 'static> Endpoints<E> {
 
 impl<E: Sync + 'static> Endpoint<E> {
     fn start<'a>(&self, cx: Cx<'a, E>, sent: &[Sent<'a>]) -> Result<Pending<'a, Answer>, Failure> {
+        if self.stores_pem {
+            for (name, value) in cx.request.fields.iter() {
+                pem::require_level(name, value, cx.store.feature_level())?;
+            }
+        }
         let warnings = unsupported::check(&self.row.unsupported, cx.request.fields)?;
         let pending = (self.call)(cx, sent);
         if warnings.is_empty() {

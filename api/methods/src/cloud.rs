@@ -117,8 +117,6 @@ pub(crate) async fn verified(source: &Source<'_>, token: &Token<'_>) -> Result<V
         })
 }
 
-pub(crate) const KEYS_UNAVAILABLE: &str = "the keys cannot be fetched";
-
 /// A role of one of the clouds' methods.
 pub(crate) trait Bounds: Kept + Default {
     /// What the cloud has said of who logs in. It is kept with the token, so it holds no secret.

@@ -246,7 +246,7 @@ impl CrlSettings {
     }
 
     /// Finds what cannot be, in Vault's words.
-    fn check(&self) -> Result<(), Failure> {
+    fn check(&self, level: u32) -> Result<(), Failure> {
         for (what, text) in [
             ("expiry", &self.expiry),
             ("ocsp_expiry", &self.ocsp_expiry),
@@ -258,6 +258,7 @@ impl CrlSettings {
                     "given {what} could not be decoded: time: invalid duration {text:?}"
                 )));
             }
+            duration::require_level(what, text, level)?;
         }
         if seconds(&self.expiry) == 0 {
             return Err(Failure::bad("expiry must be greater than 0"));
@@ -310,7 +311,7 @@ pub(crate) async fn set_crl(cx: Cx<'_>, change: Change<CrlSettings>) -> Result<A
         limit => limit,
     };
     feature.require_for("max_crl_entries", settings.max_crl_entries.is_some(), level)?;
-    settings.check()?;
+    settings.check(level)?;
     cx.store.put("", &settings)?;
     revocation::renew_all(cx).await?;
     Ok(Answer {

@@ -20,6 +20,7 @@ mod invalid_token;
 mod large;
 mod layers;
 mod leases;
+mod level_1;
 mod limits;
 mod mounts;
 mod once;

@@ -21,7 +21,7 @@ pub(crate) const NUMBER: u64 = 739_184_620_571_893;
 pub(crate) struct Endpoint {
     /// Below `/v1/`, with the row's `{parameters}`.
     pub(crate) pattern: String,
-    /// The same, with `{*parameter}` and `{+parameter}` as in the row.
+    /// `pattern` with `{*parameter}` and `{+parameter}` as in the row.
     pub(crate) route: String,
     pub(crate) row: &'static Row,
     /// Names and JSON types of the fields that are not in the path.

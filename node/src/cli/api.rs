@@ -50,7 +50,7 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'@')
     .remove(b'/');
 
-/// The same for a name or value in a query.
+/// Characters that are percent-encoded in a name or value of a query.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_');
 
 /// A server to talk to.

@@ -104,7 +104,7 @@ fn endpoints() -> Endpoints {
     Endpoints::new("database", "Users of databases, for a time", [
         list  ("config",              names::<Connection>,  "Names of all databases"),
         read  ("config/{name}",       connections::show,    "How a database is reached"),
-        write ("config/{name}",       connections::change,  "Says how a database is reached, and tries it").creates_unless(exists::<Connection>).runs(Leader).unsupported(CONNECTION_FIELDS),
+        write ("config/{name}",       connections::change,  "Says how a database is reached, and tries it").creates_unless(exists::<Connection>).runs(Leader).unsupported(CONNECTION_FIELDS).stores_pem(),
         delete("config/{name}",       connections::forget,  "Forgets a database; what was made there stays until it is reached again"),
         write ("reset/{name}",        connections::reset,   "Closes all connections to a database, and opens new ones").runs(Leader),
         write ("reload/{plugin_name}", connections::reload, "Resets every connection that uses the named plugin").runs(Leader),

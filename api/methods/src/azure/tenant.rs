@@ -12,7 +12,7 @@ use strongroom_kit::{
     remote::{Call, Retry, Trust},
 };
 
-use crate::cloud::KEYS_UNAVAILABLE;
+use crate::jose::keys::VerifyError;
 
 const AGES: Ages = Ages {
     fresh: Duration::from_secs(3600),
@@ -42,7 +42,7 @@ pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<Tenant
                 Err(error) => tracing::warn!(%error, "the discovery of an Azure tenant failed"),
             }
         }
-        Err(Failure::Away(KEYS_UNAVAILABLE.to_owned()))
+        Err(Failure::Away(VerifyError::Unavailable.to_string()))
     });
     TENANTS.get(&urls.join(" "), AGES, fetch).await
 }

@@ -28,11 +28,11 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("config",        config::change,                      "Changes settings of the mount"),
         list  ("certs",         names::<role::Role>,                 "Names of all roles"),
         read  ("certs/{name}",  role::show,                          "Settings of a role").gives::<role::Settings>(),
-        write ("certs/{name}",  role::change,                        "Makes or changes a role").also(&[("lease", "ttl")]).unsupported(UNSUPPORTED),
+        write ("certs/{name}",  role::change,                        "Makes or changes a role").also(&[("lease", "ttl")]).unsupported(UNSUPPORTED).stores_pem(),
         delete("certs/{name}",  role::remove,                        "Removes a role"),
         list  ("crls",          names::<crl::List>,                  "Names of all lists of revoked certificates"),
         read  ("crls/{name}",   crl::show,                           "What is on a list"),
-        write ("crls/{name}",   crl::change,                         "Takes a list, or where it is"),
+        write ("crls/{name}",   crl::change,                         "Takes a list, or where it is").stores_pem(),
         delete("crls/{name}",   crl::remove,                         "Removes a list"),
         write ("login",         login::login,                        "Gives a token for a certificate").for_anybody(),
     ])

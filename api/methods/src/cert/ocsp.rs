@@ -14,7 +14,7 @@ use aws_lc_rs::signature::{RSA_PKCS1_2048_8192_SHA1_FOR_LEGACY_USE_ONLY, Unparse
 use rustls_pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use strongroom_kit::{
     memory::{Ages, Memory},
-    remote::{Call, CallError, Trust},
+    remote::{self, Call, CallError, Retry, Trust},
 };
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, RawPublicKeyEntity};
 use x509_parser::{
@@ -37,8 +37,6 @@ const RETRY: Ages = Ages {
     fresh: Duration::from_secs(1),
     usable: Duration::from_secs(1),
 };
-/// Before the first repetition of a query; it doubles with each.
-const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 /// For all attempts at one server, whatever `ocsp_max_retries` says.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 static ANSWERS: LazyLock<Memory<Vec<u8>, CallError>> = LazyLock::new(|| Memory::new(1_000));
@@ -168,12 +166,24 @@ fn servers(certificate: &X509Certificate<'_>) -> Vec<String> {
     urls.collect()
 }
 
-/// One attempt. An error page is an outage, and is never cached as a response.
-async fn post(url: &str, id: &[u8]) -> Result<Vec<u8>, CallError> {
+fn is_unavailable(response: &remote::Response) -> bool {
+    matches!(
+        message::response(&response.body),
+        Some(Response::Unavailable)
+    )
+}
+
+/// An error page is an outage, and is never cached as a response.
+async fn post(url: &str, id: &[u8], retries: u64) -> Result<Vec<u8>, CallError> {
     let trust = Trust::default();
+    let retry = Retry {
+        max_retries: u32::try_from(retries).unwrap_or(u32::MAX),
+        is_transient: |response| !response.is_success() || is_unavailable(response),
+    };
     let call = Call::post(url, &trust, "application/ocsp-request", request(id).into());
     let response = call
         .with("accept", "application/ocsp-response")
+        .retrying(retry)
         .send()
         .await?;
     if !response.is_success() {
@@ -182,10 +192,7 @@ async fn post(url: &str, id: &[u8]) -> Result<Vec<u8>, CallError> {
             response.status
         )));
     }
-    if matches!(
-        message::response(&response.body),
-        Some(Response::Unavailable)
-    ) {
+    if is_unavailable(&response) {
         return Err(CallError::Broken(
             "the server responds with tryLater or internalError".to_owned(),
         ));
@@ -194,19 +201,8 @@ async fn post(url: &str, id: &[u8]) -> Result<Vec<u8>, CallError> {
 }
 
 async fn ask(url: &str, id: &[u8], retries: u64, ages: Ages) -> Result<Arc<Vec<u8>>, CallError> {
-    let attempts = async {
-        let mut backoff = FIRST_BACKOFF;
-        for _ in 0..retries {
-            match post(url, id).await {
-                Err(CallError::Broken(_) | CallError::Timeout) => tokio::time::sleep(backoff).await,
-                outcome => return outcome,
-            }
-            backoff *= 2;
-        }
-        post(url, id).await
-    };
     let fetch = async {
-        let outcome = tokio::time::timeout(QUERY_TIMEOUT, attempts).await;
+        let outcome = tokio::time::timeout(QUERY_TIMEOUT, post(url, id, retries)).await;
         outcome.unwrap_or(Err(CallError::Timeout))
     };
     let name = [url, " ", &hex::encode(id)].concat();

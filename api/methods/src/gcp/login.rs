@@ -206,5 +206,7 @@ async fn account_keys(settings: &Settings, email: &str) -> Result<Vec<Key>, Fail
         Err(error) => error.to_string(),
     };
     tracing::warn!(%error, "fetching the keys of a service account failed");
-    Err(Failure::Away(cloud::KEYS_UNAVAILABLE.to_owned()))
+    Err(Failure::Away(
+        crate::jose::keys::VerifyError::Unavailable.to_string(),
+    ))
 }

@@ -49,7 +49,7 @@ const ROLE: &[Unsupported] = &[
 pub(crate) fn endpoints(name: &'static str, about: &'static str) -> Endpoints {
     Endpoints::new(name, about, [
         read  ("config",          config::show,        "Whose tokens are taken"),
-        write ("config",          config::change,      "Sets whose tokens are taken").unsupported(CONFIG),
+        write ("config",          config::change,      "Sets whose tokens are taken").unsupported(CONFIG).stores_pem(),
         write ("login",           login::login,        "Gives a Vault token for a signed one").for_anybody(),
         write ("oidc/auth_url",   flow::auth_url,      "Where people log in at the identity provider").for_anybody().only_reads(),
         read  ("oidc/callback",   flow::callback,      "Gives a token to who comes back from the identity provider").for_anybody().runs(Where::Leader).once().unsupported(CALLBACK),

@@ -22,7 +22,7 @@ mod yaml;
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("kubernetes", "Pods log in with the token of their service account", [
         read  ("config",          config::show,        "Which cluster it is"),
-        write ("config",          config::change,      "Sets which cluster it is"),
+        write ("config",          config::change,      "Sets which cluster it is").stores_pem(),
         write ("login",           login::login,        "Gives a Vault token for one of a service account").for_anybody(),
         list  ("role",            names::<role::Role>, "Names of all roles"),
         read  ("role/{name}",     role::show,          "Settings of a role"),

@@ -34,7 +34,7 @@ mod tests;
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("ldap", "People log in with their password in a directory", [
         read  ("config",         config::show,           "Which directory it is").gives::<config::Settings>(),
-        write ("config",         config::change,         "Changes which directory it is").unsupported(UNSUPPORTED).unsupported(config::AUTOMATED_ROTATION),
+        write ("config",         config::change,         "Changes which directory it is").unsupported(UNSUPPORTED).unsupported(config::AUTOMATED_ROTATION).stores_pem(),
         write ("config/rotate-root", rotation::rotate,   "Replaces the password of `binddn` with a generated one").runs(Where::Leader).once().since(Feature::VaultSettings),
         list  ("groups",         local::names::<Group>,  "Groups that have policies"),
         read  ("groups/{+name}", local::show::<Group>,   "Policies of a group"),

@@ -125,7 +125,7 @@ fn named<'p>(path: &'p str, word: &str) -> (Option<String>, &'p str) {
 pub(super) struct Directory {
     /// Address of `acme/`, with the slash.
     pub(super) base: String,
-    /// The same inside the mount, as `roles/web/acme/`.
+    /// The directory's path inside the mount, such as `roles/web/acme/`.
     pub(super) path: String,
     pub(super) issuer: Option<String>,
     pub(super) role: Option<String>,

@@ -69,7 +69,7 @@ pub(crate) struct Issued {
 
 /// Largest entry of a service token, bytes of JSON.
 const MAX_ENTRY: usize = 256 << 10;
-/// The same for a batch token, which holds all of it and is sent in a header.
+/// Largest entry of a batch token, which holds all of it and is sent in a header.
 const MAX_BATCH_ENTRY: usize = 12_000;
 
 /// Makes a token for somebody: stores `entry` under a new one, or `wanted`. A batch token is not stored.

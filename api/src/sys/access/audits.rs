@@ -110,6 +110,13 @@ async fn enable(cx: Cx<'_, impl Sync>, new: New) -> Result<(), Failure> {
         options: new.options,
         salt: made::base62(43)?.into(),
     };
+    if let Some(timeout) = device.options.get("write_timeout") {
+        strongroom_kit::duration::require_level(
+            "write_timeout",
+            timeout,
+            cx.store.feature_level(),
+        )?;
+    }
     device.try_out(&table).await.map_err(Failure::BadRequest)?;
     table.devices.insert(path.to_owned(), device);
     cx.store.put("", &table)

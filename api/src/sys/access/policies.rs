@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Secret, Transaction, Unsupported,
-    delete, encoding, list, names, password, read, remove, write,
+    delete, duration, encoding, hcl, list, names, password, read, remove, write,
 };
 
 use crate::{
@@ -90,12 +90,30 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failu
     }
     let parsed = policy.parse(&name);
     parsed.map_err(|error| Failure::BadRequest(format!("failed to parse policy: {error}")))?;
-    strongroom_kit::hcl::require_level(&policy.policy, cx.store.feature_level())?;
+    hcl::require_level(&policy.policy, cx.store.feature_level())?;
+    if let Ok(items) = hcl::parse(&policy.policy) {
+        require_level_for_ttls(&items, cx.store.feature_level())?;
+    }
     cx.store.put(&name, &policy)?;
     if name == written.name {
         return Ok(Answer::default());
     }
     Ok(Answer::default().warn(format!("policy name was converted to {name}")))
+}
+
+/// Rejects the wrapping TTLs that make version 0.1.0 refuse a policy, and with it every token that has the policy.
+fn require_level_for_ttls(items: &[hcl::Item], active: u32) -> Result<(), Failure> {
+    for item in items {
+        if let hcl::Node::Value(serde_json::Value::String(text)) = &item.node
+            && item.name.to_lowercase().ends_with("_wrapping_ttl")
+        {
+            duration::require_level(&item.name, text, active)?;
+        }
+        for block in item.blocks().unwrap_or_default() {
+            require_level_for_ttls(block, active)?;
+        }
+    }
+    Ok(())
 }
 
 /// The stored name of a policy. `own/` does not name `own`: a rule for the policies in the folder `own/*` matches that path.
@@ -221,7 +239,7 @@ async fn change_password_policy(
         return Err(Failure::listed("missing policy"));
     }
     password::check(&policy)?;
-    strongroom_kit::hcl::require_level(&policy, cx.store.feature_level())?;
+    hcl::require_level(&policy, cx.store.feature_level())?;
     let mut entropy_source = written.entropy_source;
     let mut answer = match entropy_source.as_str() {
         "" | "platform" => Answer::default(),

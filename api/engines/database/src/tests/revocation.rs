@@ -32,7 +32,7 @@ async fn clean_up(mount: &Mount) -> usize {
     leases.len()
 }
 
-/// `half` creates the user for good, and then fails.
+/// `half` commits the user, and then fails.
 async fn a_failed_request_drops_only_its_own_user(
     mount: &Mount,
     database: &Database,

@@ -357,6 +357,7 @@ pub(crate) async fn change_scope(cx: Cx<'_>, change: Change<Scope>) -> Result<()
         scope.template = text;
     }
     template::check(&scope.template)?;
+    template::require_level(&scope.template, cx.store.feature_level())?;
     cx.store.put(&change.name, &scope)
 }
 

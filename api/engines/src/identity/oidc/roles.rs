@@ -78,6 +78,7 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
         let decoded = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
         role.template = decoded.unwrap_or(text);
         template::check(&role.template)?;
+        template::require_level(&role.template, cx.store.feature_level())?;
     }
     let key = match role.key.as_str() {
         "" => None,

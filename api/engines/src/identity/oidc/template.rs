@@ -32,6 +32,17 @@ pub(crate) fn check(template: &str) -> Result<(), Failure> {
     }
 }
 
+/// Rejects a time offset that version 0.1.0 cannot parse, in a cluster at feature level `active`.
+pub(crate) fn require_level(template: &str, active: u32) -> Result<(), Failure> {
+    let places = template
+        .split("{{")
+        .skip(1)
+        .filter_map(|part| part.split_once("}}"));
+    let mut offsets =
+        places.filter_map(|(place, _)| place.trim().strip_prefix("time.now.")?.split_once('.'));
+    offsets.try_for_each(|(_, by)| duration::require_level("a time offset", by, active))
+}
+
 /// What the template says of `who`. `now` is in seconds.
 pub(crate) fn fill(
     template: &str,
