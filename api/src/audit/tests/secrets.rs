@@ -146,13 +146,16 @@ async fn a_device_never_gets_a_part_of_another_devices_record() {
     };
     let (queued, begun) = audit.begin(&record).await;
     audit.written(queued).await.unwrap();
-    record.operation = "create";
+    // Only the second device gets the response, so the call waits for that device.
+    record.operation = "delete";
     let answer = Answered::default();
     audit
         .response(&record, &answer, Some(&begun))
         .await
         .unwrap();
-    assert!(!fs::read_to_string(&hashed).unwrap().contains("hunter2"));
+    let written = fs::read_to_string(&hashed).unwrap();
+    assert_eq!(written.lines().count(), 2, "{written}");
+    assert!(!written.contains("hunter2"));
 }
 
 /// Whether the writable memory of this process holds `word` many times in a row. The test's own copies of it are single.
