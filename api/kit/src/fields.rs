@@ -637,10 +637,22 @@ pub fn boolean(text: &str) -> Option<bool> {
 }
 
 /// A time span: `3600`, `"3600"` or `"1h30m"`; stored and answered as a number.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Seconds(pub u64);
+
+impl JsonSchema for Seconds {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        "Seconds".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        schemars::json_schema!({ "type": "integer", "format": "duration" })
+    }
+}
 
 impl Seconds {
     /// This, or `other` if it is 0.

@@ -1,12 +1,19 @@
-//! What a table tells people and programs: `?help=1` and OpenAPI, from the rows and the comments on the structs.
+//! `?help=1` and OpenAPI, generated from the endpoint tables and the doc comments of their request and response types.
+//!
+//! A field declares what its type does not show with `#[schemars(extend("enum" = […], "default" = …, "format" = "duration"))]`.
+
+mod openapi;
+mod schema;
 
 use std::fmt::Write as _;
 
 use schemars::{JsonSchema, SchemaGenerator, generate::SchemaSettings};
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-use super::{Answer, Endpoints, Failure, Operation, Plain, Reply as _, Row, Who};
+pub use self::openapi::openapi;
+use self::schema::{Direction, publish};
+use super::{Answer, Endpoints, Failure, Plain, Reply as _, Row};
 
 /// What a struct looks like, with all that is in it: two engines may each have a `Config`.
 pub(crate) fn shape<T: JsonSchema>() -> Value {
@@ -33,6 +40,62 @@ pub fn fields(schema: &Value) -> impl Iterator<Item = (&str, &str, &str)> {
             text("description").unwrap_or_default(),
         )
     })
+}
+
+/// The request of an endpoint, as an OpenAPI schema.
+#[must_use]
+pub fn request_schema(row: &Row) -> Value {
+    publish(&(row.ask)(), Direction::Request)
+}
+
+/// The response data of an endpoint, as an OpenAPI schema.
+#[must_use]
+pub fn response_schema(row: &Row) -> Value {
+    publish(&(row.answer)(), Direction::Response)
+}
+
+/// A field of an OpenAPI schema, as help and the manual show it.
+pub struct Field<'a> {
+    /// Its name.
+    pub name: &'a str,
+    /// `string`, `integer`, `duration`, `array` and so on.
+    pub kind: &'a str,
+    /// Its doc comment.
+    pub description: &'a str,
+    /// Whether a request must have it.
+    pub is_required: bool,
+    /// The values that it or its items may have; empty if they are not fixed.
+    pub values: Vec<String>,
+    /// The value that applies if it is omitted.
+    pub default: Option<String>,
+}
+
+/// The fields of a schema from [`request_schema`] or [`response_schema`].
+pub fn described(schema: &Value) -> impl Iterator<Item = Field<'_>> {
+    let required = schema.get("required").and_then(Value::as_array);
+    let both = fields(schema).zip(properties(schema));
+    both.map(move |((name, kind, description), (_, field))| {
+        let is_duration = field.get("format").is_some_and(|name| name == "duration");
+        let values = field.get("items").unwrap_or(field).get("enum");
+        let values = values.and_then(Value::as_array).into_iter().flatten();
+        Field {
+            name,
+            kind: if is_duration { "duration" } else { kind },
+            description,
+            is_required: required.is_some_and(|all| all.iter().any(|one| one == name)),
+            values: values.map(plain).filter(|one| !one.is_empty()).collect(),
+            default: field.get("default").map(plain),
+        }
+    })
+}
+
+/// A value as it is written on the command line.
+fn plain(value: &Value) -> String {
+    match value {
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(plain).collect::<Vec<_>>().join(","),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::Object(_) => value.to_string(),
+    }
 }
 
 fn properties(schema: &Value) -> impl Iterator<Item = (&String, &Value)> {
@@ -76,8 +139,15 @@ impl<E: Sync + 'static> Endpoints<E> {
         for row in rows() {
             // Writing to a String cannot fail.
             let _ = write!(help, "\n## {:?}: {}\n", row.operation, row.help);
-            for (name, kind, about) in fields(&(row.ask)()) {
+            for field in described(&request_schema(row)) {
+                let (name, kind, about) = (field.name, field.kind, field.description);
                 let _ = write!(help, "\n    {name} ({kind})\n        {about}\n");
+                if !field.values.is_empty() {
+                    let _ = writeln!(help, "        Values: {}", field.values.join(", "));
+                }
+                if let Some(default) = field.default {
+                    let _ = writeln!(help, "        Default: {default}");
+                }
             }
         }
         Plain(Help {
@@ -87,94 +157,4 @@ impl<E: Sync + 'static> Endpoints<E> {
         })
         .answer()
     }
-}
-
-/// An OpenAPI document of rows, each with the path of its mount (`""` or `kv/`) and the tag under which it stands.
-pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Value {
-    let mut paths = Map::new();
-    for (mount, tag, row) in rows.filter(|(_, _, row)| row.listed) {
-        let path = row.pattern.replace("{*", "{").replace("{+", "{");
-        // As in Vault a listing has a path of its own, with a slash.
-        let (method, slash) = match row.operation {
-            Operation::Read => ("get", ""),
-            Operation::List if path.ends_with('/') => ("get", ""),
-            Operation::List => ("get", "/"),
-            Operation::Write => ("post", ""),
-            Operation::Patch => ("patch", ""),
-            Operation::Delete => ("delete", ""),
-        };
-        let path = format!("{mount}{path}");
-        let entry = paths.entry(format!("/{path}{slash}"));
-        if let Some(operations) = entry.or_insert_with(|| json!({})).as_object_mut() {
-            operations.insert(method.to_owned(), operation(&path, tag, row));
-        }
-    }
-    let info = json!({
-        "title": "Strongroom HTTP API",
-        "description": "HTTP API that gives you full access to Strongroom. All API routes are prefixed with `/v1/`.",
-        "version": env!("CARGO_PKG_VERSION"),
-        "license": { "name": "Apache-2.0", "url": "https://www.apache.org/licenses/LICENSE-2.0" },
-    });
-    json!({ "openapi": "3.0.2", "info": info, "paths": paths })
-}
-
-fn operation(path: &str, tag: &str, row: &Row) -> Value {
-    let (ask, answer) = ((row.ask)(), (row.answer)());
-    let has_body = row.operation.has_body();
-    let in_path = |name: &str| path.contains(&format!("{{{name}}}"));
-    let named = path.split(['{', '}']).skip(1).step_by(2);
-    let named = named.map(|name| {
-        json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } })
-    });
-    let others = properties(&ask).filter(|(name, _)| !in_path(name));
-    let (sent, asked): (Vec<_>, Vec<_>) = others.partition(|_| has_body);
-    let asked = asked
-        .iter()
-        .map(|(name, schema)| json!({ "name": name, "in": "query", "schema": schema }));
-    let mut parameters: Vec<Value> = named.chain(asked).collect();
-    if row.operation == Operation::List {
-        let only = json!({ "type": "string", "enum": ["true"] });
-        parameters.push(json!({ "name": "list", "in": "query", "required": true, "schema": only }));
-    }
-    let content = |schema: Value| json!({ "application/json": { "schema": schema } });
-    let mut operation = Map::new();
-    let mut put = |name: &str, value: Value| operation.insert(name.to_owned(), value);
-    put("summary", row.help.into());
-    put("tags", json!([tag]));
-    put("parameters", parameters.into());
-    if matches!(row.who, Who::Anybody | Who::Visitor | Who::Either) {
-        put("x-vault-unauthenticated", true.into());
-    }
-    if row.who == Who::Sudo {
-        put("x-vault-sudo", true.into());
-    }
-    if !sent.is_empty() {
-        let fields: Map<_, _> = sent
-            .into_iter()
-            .map(|(name, schema)| (name.clone(), schema.clone()))
-            .collect();
-        let needed = ask.get("required").and_then(Value::as_array);
-        let needed: Vec<_> = needed
-            .into_iter()
-            .flatten()
-            .filter(|name| name.as_str().is_some_and(|name| fields.contains_key(name)))
-            .cloned()
-            .collect();
-        let mut schema = json!({ "type": "object", "properties": fields });
-        if let Some(schema) = schema.as_object_mut().filter(|_| !needed.is_empty()) {
-            schema.insert("required".to_owned(), needed.into());
-        }
-        put(
-            "requestBody",
-            json!({ "required": true, "content": content(schema) }),
-        );
-    }
-    let gives_nothing = answer.get("type").is_some_and(|kind| kind == "null");
-    let responses = if gives_nothing {
-        json!({ "204": { "description": "empty body" } })
-    } else {
-        json!({ "200": { "description": "OK", "content": content(answer) } })
-    };
-    put("responses", responses);
-    operation.into()
 }

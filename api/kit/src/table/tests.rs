@@ -199,6 +199,7 @@ fn the_table_explains_itself() {
         document["paths"]["/t/login"]["post"]["x-vault-unauthenticated"],
         true
     );
+    assert_eq!(put["operationId"], "t-write-role-by-name");
     assert!(document["paths"]["/t/role/"]["get"].is_object());
 }
 

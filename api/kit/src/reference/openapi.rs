@@ -1,0 +1,127 @@
+//! The OpenAPI document of endpoint tables.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use super::{properties, request_schema, response_schema};
+use crate::{Operation, Row, Who};
+
+/// The OpenAPI document of rows, each with the path of its mount (`""` or `kv/`) and its tag.
+pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Value {
+    let mut paths = Map::new();
+    let mut ids = BTreeMap::new();
+    for (mount, tag, row) in rows.filter(|(_, _, row)| row.listed) {
+        let path = row.pattern.replace("{*", "{").replace("{+", "{");
+        // As in Vault a listing has a path of its own, with a slash.
+        let (method, slash) = match row.operation {
+            Operation::Read => ("get", ""),
+            Operation::List if path.ends_with('/') => ("get", ""),
+            Operation::List => ("get", "/"),
+            Operation::Write => ("post", ""),
+            Operation::Patch => ("patch", ""),
+            Operation::Delete => ("delete", ""),
+        };
+        let path = format!("{mount}{path}");
+        let entry = paths.entry(format!("/{path}{slash}"));
+        if let Some(operations) = entry.or_insert_with(|| json!({})).as_object_mut() {
+            let id = operation_id(&mount, row);
+            // Paths that differ only in punctuation.
+            let uses: &mut usize = ids.entry(id.clone()).or_default();
+            *uses += 1;
+            let id = if *uses == 1 {
+                id
+            } else {
+                format!("{id}-{uses}")
+            };
+            operations.insert(method.to_owned(), operation(&path, id, tag, row));
+        }
+    }
+    let info = json!({
+        "title": "Strongroom HTTP API",
+        "description": "HTTP API that gives you full access to Strongroom. All API routes are prefixed with `/v1/`.",
+        "version": env!("CARGO_PKG_VERSION"),
+        "license": { "name": "Apache-2.0", "url": "https://www.apache.org/licenses/LICENSE-2.0" },
+    });
+    json!({ "openapi": "3.0.2", "info": info, "paths": paths })
+}
+
+/// `pki-write-roles-by-name` for a write to `roles/{name}` on the mount `pki/` or `{pki_mount_path}/`.
+fn operation_id(mount: &str, row: &Row) -> String {
+    let mount = mount.replace("_mount_path}", "");
+    let pattern = row.pattern.replace('{', "-by-");
+    let id = format!("{mount}-{:?}-{pattern}", row.operation).to_ascii_lowercase();
+    let words = id.split(|character: char| !character.is_ascii_alphanumeric());
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
+    words.join("-")
+}
+
+fn operation(path: &str, id: String, tag: &str, row: &Row) -> Value {
+    let (ask, answer) = (request_schema(row), (row.answer)());
+    let has_body = row.operation.has_body();
+    let in_path = |name: &str| path.contains(&format!("{{{name}}}"));
+    let named = path.split(['{', '}']).skip(1).step_by(2);
+    let named = named.map(|name| {
+        let declared = properties(&ask).find(|(field, _)| *field == name);
+        let declared = declared.and_then(|(_, schema)| schema.as_object());
+        let declared = declared.into_iter().flatten();
+        let mut schema: Map<_, _> = declared
+            .filter(|(keyword, _)| matches!(keyword.as_str(), "description" | "enum"))
+            .map(|(keyword, value)| (keyword.clone(), value.clone()))
+            .collect();
+        schema.insert("type".to_owned(), "string".into());
+        json!({ "name": name, "in": "path", "required": true, "schema": schema })
+    });
+    let others = properties(&ask).filter(|(name, _)| !in_path(name));
+    let (sent, asked): (Vec<_>, Vec<_>) = others.partition(|_| has_body);
+    let asked = asked
+        .iter()
+        .map(|(name, schema)| json!({ "name": name, "in": "query", "schema": schema }));
+    let mut parameters: Vec<Value> = named.chain(asked).collect();
+    if row.operation == Operation::List {
+        let only = json!({ "type": "string", "enum": ["true"] });
+        parameters.push(json!({ "name": "list", "in": "query", "required": true, "schema": only }));
+    }
+    let content = |schema: Value| json!({ "application/json": { "schema": schema } });
+    let mut operation = Map::new();
+    let mut put = |name: &str, value: Value| operation.insert(name.to_owned(), value);
+    put("operationId", id.into());
+    put("summary", row.help.into());
+    put("tags", json!([tag]));
+    put("parameters", parameters.into());
+    if matches!(row.who, Who::Anybody | Who::Visitor | Who::Either) {
+        put("x-vault-unauthenticated", true.into());
+    }
+    if row.who == Who::Sudo {
+        put("x-vault-sudo", true.into());
+    }
+    if !sent.is_empty() {
+        let fields: Map<_, _> = sent
+            .into_iter()
+            .map(|(name, schema)| (name.clone(), schema.clone()))
+            .collect();
+        let needed = ask.get("required").and_then(Value::as_array);
+        let needed: Vec<_> = needed
+            .into_iter()
+            .flatten()
+            .filter(|name| name.as_str().is_some_and(|name| fields.contains_key(name)))
+            .cloned()
+            .collect();
+        let mut schema = json!({ "type": "object", "properties": fields });
+        if let Some(schema) = schema.as_object_mut().filter(|_| !needed.is_empty()) {
+            schema.insert("required".to_owned(), needed.into());
+        }
+        put(
+            "requestBody",
+            json!({ "required": true, "content": content(schema) }),
+        );
+    }
+    let gives_nothing = answer.get("type").is_some_and(|kind| kind == "null");
+    let responses = if gives_nothing {
+        json!({ "204": { "description": "empty body" } })
+    } else {
+        json!({ "200": { "description": "OK", "content": content(response_schema(row)) } })
+    };
+    put("responses", responses);
+    operation.into()
+}
