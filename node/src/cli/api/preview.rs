@@ -168,8 +168,12 @@ mod tests {
 
     #[test]
     fn every_endpoint_that_needs_sudo_gets_it() {
-        let reference = include_str!("../../../../docs/api.md").lines();
-        let rows = reference.filter(|line| line.starts_with("- `") && line.contains("(**sudo**"));
+        let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/api");
+        let pages = std::fs::read_dir(folder).unwrap();
+        let pages = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap());
+        let reference: String = pages.collect();
+        let lines = reference.lines();
+        let rows = lines.filter(|line| line.starts_with("### `") && line.contains("(**sudo**"));
         let rows: Vec<_> = rows.map(|line| line.split('`').nth(1).unwrap()).collect();
         assert!(rows.len() > 50);
         for row in rows {
