@@ -1,0 +1,25 @@
+# Redis is the quickest database to start.
+background redis redis-server --save '' --user strongroom on '>first' '~*' +@all
+REDIS=$!
+dev_server
+wait_for listens 6379
+strongroom secrets enable database
+strongroom write database/config/cache plugin_name=redis-database-plugin allowed_roles=readonly host=127.0.0.1 port=6379 username=strongroom password=first
+strongroom write database/roles/readonly db_name=cache default_ttl=1h max_ttl=24h creation_statements='["~*", "+@read"]'
+no_users() { [ "$(redis-cli ACL USERS | wc -l)" = 2 ]; }
+
+enter 'lease renew'; prints 2h
+enter 'lease revoke'
+no_users
+enter 'revoke -sync -prefix'
+no_users
+
+before type=irrevocable
+LEASE=$(strongroom read -field=lease_id database/creds/readonly)
+kill "$REDIS"
+wait "$REDIS"
+fails "strongroom lease revoke -sync $LEASE" Code:
+enter type=irrevocable; prints "$LEASE"
+rest
+again
+[[ $OUT != *"$LEASE"* ]] || die 'the lease is still listed'
