@@ -1,12 +1,14 @@
 dev_server
 enter decrypt/orders; prints 'card 4711'
 enter rewrap; prints vault:v2:
+enter min_decryption_version
+fails "strongroom write transit/decrypt/orders ciphertext=$CIPHERTEXT" "too old"
 enter verify; prints true
-enter decrypt/inbox; prints 'for decades'
 certificates
 openssl req -new -key /run/tls/server-key.pem -subj /CN=releases -out template.csr
 enter releases/csr
 openssl x509 -req -CA /run/tls/ca.pem -CAkey /run/tls/ca-key.pem -extfile <(echo basicConstraints=CA:FALSE) <<<"$OUT" | cat - /run/tls/ca.pem >chain.pem
+enter decrypt/inbox; prints 'for decades'
 enter soft-delete
 ENCRYPT='strongroom write transit/encrypt/orders plaintext=YQ=='
 fails "$ENCRYPT" soft-deleted

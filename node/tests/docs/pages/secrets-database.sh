@@ -31,6 +31,7 @@ succeeds "$QUERY"
 rest
 fails "$QUERY" 'authentication failed'
 fails 'strongroom write database/static-roles/unlisted db_name=app-db username=reports rotation_period=24h' 'not an allowed role'
+strongroom write database/config/shop allowed_roles="s*o*p"
 succeeds 'strongroom read database/creds/shop'
 succeeds "mariadb -h db.example.com -u$(value username) -p$(value password) -e 'SELECT * FROM shop.orders'"; prints 4711
 succeeds 'strongroom read database/creds/cache'

@@ -1,13 +1,12 @@
 dev_server
+enter 'openssl verify'
+succeeds 'openssl x509 -in www.pem -noout -ext subjectAltName'; prints DNS:shop.example.com
+enter pki/sign/web
+openssl verify -CAfile root.pem -untrusted intermediate.pem api.pem
 enter 'openssl crl'; prints 'Serial Number'
 enter 'openssl ocsp'; prints 'www.pem: revoked'
-mkdir -p /etc/letsencrypt
-printf '%s = true\n' agree-tos register-unsafely-without-email non-interactive >/etc/letsencrypt/cli.ini
-enter new-eab
-enter certbot =ID "=$(value 'id ')" =KEY "=$(value 'key ')"
-openssl verify -CAfile root.pem -untrusted intermediate.pem /etc/letsencrypt/live/www.example.com/cert.pem
-strongroom write pki/tidy tidy_acme=true acme_account_safety_buffer=1s
-succeeds 'strongroom read -field=acme_account_deleted_count pki/tidy-status'; prints 0
+rest
+[ "$(curl -fsS "$VAULT_ADDR/v1/root/ca/pem")" = "$(<root-2.pem)" ] || die 'the new root is not the default issuer'
 
 # Many leases that end together all change the same revocation list.
 strongroom write pki/roles/leased allow_any_name=true key_type=ec ttl=1h generate_lease=true >/dev/null

@@ -1,0 +1,10 @@
+dev_server
+# The first task of the PKI page, up to its role.
+eval "$(sed -n '/^6\. /q; /^   ```sh/,/^   ```$/{/```/!p}' "$REPO/docs/secrets/pki.md")"
+mkdir -p /etc/letsencrypt
+printf '%s = true\n' agree-tos register-unsafely-without-email non-interactive >/etc/letsencrypt/cli.ini
+enter new-eab
+enter certbot =ID "=$(value 'id ')" =KEY "=$(value 'key ')"
+openssl verify -CAfile root.pem -untrusted intermediate.pem /etc/letsencrypt/live/www.example.com/cert.pem
+strongroom write pki/tidy tidy_acme=true acme_account_safety_buffer=1s
+succeeds 'strongroom read -field=acme_account_deleted_count pki/tidy-status'; prints 0
