@@ -15,7 +15,7 @@ enter 'revoke -sync -prefix'
 no_users
 
 before type=irrevocable
-LEASE=$(strongroom read -field=lease_id database/creds/readonly)
+LEASE=$(strongroom read -format=json database/creds/readonly | jq -r .lease_id)
 kill "$REDIS"
 wait "$REDIS"
 fails "strongroom lease revoke -sync $LEASE" Code:

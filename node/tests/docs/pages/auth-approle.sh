@@ -1,0 +1,16 @@
+# A server as in production, without the development server's `secret/`.
+fresh_server <<<"$(static_seal)"
+initialise
+enter unwrap
+fails "(${COMMAND})" 'not valid'
+enter -field=password; prints example-password
+refused payroll/db 'permission denied'
+fails "VAULT_TOKEN=$APP_TOKEN strongroom kv put -mount=kv shop/db password=mine" 'permission denied'
+enter v1/kv/data; prints example-password
+enter renew-self; prints 1200
+rest
+fails "strongroom write auth/approle/login role_id=$ROLE_ID secret_id=$SECRET_ID" 'invalid role or secret ID'
+succeeds "VAULT_TOKEN=$APP_TOKEN strongroom token lookup"
+strongroom lease revoke -prefix auth/approle/login
+fails "VAULT_TOKEN=$APP_TOKEN strongroom token lookup" 'permission denied'
+fails 'strongroom write auth/approle/role/open bind_secret_id=false' 400

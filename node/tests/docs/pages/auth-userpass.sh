@@ -1,0 +1,11 @@
+dev_server
+at_terminal 'strongroom login' change-me; prints shop
+enter another-password
+strongroom write auth/userpass/users/bob password=his
+fails "VAULT_TOKEN=$TOKEN strongroom write auth/userpass/users/bob/password password=mine" 'permission denied'
+fails "VAULT_TOKEN='' strongroom token renew" 'policies have changed'
+succeeds 'vault login -no-store -method=userpass username=alice password=another-password'; prints token_meta_username
+enter 'strongroom delete'
+succeeds "VAULT_TOKEN=$TOKEN strongroom token lookup"
+rest
+fails "VAULT_TOKEN=$TOKEN strongroom token lookup" 'permission denied'
