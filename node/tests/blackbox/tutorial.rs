@@ -145,7 +145,7 @@ fn recovery_shares_replace_a_lost_root_token() {
 #[test]
 fn the_tutorial_works_as_it_is_written() {
     let _turn = machine::Turn::wait();
-    let page = fs::read_to_string(machine::in_repository("docs/seal/tutorial.md")).unwrap();
+    let page = fs::read_to_string(machine::in_repository("docs/start/hsm-tutorial.md")).unwrap();
     let blocks = page.split("```sh\n").skip(1);
     let lines: String = blocks
         .map(|block| block.split_once("```").unwrap().0)

@@ -14,7 +14,7 @@ from pytest import raises
 from servers import Refused, Vault, dev_server, stand_in, wait_for
 
 ODD = quote("a b/ü?#%/c")
-DOCS = Path(__file__).parents[3] / "docs/migrate.md"
+DOCS = Path(__file__).parents[3] / "docs/start/migrate.md"
 
 
 @pytest.fixture

@@ -1,0 +1,3 @@
+fresh_server < <(static_seal)
+enter -break-glass-shares
+serves

@@ -1,0 +1,20 @@
+# The token rejects the node's PIN. Then it is given that PIN, and the reset lets the node try again.
+softhsm
+softhsm2-util --init-token --free --label strongroom --so-pin 87654321 --pin 00000000
+hsm_pin /run/credentials/strongroom.service
+fresh_server <<HCL
+seal "pkcs11" {
+  lib          = "/usr/lib/softhsm/libsofthsm2.so"
+  token_label  = "strongroom"
+  key_label    = "strongroom-seal"
+  generate_key = true
+  $(block hcl)
+}
+HCL
+fails 'strongroom operator init' PIN
+pkcs11-tool --module /usr/lib/softhsm/libsofthsm2.so --token-label strongroom --login --pin 00000000 --change-pin --new-pin 12345678
+fails 'strongroom operator init' PIN
+install -D server.hcl /etc/strongroom/strongroom.hcl
+rest
+wait_for strongroom operator init
+serves

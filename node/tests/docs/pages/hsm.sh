@@ -1,5 +1,0 @@
-softhsm
-rest
-hsm_pin /etc/strongroom
-fresh_server < <(block hcl)
-initialise
