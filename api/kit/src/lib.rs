@@ -7,7 +7,7 @@
 //!   has changed since. Else it is called again. So a handler need not think of others, and any node can carry it out.
 //! - A handler sees the data of its own mount and nothing else.
 //! - Everything that must know about an endpoint (routing, rights, help, documentation) reads its row in the table.
-//! - No error text repeats what a client has sent in a body: it may be a secret.
+//! - An error never quotes the value of a field that holds a secret. It may quote others, such as a name or a key type, so audit devices hash errors.
 #![cfg_attr(
     test,
     allow(

@@ -70,6 +70,8 @@ fn operation(path: &str, id: String, tag: &str, row: &Row) -> Value {
             .map(|(keyword, value)| (keyword.clone(), value.clone()))
             .collect();
         schema.insert("type".to_owned(), "string".into());
+        let fallback = format!("The {} in the request path.", name.replace('_', " "));
+        schema.entry("description").or_insert(fallback.into());
         json!({ "name": name, "in": "path", "required": true, "schema": schema })
     });
     let others = properties(&ask).filter(|(name, _)| !in_path(name));
