@@ -42,7 +42,7 @@ settings! {
     /// no certificate, no connection
     TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
     /// do not ask clients for one. As a rule they are asked and need not have one;
-    /// [logging in with it](logins.md#clients-with-a-certificate) is up to each mount
+    /// [logging in with it](../auth/cert.md) is up to each mount
     TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
     /// bytes; negative is no limit
     MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);

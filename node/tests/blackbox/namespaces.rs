@@ -1,4 +1,4 @@
-//! Namespaces as `docs/namespaces.md` has them, through a follower: by both command lines, through new keys, a deletion whose leader
+//! Namespaces as `docs/concepts/namespaces.md` has them, through a follower: by both command lines, through new keys, a deletion whose leader
 //! dies, and a restore.
 
 use std::time::Duration;
