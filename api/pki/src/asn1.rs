@@ -243,9 +243,7 @@ impl AltNames {
         }
         let mut texts = dns.iter().chain(emails).chain(uris);
         if !texts.all(|text| text.is_ascii()) {
-            return Err(Failure::bad(
-                "names other than the common name must be written in ASCII",
-            ));
+            return Err(Failure::bad("SANs must contain only ASCII characters"));
         }
         let value = sequence(|der| {
             for (id, text) in others {

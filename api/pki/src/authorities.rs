@@ -250,7 +250,7 @@ pub(crate) async fn keep_key(
                 && managed_id(cx, id).await?.as_deref() != key.managed_id()
             {
                 return Err(Failure::bad(
-                    "this mount has that key already, and not as this managed key; use another mount",
+                    "this mount already has the same key, but not as this managed key; use another mount",
                 ));
             }
             return Ok((id.clone(), false));

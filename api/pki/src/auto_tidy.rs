@@ -24,51 +24,57 @@ const QUEUE_BUFFER: u64 = 172_800;
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Auto {
-    /// Whether it shall.
+    /// Enables automatic tidy.
     enabled: bool,
-    /// How often.
+    /// Interval between automatic tidy operations.
     interval_duration: Seconds,
-    /// Taken for Vault's sake.
+    /// Accepted for compatibility with Vault. Has no effect.
     maintain_stored_certificate_counts: bool,
-    /// The same.
+    /// Accepted for compatibility with Vault. Has no effect.
     publish_stored_certificate_count_metrics: bool,
-    /// Certificates that have ended.
+    /// Deletes expired certificates that are not revoked from storage.
     tidy_cert_store: bool,
-    /// Word of revoked certificates that have ended.
+    /// Deletes expired revoked certificates from storage and from the CRL.
     tidy_revoked_certs: bool,
-    /// Issuers that have ended; their keys stay.
+    /// Deletes expired issuers, except the default issuer. Their keys are kept.
     tidy_expired_issuers: bool,
-    /// Certificates that cannot be read: there are none.
+    /// Accepted for compatibility with Vault. Has no effect.
     tidy_invalid_certs: bool,
-    /// What older versions of Vault have left: there is nothing.
+    /// Accepted for compatibility with Vault. Has no effect.
     tidy_move_legacy_ca_bundle: bool,
-    /// Which issuer has revoked a certificate: that is always known.
+    /// Accepted for compatibility with Vault. Has no effect.
     tidy_revoked_cert_issuer_associations: bool,
-    /// Orders of ACME that have ended, and accounts that have none.
+    /// Deletes expired ACME orders, and ACME accounts that have no orders or certificates left.
     tidy_acme: bool,
-    /// How long after its end a certificate is kept.
+    /// How long a certificate is kept after it expires.
     safety_buffer: Seconds,
     /// How long a revoked certificate is kept after it expires. Follows `safety_buffer` unless it is set to another value.
     revoked_safety_buffer: Seconds,
-    /// The same for an issuer.
+    /// How long an issuer is kept after it expires.
     issuer_safety_buffer: Seconds,
-    /// The same for an account of ACME.
+    /// How long an ACME account is kept after it was created or revoked, and after its last certificate expired.
     acme_account_safety_buffer: Seconds,
-    /// Taken for Vault's sake.
+    /// Accepted for compatibility with Vault. Has no effect.
+    #[schemars(extend("format" = "duration"))]
     pause_duration: String,
-    /// The same.
+    /// Accepted for compatibility with Vault. Has no effect.
     page_size: u64,
-    /// If this or `max_startup_backoff_duration` is set, a node that first becomes the leader waits at least this long before it tidies.
+    /// Minimum delay before the first automatic tidy after a node first becomes the leader. There is no delay unless this or
+    /// `max_startup_backoff_duration` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = 300))]
     min_startup_backoff_duration: Option<Seconds>,
-    /// The longest that such a node waits. Mounts are spread between the two durations.
+    /// Maximum delay before the first automatic tidy after a node first becomes the leader. There is no delay unless this or
+    /// `min_startup_backoff_duration` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = 900))]
     max_startup_backoff_duration: Option<Seconds>,
     /// Has no effect: there is no cross-cluster revocation queue.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     tidy_revocation_queue: bool,
     /// Has no effect: there is no cross-cluster revocation queue.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = 172800))]
     revocation_queue_safety_buffer: Option<Seconds>,
     /// Has no effect: there are no cross-cluster revocations.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

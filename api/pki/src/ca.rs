@@ -29,25 +29,27 @@ macro_rules! with_subject {
             $(#[$about])*
             $name {
                 $($(#[$field_about])* $field: $kind,)*
-                /// Of the subject.
+                /// Country (C) values of the subject.
                 country: Vec<String>,
-                /// Of the subject.
+                /// Locality (L) values of the subject.
                 locality: Vec<String>,
-                /// Of the subject.
+                /// Organization (O) values of the subject.
                 organization: Vec<String>,
-                /// Of the subject.
+                /// Organizational unit (OU) values of the subject.
                 ou: Vec<String>,
-                /// Of the subject.
+                /// Postal code values of the subject.
                 postal_code: Vec<String>,
-                /// Of the subject.
+                /// State or province (ST) values of the subject.
                 province: Vec<String>,
-                /// Of the subject.
+                /// Street address values of the subject.
                 street_address: Vec<String>,
-                /// How long before it is made it is valid.
+                /// How far the start of the validity period is backdated, to allow for clock skew.
+                #[schemars(extend("default" = 30))]
                 not_before_duration: Option<strongroom_kit::Seconds>,
-                /// Of the hash that is signed; 0: as is usual.
+                /// Size of the signature hash if the signing key is an RSA key: 256, 384 or 512. 0 selects 256. For EC keys the curve
+                /// determines the hash.
                 signature_bits: u32,
-                /// Whether RSA signs by PSS.
+                /// Signs with RSA-PSS instead of PKCS#1 v1.5 if the signing key is an RSA key.
                 use_pss: bool,
             }
         }
@@ -81,8 +83,9 @@ macro_rules! with_ca_extensions {
             $(#[$about])*
             $name {
                 $($(#[$field_about])* $field: $kind,)*
-                /// Authorities that may follow it; -1: any number.
+                /// Maximum number of intermediate CAs below this CA. -1 means no limit other than that of the signing CA.
                 #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
+                #[schemars(extend("default" = -1))]
                 max_path_length: Option<i64>,
                 /// DNS domains that the CA may issue for.
                 permitted_dns_domains: Vec<String>,
@@ -100,11 +103,12 @@ macro_rules! with_ca_extensions {
                 excluded_email_addresses: Vec<String>,
                 /// Domains of URIs that the CA may not issue for.
                 excluded_uri_domains: Vec<String>,
-                /// What its key may be used for besides signing certificates and lists of revoked ones.
+                /// Key usages to add to `CertSign` and `CRLSign`, such as `DigitalSignature`.
                 key_usage: Vec<String>,
-                /// Other uses, by name.
+                /// Extended key usages to add, by name, such as `ServerAuth`, `ClientAuth`, `CodeSigning`, `TimeStamping` or `OCSPSigning`.
+                /// Unknown names are ignored.
                 ext_key_usage: Vec<String>,
-                /// The same by identifier.
+                /// Extended key usages to add, by OID.
                 ext_key_usage_oids: Vec<String>,
             }
         }
@@ -141,21 +145,25 @@ const CA_USAGE: u16 = 0x0600;
 with_ca_extensions! {
     /// `root/generate`.
     Root {
-        /// `internal`, `exported`, `existing` or `kms`, in the path.
+        /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
+        /// `existing` uses `key_ref`, and `kms` uses a managed key.
+        #[schemars(extend("enum" = ["internal", "exported", "existing", "kms"]))]
         exported: String,
-        /// Name of the new issuer.
+        /// Name for the new issuer. Must be unique in the mount, and cannot be `default`.
         issuer_name: String,
-        /// Name of the new key.
+        /// Name for the new key. Must be unique in the mount, and cannot be `default`.
         key_name: String,
-        /// Id or name of an existing key.
+        /// ID or name of the key to use with the type `existing`, or for cross-signing.
+        #[schemars(extend("default" = "default"))]
         key_ref: String,
-        /// For `kms`: name of the key in an HSM.
+        /// Name of the managed key to use with the type `kms`.
         managed_key_name: String,
-        /// The same by its id.
+        /// ID of the managed key to use with the type `kms`, instead of `managed_key_name`.
         managed_key_id: String,
-        /// `rsa`, `ec` or `ed25519`.
+        /// Type of the key to generate.
+        #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
         key_type: String,
-        /// 0: as is usual.
+        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256. Ignored for `ed25519`.
         key_bits: u32,
     }
 }
@@ -163,23 +171,27 @@ with_ca_extensions! {
 with_subject! {
     /// `intermediate/generate`.
     Intermediate {
-        /// `internal`, `exported`, `existing` or `kms`, in the path.
+        /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
+        /// `existing` uses `key_ref`, and `kms` uses a managed key.
+        #[schemars(extend("enum" = ["internal", "exported", "existing", "kms"]))]
         exported: String,
-        /// Name of the new key.
+        /// Name for the new key. Must be unique in the mount, and cannot be `default`.
         key_name: String,
-        /// Id or name of an existing key.
+        /// ID or name of the key to use with the type `existing`, or for cross-signing.
+        #[schemars(extend("default" = "default"))]
         key_ref: String,
-        /// For `kms`: name of the key in an HSM.
+        /// Name of the managed key to use with the type `kms`.
         managed_key_name: String,
-        /// The same by its id.
+        /// ID of the managed key to use with the type `kms`, instead of `managed_key_name`.
         managed_key_id: String,
-        /// `rsa`, `ec` or `ed25519`.
+        /// Type of the key to generate.
+        #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
         key_type: String,
-        /// 0: as is usual.
+        /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256. Ignored for `ed25519`.
         key_bits: u32,
-        /// Asks in the request to be an authority: some want it there.
+        /// Adds a Basic Constraints extension with `CA:TRUE` to the CSR, which some CAs require.
         add_basic_constraints: bool,
-        /// Key usages to request in the CSR.
+        /// Key usages to request in the CSR, such as `CertSign` and `CRLSign`.
         key_usage: Vec<String>,
     }
 }
@@ -187,15 +199,16 @@ with_subject! {
 with_ca_extensions! {
     /// `root/sign-intermediate`.
     SignIntermediate {
-        /// Request for the certificate, in PEM.
+        /// CSR of the intermediate CA, in PEM format.
         csr: String,
-        /// Who signs, if the path does not say it.
+        /// ID or name of the signing issuer. An issuer in the path takes precedence.
+        #[schemars(extend("default" = "default"))]
         issuer_ref: String,
-        /// Takes subject and extensions from the request.
+        /// Uses the subject, SANs, key usages and other extensions of the CSR.
         use_csr_values: bool,
         /// Applies the issuer's `leaf_not_after_behavior`, instead of truncating the validity to the issuer's.
         enforce_leaf_not_after_behavior: bool,
-        /// Name of the key, in hexadecimal, where it is not what everybody computes.
+        /// Subject key identifier, in hexadecimal. Empty computes it from the public key.
         skid: String,
     }
 }
@@ -240,22 +253,27 @@ fn path_length(said: Option<i64>) -> Option<u32> {
 /// A root that was made.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct RootMade {
-    /// PEM, or what was asked for.
+    /// Root certificate in the requested format (PEM by default).
     certificate: Secret,
-    /// When it ends, in seconds.
+    /// Expiration time of the certificate, in seconds since the Unix epoch.
     expiration: i64,
+    /// ID of the issuer.
     issuer_id: String,
+    /// Name of the issuer. Empty if it has none.
     issuer_name: String,
-    /// The same as `certificate`.
+    /// Certificate of the issuing CA, which for a root is the root certificate itself.
     issuing_ca: String,
+    /// ID of the key.
     key_id: String,
+    /// Name of the key. Empty if it has none.
     key_name: String,
-    /// Shown this once.
+    /// Private key. Returned only once, and only for the type `exported`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key: Option<Secret>,
-    /// `rsa`, `ec` or `ed25519`.
+    /// Type of the private key: `rsa`, `ec` or `ed25519`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key_type: Option<&'static str>,
+    /// Serial number of the certificate, in colon-separated hexadecimal.
     serial_number: String,
 }
 
@@ -299,7 +317,7 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
     let (key_id, key, is_shown) = key_for(cx, &mut register, source, kind, managed).await?;
     let public = key.public()?;
     let (_, parsed) = SubjectPublicKeyInfo::from_der(&public)
-        .map_err(|_| Failure::Internal("a public key cannot be read".to_owned()))?;
+        .map_err(|_| Failure::Internal("failed to parse a public key".to_owned()))?;
     let usages = template::ext_key_usages(&role);
     if !usages.is_empty() {
         extensions.push(asn1::ext_key_usage(&usages));
@@ -369,13 +387,14 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
 /// A request for an intermediate's certificate.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Requested {
-    /// PEM, or what was asked for.
+    /// CSR in the requested format (PEM by default).
     csr: Secret,
+    /// ID of the key.
     key_id: String,
-    /// Shown this once.
+    /// Private key. Returned only once, and only for the type `exported`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key: Option<Secret>,
-    /// `rsa`, `ec` or `ed25519`.
+    /// Type of the private key: `rsa`, `ec` or `ed25519`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key_type: Option<&'static str>,
 }
@@ -431,13 +450,15 @@ async fn request(
 /// A certificate for somebody else's authority.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Intermediated {
-    /// It and those that have signed it.
+    /// The signed certificate, followed by the CA chain of its issuer.
     ca_chain: Vec<String>,
+    /// Signed CA certificate in the requested format (PEM by default).
     certificate: Secret,
-    /// When it ends, in seconds.
+    /// Expiration time of the certificate, in seconds since the Unix epoch.
     expiration: i64,
-    /// The issuer's certificate.
+    /// Certificate of the issuing CA.
     issuing_ca: String,
+    /// Serial number of the certificate, in colon-separated hexadecimal.
     serial_number: String,
 }
 
@@ -564,19 +585,21 @@ fn allowed_length(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct SelfIssued {
-    /// A root's certificate, in PEM.
+    /// Self-issued CA certificate to sign, in PEM format.
     certificate: String,
-    /// Who signs, if the path does not say it.
+    /// ID or name of the signing issuer. An issuer in the path takes precedence.
+    #[schemars(extend("default" = "default"))]
     issuer_ref: String,
-    /// Refuses if both keys are not of one type.
+    /// Rejects the request if the certificate and the issuer have different key types.
     require_matching_certificate_algorithms: bool,
 }
 
 /// A root's certificate, signed by another.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct CrossSigned {
+    /// Cross-signed certificate, in PEM format.
     certificate: String,
-    /// The issuer's certificate.
+    /// Certificate of the issuing CA.
     issuing_ca: String,
 }
 
@@ -601,7 +624,7 @@ pub(crate) async fn sign_self_issued(
     let kind = Kind::of_public(root.public_key()).map(Kind::name);
     if ask.require_matching_certificate_algorithms && kind != Some(signer.key.kind().name()) {
         return Err(Failure::bad(
-            "the keys of both certificates are of different types",
+            "the certificate and the issuer have different key types, and require_matching_certificate_algorithms is set",
         ));
     }
     let urls = urls_of(cx, &signer.id, &signer.issuer).await?;

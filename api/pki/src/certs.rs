@@ -57,27 +57,27 @@ pub(crate) fn normal(serial: &str) -> String {
 /// A certificate that is looked at.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Shown {
-    /// Key ID of its issuer.
+    /// Authority key identifier of the certificate, in colon-separated hexadecimal.
     #[serde(skip_serializing_if = "String::is_empty")]
     authority_key_id: String,
-    /// The whole chain of an issuer, in PEM.
+    /// CA chain of the default issuer, in PEM format. Returned only for `ca_chain`.
     #[serde(skip_serializing_if = "String::is_empty")]
     ca_chain: String,
-    /// PEM.
+    /// Requested certificate, chain or CRL, in PEM format.
     certificate: String,
-    /// The issuer on whose CRL it is, if it is revoked.
+    /// ID of the issuer whose CRL lists the certificate. Returned only if it is revoked.
     #[serde(skip_serializing_if = "Option::is_none")]
     issuer_id: Option<String>,
-    /// Seconds since the Unix epoch; 0: it is not revoked.
+    /// Revocation time, in seconds since the Unix epoch. 0 if the certificate is not revoked.
     revocation_time: i64,
-    /// The same as a time.
+    /// Revocation time, in RFC 3339 format. Empty if the certificate is not revoked.
     revocation_time_rfc3339: String,
 }
 
 /// `{serial}` of a path.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Serial {
-    /// With colons or hyphens.
+    /// Serial number of the certificate, in hexadecimal with colons or hyphens.
     serial: String,
 }
 
@@ -223,7 +223,7 @@ pub(crate) async fn detailed(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> 
     }
     if keys.len() > DETAILED {
         return Err(Failure::BadRequest(format!(
-            "there are {} certificates, and one response holds the details of {DETAILED}: page through them with limit and after",
+            "there are {} certificates, and a detailed listing is limited to {DETAILED}: page through them with limit and after",
             keys.len()
         )));
     }

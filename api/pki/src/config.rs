@@ -14,15 +14,15 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Urls {
-    /// Of the issuer's certificate.
+    /// URLs of the issuer's certificate, for the Authority Information Access (AIA) extension of issued certificates.
     pub(crate) issuing_certificates: Vec<String>,
-    /// Of lists of revoked certificates.
+    /// URLs of the CRL, for the CRL Distribution Points extension of issued certificates.
     pub(crate) crl_distribution_points: Vec<String>,
-    /// Of what has been revoked since the last complete list.
+    /// URLs of the delta CRL, for the Freshest CRL extension.
     pub(crate) delta_crl_distribution_points: Vec<String>,
-    /// Of OCSP responders.
+    /// URLs of OCSP responders, for the Authority Information Access (AIA) extension of issued certificates.
     pub(crate) ocsp_servers: Vec<String>,
-    /// Whether `{{issuer_id}}`, `{{cluster_path}}` and `{{cluster_aia_path}}` in them are filled in.
+    /// Expands `{{issuer_id}}`, `{{cluster_path}}` and `{{cluster_aia_path}}` in the AIA, CRL and OCSP URLs.
     pub(crate) enable_templating: bool,
 }
 
@@ -89,7 +89,7 @@ pub(crate) async fn urls_of(cx: Cx<'_>, id: &str, issuer: &Issuer) -> Result<Url
             let filled = fill(url, id, &cluster);
             if !is_url(&filled) {
                 return Err(Failure::BadRequest(format!(
-                    "error validating AIA URL information: {field} has no valid URL when its template is filled in; see config/cluster"
+                    "error validating AIA URL information: a template in {field} does not expand to a valid URL; see config/cluster"
                 )));
             }
             *url = filled;
@@ -126,9 +126,11 @@ async fn renew_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Cluster {
-    /// Address of the mount, as `https://vault.example.com/v1/pki`: ACME needs it.
+    /// External URL of this mount, such as `https://vault.example.com/v1/pki`. Required for ACME, and the value of `{{cluster_path}}` in
+    /// URL templates.
     pub(crate) path: String,
-    /// The same for who only reads certificates and lists of revoked ones; may be plain HTTP.
+    /// URL of this mount for downloading certificates and CRLs, which may use plain HTTP. The value of `{{cluster_aia_path}}` in URL
+    /// templates.
     pub(crate) aia_path: String,
 }
 
@@ -161,32 +163,37 @@ pub(crate) async fn set_cluster(
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct CrlSettings {
-    /// How long a list is valid.
+    /// Validity period of a CRL.
+    #[schemars(extend("format" = "duration"))]
     pub(crate) expiry: String,
-    /// Lists stay empty.
+    /// Publishes empty CRLs. Revocations are still recorded.
     pub(crate) disable: bool,
-    /// OCSP answers that it is not allowed.
+    /// Disables the OCSP responder, which then responds with `unauthorized`.
     pub(crate) ocsp_disable: bool,
-    /// How long an answer of OCSP is valid.
+    /// Validity period of an OCSP response. 0 omits `nextUpdate`.
+    #[schemars(extend("format" = "duration"))]
     pub(crate) ocsp_expiry: String,
-    /// A complete list is made anew only before the last one ends, not at each revocation.
+    /// Rebuilds the complete CRL only when it is about to expire, instead of after each revocation.
     pub(crate) auto_rebuild: bool,
-    /// How long before its end.
+    /// How long before its expiration a CRL is rebuilt. At most half of `expiry` is applied.
+    #[schemars(extend("format" = "duration"))]
     pub(crate) auto_rebuild_grace_period: String,
-    /// Whether there are lists of what was revoked since the last complete one. They are always up to date.
+    /// Enables delta CRLs, which list every revocation since the last complete CRL. Requires `auto_rebuild`.
     pub(crate) enable_delta: bool,
-    /// Taken for Vault's sake: deltas are made when they are asked for.
+    /// Accepted for compatibility with Vault. Has no effect: delta CRLs are built on request.
+    #[schemars(extend("format" = "duration"))]
     pub(crate) delta_rebuild_interval: String,
-    /// Whether certificates that have ended can be revoked.
+    /// Allows expired certificates to be revoked.
     pub(crate) allow_expired_cert_revocation: bool,
-    /// A CRL with more entries is not built, and fetching it fails. -1, the default, is no limit.
+    /// Maximum number of entries in a CRL. A larger CRL is not built, and fetching it fails. -1 means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(extend("default" = -1))]
     max_crl_entries: Option<i64>,
-    /// Only for several clusters: must be false.
+    /// Must be false: cross-cluster revocation is not supported.
     cross_cluster_revocation: bool,
-    /// The same.
+    /// Must be false: unified CRLs are not supported.
     unified_crl: bool,
-    /// The same.
+    /// Must be false: unified CRLs are not supported.
     unified_crl_on_existing_paths: bool,
 }
 
@@ -271,7 +278,7 @@ impl CrlSettings {
         }
         if self.cross_cluster_revocation || self.unified_crl || self.unified_crl_on_existing_paths {
             return Err(Failure::bad(
-                "Cross-cluster revocation and unified CRLs are not available: there is one cluster",
+                "Cross-cluster revocation and unified CRLs are not available: replication between clusters is not supported",
             ));
         }
         if self.enable_delta && !self.auto_rebuild {
@@ -324,9 +331,9 @@ pub(crate) async fn set_crl(cx: Cx<'_>, change: Change<CrlSettings>) -> Result<A
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Issuers {
-    /// Its id or name; shown is the id.
+    /// ID or name of the default issuer. Responses contain the ID.
     default: String,
-    /// Whether a new issuer becomes the default one.
+    /// Makes each newly generated or imported issuer the default issuer.
     default_follows_latest_issuer: bool,
 }
 
@@ -380,7 +387,7 @@ async fn choose(cx: Cx<'_>, register: &mut Register, reference: &str) -> Result<
 /// `root/replace`.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Replacement {
-    /// Id or name of the issuer that becomes the default one.
+    /// ID or name of the issuer that becomes the default issuer.
     #[serde(default = "next")]
     default: String,
 }
@@ -400,7 +407,7 @@ pub(crate) async fn replace(cx: Cx<'_>, with: Replacement) -> Result<Data<Issuer
 /// The key that is used if nothing else is said.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Keys {
-    /// Its id or name; shown is the id.
+    /// ID or name of the default key. Responses contain the ID.
     #[serde(default)]
     default: String,
 }

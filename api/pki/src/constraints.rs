@@ -67,7 +67,7 @@ impl Subtrees<'_> {
         ] {
             if let Some(value) = values.iter().find(|value| value.contains(['*', '/', ':'])) {
                 return Err(Failure::BadRequest(format!(
-                    "invalid excluded_{field} value {value:?}: a name constraint has no wildcard, scheme or port; use example.com, or .example.com for its subdomains only"
+                    "invalid excluded_{field} value {value:?}: a name constraint cannot contain a wildcard, scheme or port; use example.com, or .example.com for its subdomains only"
                 )));
             }
         }

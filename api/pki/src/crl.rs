@@ -103,7 +103,7 @@ async fn signing_issuer(
         }
     }
     Err(Failure::bad(
-        "no issuer with this name and key may sign CRLs, or its key is elsewhere",
+        "cannot sign the CRL: no issuer with this subject and key has both the crl-signing usage and its private key in this mount",
     ))
 }
 
@@ -218,7 +218,7 @@ pub(crate) async fn pem(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
 /// A CRL in a JSON response.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct CrlResponse {
-    /// PEM, unless another format was requested.
+    /// CRL in PEM format, unless another format was requested.
     pub(crate) crl: String,
 }
 

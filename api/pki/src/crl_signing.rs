@@ -27,11 +27,14 @@ macro_rules! crl_request {
             issuer_ref: String,
             /// Value of the CRL number extension.
             crl_number: u64,
-            /// Makes it a delta of the CRL with this number; -1, the default, makes it a complete CRL.
+            /// Number of the complete CRL on which this delta CRL is based. -1 creates a complete CRL.
+            #[schemars(extend("default" = -1))]
             delta_crl_base_number: Option<i64>,
-            /// How long the CRL is valid; 72 hours by default.
+            /// Validity period of the CRL.
+            #[schemars(extend("default" = 259200))]
             next_update: Option<Seconds>,
-            /// `pem` (the default), or `der` in base64.
+            /// Format of the returned CRL. `der` is base64-encoded.
+            #[schemars(extend("enum" = ["pem", "der"], "default" = "pem"))]
             format: String,
             $($(#[$field_about])* $field: $kind,)*
         }
@@ -47,7 +50,7 @@ macro_rules! crl_request {
 crl_request! {
     /// `issuer/{issuer_ref}/resign-crls`.
     ResignRequest {
-        /// CRLs in PEM that this issuer has signed, one in each item.
+        /// CRLs to combine, one in each item, in PEM format. This issuer must have signed them.
         crls: Vec<String>,
     }
 }
@@ -55,7 +58,7 @@ crl_request! {
 crl_request! {
     /// `issuer/{issuer_ref}/sign-revocation-list`.
     SignRequest {
-        /// The entries: objects with `serial_number`, `revocation_time` and optionally `extensions`.
+        /// Entries of the CRL: objects with `serial_number`, `revocation_time` and optionally `extensions`.
         revoked_certs: Vec<RequestedEntry>,
         /// Further extensions of the CRL: objects with `id`, `critical` and `value`.
         extensions: Vec<RequestedExtension>,
@@ -64,9 +67,9 @@ crl_request! {
 
 #[derive(Deserialize, JsonSchema)]
 struct RequestedEntry {
-    /// Hexadecimal, optionally with colons or hyphens.
+    /// Serial number of the revoked certificate, in hexadecimal, optionally with colons or hyphens.
     serial_number: String,
-    /// RFC 3339, or seconds since the Unix epoch.
+    /// Revocation time, in RFC 3339 format or in seconds since the Unix epoch.
     revocation_time: String,
     /// Extensions of the entry, such as its reason code.
     #[serde(default)]
@@ -75,12 +78,12 @@ struct RequestedEntry {
 
 #[derive(Deserialize, JsonSchema)]
 struct RequestedExtension {
-    /// Object identifier.
+    /// OID of the extension.
     id: String,
-    /// Whether a client that does not know the extension must reject the CRL.
+    /// Marks the extension as critical: clients that do not recognize it must reject the CRL.
     #[serde(default)]
     critical: bool,
-    /// DER in base64.
+    /// Base64-encoded DER value of the extension.
     value: String,
 }
 
@@ -184,7 +187,7 @@ fn parse_extensions(requested: &[RequestedExtension]) -> Result<Vec<Extension>, 
         let invalid = |why: &str| {
             Failure::BadRequest(format!("failed parsing extension entry {index}: {why}"))
         };
-        let id = asn1::oid(&extension.id).ok_or_else(|| invalid("id is no object identifier"))?;
+        let id = asn1::oid(&extension.id).ok_or_else(|| invalid("id is not a valid OID"))?;
         if reserved.iter().any(|known| x509::is(&id, known)) {
             return Err(invalid("its object identifier is reserved"));
         }

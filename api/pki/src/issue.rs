@@ -32,29 +32,34 @@ macro_rules! with_names {
         #[serde(default)]
         pub(crate) struct $name {
             $($(#[$field_about])* pub(crate) $field: $kind,)*
-            /// Name in the subject.
+            /// Common name (CN) of the subject.
             pub(crate) common_name: String,
-            /// Other names of hosts and of mail, with commas.
+            /// Comma-separated DNS and email subject alternative names (SANs).
             pub(crate) alt_names: String,
-            /// Addresses.
+            /// IP address SANs.
             pub(crate) ip_sans: Vec<String>,
-            /// URIs.
+            /// URI SANs.
             pub(crate) uri_sans: Vec<String>,
-            /// Names of other kinds, as `OID;UTF8:value`.
+            /// Other SANs, each as `OID;UTF8:value`.
             pub(crate) other_sans: Vec<String>,
-            /// Serial number in the subject.
+            /// Value of the subject's `serialNumber` attribute. This is not the serial number of the certificate.
             pub(crate) serial_number: String,
-            /// Leaves the common name out of the other names.
+            /// Does not add the common name to the DNS or email SANs.
             pub(crate) exclude_cn_from_sans: bool,
-            /// How long it is valid.
+            /// Validity period of the certificate, limited by the maximum TTL of the role or the mount. 0 uses their default TTL. Cannot be
+            /// combined with `not_after`.
             pub(crate) ttl: strongroom_kit::Seconds,
-            /// When it begins, as a time.
+            /// Start of the validity period, in RFC 3339 format. Empty uses the current time minus `not_before_duration`.
             pub(crate) not_before: String,
-            /// When it ends, as a time.
+            /// Expiration time of the certificate, in RFC 3339 format. Cannot be combined with `ttl`.
             pub(crate) not_after: String,
-            /// `pem`, `der` (in base64) or `pem_bundle`: everything in one text.
+            /// Format of the response. `der` is base64-encoded, and `pem_bundle` concatenates the private key, the certificate or CSR, and
+            /// the CA chain.
+            #[schemars(extend("enum" = ["pem", "der", "pem_bundle"], "default" = "pem"))]
             pub(crate) format: String,
-            /// `pkcs8`, or the form of the key's own type.
+            /// Structure of a returned private key: `pkcs8` selects PKCS#8; `der` and `pem` select PKCS#1 for RSA and SEC 1 for EC.
+            /// `format` determines the encoding.
+            #[schemars(extend("enum" = ["der", "pem", "pkcs8"], "default" = "der"))]
             pub(crate) private_key_format: String,
         }
 
@@ -173,41 +178,42 @@ impl Form {
 /// A certificate that was made.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Issued {
-    /// Key ID of the issuer.
+    /// Authority key identifier of the certificate, in colon-separated hexadecimal.
     authority_key_id: String,
-    /// Those that have signed it, from the issuer upwards.
+    /// CA chain, starting with the issuing CA.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     ca_chain: Vec<String>,
-    /// The certificate; as a bundle with the key and the chain.
+    /// Issued certificate in the requested format. With `pem_bundle`, it also contains the private key and the CA chain.
     certificate: Secret,
-    /// When it ends, in seconds.
+    /// Expiration time of the certificate, in seconds since the Unix epoch.
     expiration: i64,
-    /// The issuer's certificate.
+    /// Certificate of the issuing CA.
     issuing_ca: String,
-    /// When it begins, in seconds.
+    /// Start of the validity period, in seconds since the Unix epoch.
     not_before: i64,
-    /// Shown this once.
+    /// Generated private key. It is not stored, and is returned only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key: Option<Secret>,
-    /// `rsa`, `ec` or `ed25519`.
+    /// Type of the private key: `rsa`, `ec` or `ed25519`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key_type: Option<&'static str>,
-    /// Names it.
+    /// Serial number of the certificate, in colon-separated hexadecimal.
     serial_number: String,
 }
 
 with_names! {
     /// `issue`.
     Issue {
-        /// Role, in the path.
+        /// Name of the role.
         role: String,
-        /// User ids in the subject.
+        /// User ID (UID) values of the subject. The role's `allowed_user_ids` must permit them.
         user_ids: Vec<String>,
-        /// Leaves roots out of the chain.
+        /// Omits self-signed root certificates from `ca_chain`.
         remove_roots_from_chain: bool,
-        /// For roles that leave it open.
+        /// Type of the key to generate. Required if the role's `key_type` is `any`, and ignored otherwise.
+        #[schemars(extend("enum" = ["rsa", "ec", "ed25519"]))]
         key_type: String,
-        /// The same.
+        /// Size of the key to generate, in bits, if the role's `key_type` is `any`. 0 selects 2048 for `rsa` and 256 for `ec`.
         key_bits: u32,
     }
 }
@@ -215,13 +221,13 @@ with_names! {
 with_names! {
     /// `sign`.
     Sign {
-        /// Role, in the path.
+        /// Name of the role.
         role: String,
-        /// Request for the certificate, in PEM.
+        /// CSR to sign, in PEM format.
         csr: String,
-        /// User ids in the subject.
+        /// User ID (UID) values of the subject. The role's `allowed_user_ids` must permit them.
         user_ids: Vec<String>,
-        /// Leaves roots out of the chain.
+        /// Omits self-signed root certificates from `ca_chain`.
         remove_roots_from_chain: bool,
     }
 }
@@ -229,27 +235,31 @@ with_names! {
 with_names! {
     /// `sign-verbatim`.
     Verbatim {
-        /// Role that says how long it is valid, and who signs.
+        /// Name of a role that provides the issuer, the TTLs, `not_before_duration`, `no_store` and `generate_lease`. Its name restrictions
+        /// do not apply.
         role: String,
-        /// Who signs, if no role and no path says it.
+        /// ID or name of the signing issuer. An issuer in the path, or the issuer of the role, takes precedence.
+        #[schemars(extend("default" = "default"))]
         issuer_ref: String,
-        /// Request for the certificate, in PEM.
+        /// CSR to sign, in PEM format.
         csr: String,
-        /// User ids in the subject.
+        /// Has no effect: the subject is copied from the CSR.
         user_ids: Vec<String>,
-        /// Leaves roots out of the chain.
+        /// Omits self-signed root certificates from `ca_chain`.
         remove_roots_from_chain: bool,
-        /// What the key may be used for, if the request does not say it.
+        /// Key usages of the certificate, if the CSR has no key usage extension.
+        #[schemars(extend("default" = ["DigitalSignature", "KeyAgreement", "KeyEncipherment"]))]
         key_usage: Option<Vec<String>>,
-        /// The same for other uses.
+        /// Extended key usages by name, such as `ServerAuth`, if the CSR has no extended key usage extension.
         ext_key_usage: Vec<String>,
-        /// The same by identifier.
+        /// Extended key usages by OID, if the CSR has no extended key usage extension.
         ext_key_usage_oids: Vec<String>,
-        /// Of the hash that is signed; 0: as is usual.
+        /// Size of the signature hash if the issuer has an RSA key: 256, 384 or 512. 0 selects 256. For EC keys the curve determines the
+        /// hash.
         signature_bits: u32,
-        /// Whether RSA signs by PSS.
+        /// Signs with RSA-PSS instead of PKCS#1 v1.5 if the issuer has an RSA key.
         use_pss: bool,
-        /// Says that it is no authority.
+        /// Adds a Basic Constraints extension with `CA:FALSE` to the certificate.
         basic_constraints_valid_for_non_ca: bool,
     }
 }
@@ -279,7 +289,7 @@ pub(crate) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
         Kind::of(&role.key_type, role.key_bits)?
     } else if ask.key_type.is_empty() {
         return Err(Failure::bad(
-            "role key type \"any\" not allowed for issuing certificates, only signing; or say key_type",
+            "role key type \"any\" not allowed for issuing certificates, only signing; set key_type in the request or in the role",
         ));
     } else {
         Kind::of(&ask.key_type, ask.key_bits)?
@@ -547,7 +557,7 @@ impl Made<'_> {
             all.push(asn1::basic_constraints(None));
         }
         let (_, public) = SubjectPublicKeyInfo::from_der(self.public)
-            .map_err(|_| Failure::bad("the public key cannot be read"))?;
+            .map_err(|_| Failure::bad("failed to parse the public key"))?;
         all.push(template::subject_key_id(&public));
         let urls = urls_of(cx, &self.signer.id, &self.signer.issuer).await?;
         all.extend(template::of_issuer(self.signer, &urls)?);

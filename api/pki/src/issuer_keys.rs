@@ -15,28 +15,29 @@ use crate::{
 /// `{key_ref}` of a path.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct WhichKey {
-    /// Id or name, or `default`.
+    /// ID or name of the key, or `default`.
     key_ref: String,
 }
 
 /// A key as it is shown.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct ShownKey {
-    /// If it stays in an HSM.
+    /// ID of the managed key, if the private key is in an HSM.
     #[serde(skip_serializing_if = "Option::is_none")]
     managed_key_id: Option<String>,
     /// Name of the managed key, if this mount may use it.
     #[serde(skip_serializing_if = "Option::is_none")]
     managed_key_name: Option<String>,
+    /// ID of the key.
     key_id: String,
-    /// Empty: it has none.
+    /// Name of the key. Empty if it has none.
     key_name: String,
-    /// `rsa`, `ec` or `ed25519`.
+    /// Type of the key: `rsa`, `ec` or `ed25519`.
     key_type: String,
-    /// Names it in certificates.
+    /// Subject key identifier, in colon-separated hexadecimal.
     #[serde(skip_serializing_if = "String::is_empty")]
     subject_key_id: String,
-    /// Shown when it is made, if that was asked for.
+    /// Private key in PEM format. Returned only by `keys/generate/exported`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key: Option<Secret>,
 }
@@ -81,9 +82,9 @@ pub(crate) async fn keys(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> {
 /// `key/{key_ref}`.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Rename {
-    /// Id or name, or `default`.
+    /// ID or name of the key, or `default`.
     key_ref: String,
-    /// The new name.
+    /// New name of the key. Empty removes the name.
     #[serde(default)]
     key_name: String,
 }
@@ -135,15 +136,16 @@ pub(crate) async fn remove_key(cx: Cx<'_>, which: WhichKey) -> Result<Answer, Fa
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct MakeKey {
-    /// Its name.
+    /// Name for the key. Must be unique in the mount, and cannot be `default`.
     key_name: String,
-    /// `rsa`, `ec` or `ed25519`.
+    /// Type of the key to generate.
+    #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
     key_type: String,
-    /// 0: as is usual.
+    /// Key size in bits: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0 selects 2048 or 256. Ignored for `ed25519`.
     key_bits: u32,
-    /// For `kms`: name of the key in an HSM.
+    /// Name of the managed key to use with the type `kms`.
     managed_key_name: String,
-    /// The same by its id.
+    /// ID of the managed key to use with the type `kms`, instead of `managed_key_name`.
     managed_key_id: String,
 }
 
@@ -178,9 +180,9 @@ pub(crate) async fn make_key(cx: Cx<'_>, ask: MakeKey) -> Result<Data<ShownKey>,
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct ImportKey {
-    /// Its name.
+    /// Name for the key. Must be unique in the mount, and cannot be `default`.
     key_name: String,
-    /// One key, in PEM.
+    /// One unencrypted private key, in PEM format.
     pem_bundle: Secret,
 }
 
@@ -192,8 +194,9 @@ pub(crate) async fn import_key(cx: Cx<'_>, ask: ImportKey) -> Result<Data<ShownK
             "only a single key can be present within the pem_bundle for importing",
         ));
     };
-    let key = PrivateKey::read(der)
-        .ok_or_else(|| Failure::bad("the key in pem_bundle cannot be read or used"))?;
+    let key = PrivateKey::read(der).ok_or_else(|| {
+        Failure::bad("the key in pem_bundle is malformed or of an unsupported type")
+    })?;
     let mut register = Register::load(cx).await?;
     check_name(&register.keys, &ask.key_name, "", "key")?;
     let (key_id, _) = keep_key(cx, &mut register, &key, &ask.key_name).await?;

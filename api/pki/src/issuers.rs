@@ -24,7 +24,7 @@ use crate::{
 /// `{issuer_ref}` of a path.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Which {
-    /// Id or name, or `default`.
+    /// ID or name of the issuer, or `default`.
     issuer_ref: String,
 }
 
@@ -32,39 +32,46 @@ pub(crate) struct Which {
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Shown {
-    /// It and those that have signed it, in PEM.
+    /// Certificate of the issuer followed by its parent CAs, in PEM format. Read-only.
     ca_chain: Vec<String>,
-    /// PEM.
+    /// Certificate of the issuer, in PEM format. Read-only.
     certificate: String,
-    /// Of lists of revoked certificates.
+    /// URLs of the CRL, for the CRL Distribution Points extension of issued certificates.
     crl_distribution_points: Vec<String>,
-    /// Of what has been revoked since the last complete list.
+    /// URLs of the delta CRL, for the Freshest CRL extension.
     delta_crl_distribution_points: Vec<String>,
-    /// Whether templates in its addresses are filled in.
+    /// Expands `{{issuer_id}}`, `{{cluster_path}}` and `{{cluster_aia_path}}` in the AIA, CRL and OCSP URLs.
     enable_aia_url_templating: bool,
+    /// ID of the issuer. Read-only.
     issuer_id: String,
-    /// Empty: it has none.
+    /// Name of the issuer. Must be unique in the mount, and cannot be `default`. Empty means no name.
     issuer_name: String,
-    /// Where its certificate is.
+    /// URLs of the issuer's certificate, for the Authority Information Access (AIA) extension. If the issuer has no URLs of any kind, those
+    /// of `config/urls` apply.
     issuing_certificates: Vec<String>,
-    /// Empty: its key is elsewhere.
+    /// ID of the issuer's key. Empty if the key is not in this mount. Read-only.
     key_id: String,
-    /// What becomes of certificates that would outlive it: `err`, `truncate`, `permit` or `always_enforce_err`.
+    /// What happens if a certificate would expire after the issuer: `err` rejects it, `truncate` shortens it, and `permit` issues it.
+    /// `always_enforce_err` also rejects CA and ACME certificates, which are otherwise shortened.
+    #[schemars(extend("enum" = ["err", "truncate", "permit", "always_enforce_err"], "default" = "err"))]
     leaf_not_after_behavior: String,
-    /// Ids or names, from itself upwards, in the place of what was found out.
+    /// IDs or names of the issuers to return as the CA chain, starting with this issuer (`self`). Empty builds the chain automatically.
     manual_chain: Option<Vec<String>>,
-    /// Of OCSP responders.
+    /// URLs of OCSP responders, for the Authority Information Access (AIA) extension of issued certificates.
     ocsp_servers: Vec<String>,
-    /// How lists are signed; empty: as fits the key.
+    /// Signature algorithm for CRLs and OCSP responses, such as `SHA256WithRSA`, `SHA384WithRSAPSS`, `ECDSAWithSHA256` or `Ed25519`. Empty
+    /// selects one for the key.
     revocation_signature_algorithm: String,
+    /// Whether the issuer is revoked. Read-only.
     revoked: bool,
-    /// Seconds since the Unix epoch.
+    /// Revocation time of the issuer, in seconds since the Unix epoch. Read-only.
     #[serde(skip_serializing_if = "Option::is_none")]
     revocation_time: Option<i64>,
-    /// The same as a time.
+    /// Revocation time of the issuer, in RFC 3339 format. Read-only.
     #[serde(skip_serializing_if = "Option::is_none")]
     revocation_time_rfc3339: Option<String>,
-    /// With commas: `read-only`, `issuing-certificates`, `crl-signing`, `ocsp-signing`.
+    /// Comma-separated operations that the issuer may perform: `read-only`, `issuing-certificates`, `crl-signing`, `ocsp-signing`. By
+    /// default, all that its certificate allows.
     #[serde(deserialize_with = "list_or_text")]
     usage: String,
 }
@@ -144,11 +151,13 @@ pub(crate) async fn show(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> {
 /// What everybody may know of an issuer.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Public {
-    /// It and those that have signed it, in PEM.
+    /// Certificate of the issuer followed by its parent CAs, in PEM format.
     ca_chain: Vec<String>,
-    /// PEM.
+    /// Certificate of the issuer, in PEM format.
     certificate: String,
+    /// ID of the issuer.
     issuer_id: String,
+    /// Name of the issuer. Empty if it has none.
     issuer_name: String,
 }
 
@@ -379,7 +388,7 @@ pub(crate) async fn revoke(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> 
             }
         }
         if !is_listed {
-            let why = "This issuer lacks another parent issuer within the mount. This means it will not appear on any CRL here; revoke it where it was signed, as well if it is not self-signed.";
+            let why = "This issuer lacks another parent issuer within the mount. This means it will not appear on any CRL of this mount. Unless it is self-signed, also revoke it at the CA that signed it.";
             warnings.push(why.to_owned());
         }
         cx.store.put(&id, &issuer)?;
@@ -397,20 +406,24 @@ pub(crate) async fn revoke(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Import {
-    /// Certificates and keys, in PEM.
+    /// CA certificates and unencrypted private keys, in PEM format. `issuers/import/cert` and `intermediate/set-signed` reject keys.
     pem_bundle: Secret,
-    /// The same.
+    /// CA certificate, optionally followed by its chain, in PEM format. Used if `pem_bundle` is empty.
     certificate: Secret,
 }
 
 /// What has come of it.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Imported {
+    /// IDs of the issuers in the request that already existed.
     existing_issuers: Option<Vec<String>>,
+    /// IDs of the keys in the request that already existed.
     existing_keys: Option<Vec<String>>,
+    /// IDs of the new issuers.
     imported_issuers: Option<Vec<String>>,
+    /// IDs of the new keys.
     imported_keys: Option<Vec<String>>,
-    /// Keys by issuer.
+    /// Key ID for each issuer ID. Empty if the issuer's key is not in this mount.
     mapping: BTreeMap<String, String>,
 }
 
@@ -465,8 +478,9 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
                 "private keys found in the PEM bundle but not allowed by the path; use /issuers/import/bundle",
             ));
         }
-        let key = PrivateKey::read(&der)
-            .ok_or_else(|| Failure::bad("a key in the PEM bundle cannot be read or used"))?;
+        let key = PrivateKey::read(&der).ok_or_else(|| {
+            Failure::bad("a key in the PEM bundle is malformed or of an unsupported type")
+        })?;
         let (id, is_new) = keep_key(cx, &mut register, &key, "").await?;
         let list = if is_new {
             &mut made.imported_keys
@@ -513,7 +527,7 @@ async fn import_warnings(
     }
     if !issuer.may("crl-signing") {
         warnings.push(format!(
-            "The certificate of issuer {id} lacks the CRLSign key usage, so it signs no CRL."
+            "The certificate of issuer {id} lacks the CRLSign key usage, so it cannot sign CRLs."
         ));
     }
     let der = issuer.der()?;

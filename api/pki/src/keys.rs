@@ -221,7 +221,7 @@ fn curve_of(algorithm: &AlgorithmIdentifier<'_>) -> Option<&'static Curve> {
 }
 
 fn failed<E>(_: E) -> Failure {
-    Failure::Internal("a key cannot be made or used".to_owned())
+    Failure::Internal("a private key operation failed".to_owned())
 }
 
 enum Pair {
@@ -386,7 +386,11 @@ impl PrivateKey {
                 der.as_ref().to_vec()
             }
             Pair::Ec(_, pair) => pair.to_pkcs8v1().map_err(failed)?.as_ref().to_vec(),
-            Pair::Managed(_) => return Err(Failure::bad("a managed key does not leave the HSM")),
+            Pair::Managed(_) => {
+                return Err(Failure::bad(
+                    "a managed key cannot be exported from the HSM",
+                ));
+            }
             Pair::Ed25519(pair) => pair.to_pkcs8v1().map_err(failed)?.as_ref().to_vec(),
         }))
     }

@@ -74,7 +74,7 @@ use role::Role;
 /// The table.
 #[must_use]
 pub fn endpoints() -> Endpoints {
-    let about = "Certificate authorities, and certificates for the callers that a role allows";
+    let about = "Manages certificate authorities (CAs), and issues and revokes X.509 certificates";
     let rows = issuing_rows()
         .into_iter()
         .chain(authority_rows())
@@ -94,21 +94,21 @@ const EXTERNAL_KEY: Unsupported =
     Unsupported::refused("external_key_ref", "use a managed key, with the type kms");
 const ISSUER_IN_BODY: Unsupported = Unsupported::ignored(
     "issuer_ref",
-    "the role selects the issuer, or the path issuer/:issuer_ref/",
+    "the issuer is selected by the role, or by the path issuer/:issuer_ref/",
 )
 .default_is("default");
 const ISSUER_NAME: Unsupported = Unsupported::ignored(
     "issuer_name",
-    "signing creates no issuer; name it after it is imported",
+    "signing does not create an issuer; name the issuer after importing it",
 );
 const TIDY_ENTERPRISE: &[Unsupported] = &[
     Unsupported::ignored(
         "tidy_cert_metadata",
         "no metadata is stored with certificates",
     ),
-    Unsupported::ignored("tidy_cmpv2_nonce_store", "there is no CMPv2"),
+    Unsupported::ignored("tidy_cmpv2_nonce_store", "CMPv2 is not supported"),
 ];
-const ONE_CLUSTER: &str = "there are no cross-cluster revocations";
+const ONE_CLUSTER: &str = "cross-cluster revocation is not supported";
 const TIDY_CROSS_CLUSTER: &[Unsupported] = &[
     Unsupported::ignored("tidy_revocation_queue", ONE_CLUSTER),
     Unsupported::ignored("tidy_cross_cluster_revoked_certs", ONE_CLUSTER),
@@ -118,121 +118,121 @@ const TIDY_CROSS_CLUSTER: &[Unsupported] = &[
 #[rustfmt::skip]
 fn issuing_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        list  ("roles",                                      role::list,              "Names of all roles"),
-        read  ("roles/{name}",                               role::show,              "Settings of a role"),
-        write ("roles/{name}",                               role::make,              "Makes a role, or puts a new one in its place").unsupported(&[BACKEND]),
-        patch ("roles/{name}",                               role::alter,             "Changes some settings of a role").unsupported(&[BACKEND]),
-        delete("roles/{name}",                               remove::<Role>,          "Removes a role"),
-        write ("issue/{role}",                               issue::issue,            "Makes a key and a certificate for it").unsupported(&[CERT_METADATA, ISSUER_IN_BODY]),
-        write ("issuer/{issuer_ref}/issue/{role}",           issue::issue,            "The same by this issuer").unsupported(&[CERT_METADATA]),
-        write ("sign/{role}",                                issue::sign,             "A certificate for a key that the client has").unsupported(&[CERT_METADATA, ISSUER_IN_BODY]),
-        write ("issuer/{issuer_ref}/sign/{role}",            issue::sign,             "The same by this issuer").unsupported(&[CERT_METADATA]),
-        write ("sign-verbatim",                              issue::sign_verbatim,    "A certificate that says what its request does").unsupported(&[CERT_METADATA]),
-        write ("sign-verbatim/{role}",                       issue::sign_verbatim,    "The same, for as long as a role says").unsupported(&[CERT_METADATA]),
-        write ("issuer/{issuer_ref}/sign-verbatim",          issue::sign_verbatim,    "The same by this issuer").unsupported(&[CERT_METADATA]),
-        write ("issuer/{issuer_ref}/sign-verbatim/{role}",   issue::sign_verbatim,    "The same by this issuer, for as long as a role says").unsupported(&[CERT_METADATA]),
+        list  ("roles",                                      role::list,              "Lists roles"),
+        read  ("roles/{name}",                               role::show,              "Reads a role"),
+        write ("roles/{name}",                               role::make,              "Creates or replaces a role; omitted fields are reset to their defaults").unsupported(&[BACKEND]),
+        patch ("roles/{name}",                               role::alter,             "Updates the given fields of a role").unsupported(&[BACKEND]),
+        delete("roles/{name}",                               remove::<Role>,          "Deletes a role"),
+        write ("issue/{role}",                               issue::issue,            "Generates a private key and issues a certificate for it").unsupported(&[CERT_METADATA, ISSUER_IN_BODY]),
+        write ("issuer/{issuer_ref}/issue/{role}",           issue::issue,            "Generates a private key and issues a certificate for it with the named issuer").unsupported(&[CERT_METADATA]),
+        write ("sign/{role}",                                issue::sign,             "Signs a CSR according to a role").unsupported(&[CERT_METADATA, ISSUER_IN_BODY]),
+        write ("issuer/{issuer_ref}/sign/{role}",            issue::sign,             "Signs a CSR according to a role, with the named issuer").unsupported(&[CERT_METADATA]),
+        write ("sign-verbatim",                              issue::sign_verbatim,    "Signs a CSR verbatim, keeping its subject and extensions").unsupported(&[CERT_METADATA]),
+        write ("sign-verbatim/{role}",                       issue::sign_verbatim,    "Signs a CSR verbatim, with the TTLs and issuer of a role").unsupported(&[CERT_METADATA]),
+        write ("issuer/{issuer_ref}/sign-verbatim",          issue::sign_verbatim,    "Signs a CSR verbatim with the named issuer").unsupported(&[CERT_METADATA]),
+        write ("issuer/{issuer_ref}/sign-verbatim/{role}",   issue::sign_verbatim,    "Signs a CSR verbatim with the named issuer and the TTLs of a role").unsupported(&[CERT_METADATA]),
         write ("revoke",                                     revocation::by_serial,   "Revokes a certificate"),
-        write ("revoke-with-key",                            revocation::with_key,    "Revokes a certificate for who has its key"),
-        list  ("certs",                                      certs::list,             "Serial numbers of what has been issued and stored"),
-        list  ("certs/detailed",                             certs::detailed,         "The same, with what they are about"),
-        list  ("certs/revoked",                              certs::revoked,          "Serial numbers of what is revoked"),
+        write ("revoke-with-key",                            revocation::with_key,    "Revokes a certificate, given its private key as proof of possession"),
+        list  ("certs",                                      certs::list,             "Lists the serial numbers of stored certificates"),
+        list  ("certs/detailed",                             certs::detailed,         "Lists stored certificates with their names, key types and validity periods"),
+        list  ("certs/revoked",                              certs::revoked,          "Lists the serial numbers of revoked certificates"),
     ]
 }
 
 #[rustfmt::skip]
 fn authority_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write ("root/generate/{exported}",                   ca::root,                "Makes a root").unsupported(&[EXTERNAL_KEY]),
-        write ("issuers/generate/root/{exported}",           ca::root,                "The same").unsupported(&[EXTERNAL_KEY]),
-        write ("root/rotate/{exported}",                     ca::rotate,              "Makes a root that can replace the default issuer").unsupported(&[EXTERNAL_KEY]),
-        write ("root/replace",                               config::replace,         "Puts another issuer in the default one's place"),
-        delete("root",                                       ca::remove_all,          "Removes all issuers and keys, for ever").sudo(),
-        write ("root/sign-intermediate",                     ca::sign_intermediate,   "Signs the certificate of an authority").unsupported(&[ISSUER_NAME]),
-        write ("issuer/{issuer_ref}/sign-intermediate",      ca::sign_intermediate,   "The same by this issuer").unsupported(&[ISSUER_NAME]),
-        write ("root/sign-self-issued",                      ca::sign_self_issued,    "Signs the certificate of another root").sudo(),
-        write ("issuer/{issuer_ref}/sign-self-issued",       ca::sign_self_issued,    "The same by this issuer").sudo(),
-        write ("intermediate/generate/{exported}",           ca::intermediate,        "Makes a key, and a request to have it signed elsewhere").unsupported(&[EXTERNAL_KEY]),
-        write ("issuers/generate/intermediate/{exported}",   ca::intermediate,        "The same").unsupported(&[EXTERNAL_KEY]),
-        write ("intermediate/cross-sign",                    ca::cross_sign,          "A request to have an existing key signed elsewhere too").unsupported(&[EXTERNAL_KEY]),
-        write ("intermediate/set-signed",                    issuers::import,         "Brings the certificate that was asked for"),
-        write ("config/ca",                                  issuers::import,         "Takes over certificates of authorities, and their keys"),
-        write ("issuers/import/bundle",                      issuers::import,         "The same"),
-        write ("issuers/import/cert",                        issuers::import,         "Takes over certificates of authorities"),
-        list  ("keys",                                       issuer_keys::keys,       "All keys"),
-        write ("keys/generate/internal",                     issuer_keys::make_key,   "Makes a key").unsupported(&[EXTERNAL_KEY]),
-        write ("keys/generate/kms",                          issuer_keys::make_key,   "Takes in a managed key").unsupported(&[EXTERNAL_KEY]),
-        write ("keys/generate/exported",                     issuer_keys::make_key,   "Makes a key and shows it this once").unsupported(&[EXTERNAL_KEY]),
-        write ("keys/import",                                issuer_keys::import_key, "Takes over a key"),
-        read  ("key/{key_ref}",                              issuer_keys::key,        "A key, without its secret"),
-        write ("key/{key_ref}",                              issuer_keys::rename_key, "Gives a key another name"),
-        delete("key/{key_ref}",                              issuer_keys::remove_key, "Removes a key that no issuer needs, for ever"),
+        write ("root/generate/{exported}",                   ca::root,                "Generates a self-signed root CA").unsupported(&[EXTERNAL_KEY]),
+        write ("issuers/generate/root/{exported}",           ca::root,                "Generates a self-signed root CA").unsupported(&[EXTERNAL_KEY]),
+        write ("root/rotate/{exported}",                     ca::rotate,              "Generates a new root CA to replace the default issuer, named `next` by default").unsupported(&[EXTERNAL_KEY]),
+        write ("root/replace",                               config::replace,         "Makes another issuer the default issuer, to complete a root rotation"),
+        delete("root",                                       ca::remove_all,          "Permanently deletes all issuers and keys").sudo(),
+        write ("root/sign-intermediate",                     ca::sign_intermediate,   "Signs the CSR of an intermediate CA").unsupported(&[ISSUER_NAME]),
+        write ("issuer/{issuer_ref}/sign-intermediate",      ca::sign_intermediate,   "Signs the CSR of an intermediate CA with the named issuer").unsupported(&[ISSUER_NAME]),
+        write ("root/sign-self-issued",                      ca::sign_self_issued,    "Cross-signs a self-issued CA certificate").sudo(),
+        write ("issuer/{issuer_ref}/sign-self-issued",       ca::sign_self_issued,    "Cross-signs a self-issued CA certificate with the named issuer").sudo(),
+        write ("intermediate/generate/{exported}",           ca::intermediate,        "Generates a CSR for an intermediate CA, with a new or existing key").unsupported(&[EXTERNAL_KEY]),
+        write ("issuers/generate/intermediate/{exported}",   ca::intermediate,        "Generates a CSR for an intermediate CA, with a new or existing key").unsupported(&[EXTERNAL_KEY]),
+        write ("intermediate/cross-sign",                    ca::cross_sign,          "Generates a CSR for an existing key, for cross-signing by another CA").unsupported(&[EXTERNAL_KEY]),
+        write ("intermediate/set-signed",                    issuers::import,         "Imports the signed certificate of an intermediate CA"),
+        write ("config/ca",                                  issuers::import,         "Imports CA certificates and private keys from a PEM bundle"),
+        write ("issuers/import/bundle",                      issuers::import,         "Imports CA certificates and private keys from a PEM bundle"),
+        write ("issuers/import/cert",                        issuers::import,         "Imports CA certificates without private keys"),
+        list  ("keys",                                       issuer_keys::keys,       "Lists issuer keys"),
+        write ("keys/generate/internal",                     issuer_keys::make_key,   "Generates an issuer key that cannot be exported").unsupported(&[EXTERNAL_KEY]),
+        write ("keys/generate/kms",                          issuer_keys::make_key,   "Adds a managed key as an issuer key").unsupported(&[EXTERNAL_KEY]),
+        write ("keys/generate/exported",                     issuer_keys::make_key,   "Generates an issuer key and returns the private key once").unsupported(&[EXTERNAL_KEY]),
+        write ("keys/import",                                issuer_keys::import_key, "Imports a private key as an issuer key"),
+        read  ("key/{key_ref}",                              issuer_keys::key,        "Reads the metadata of an issuer key"),
+        write ("key/{key_ref}",                              issuer_keys::rename_key, "Renames an issuer key"),
+        delete("key/{key_ref}",                              issuer_keys::remove_key, "Permanently deletes a key that no issuer uses"),
     ]
 }
 
 #[rustfmt::skip]
 fn issuer_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        list  ("issuers",                                    issuers::list,           "All issuers").for_anybody(),
-        read  ("issuer/{issuer_ref}",                        issuers::show,           "An issuer and its settings").gives::<issuers::Shown>(),
-        write ("issuer/{issuer_ref}",                        issuers::make,           "Puts new settings in the place of all"),
-        patch ("issuer/{issuer_ref}",                        issuers::alter,          "Changes some settings of an issuer"),
-        delete("issuer/{issuer_ref}",                        issuers::remove,         "Removes an issuer; its key stays"),
+        list  ("issuers",                                    issuers::list,           "Lists issuers").for_anybody(),
+        read  ("issuer/{issuer_ref}",                        issuers::show,           "Reads an issuer and its settings").gives::<issuers::Shown>(),
+        write ("issuer/{issuer_ref}",                        issuers::make,           "Replaces the settings of an issuer; omitted fields are reset to their defaults"),
+        patch ("issuer/{issuer_ref}",                        issuers::alter,          "Updates the given settings of an issuer"),
+        delete("issuer/{issuer_ref}",                        issuers::remove,         "Deletes an issuer and keeps its key"),
         write ("issuer/{issuer_ref}/revoke",                 issuers::revoke,         "Revokes an issuer"),
         write ("issuer/{issuer_ref}/resign-crls",            crl_signing::resign,     "Combines CRLs of an issuer into one, and signs it").gives::<CrlResponse>(),
         write ("issuer/{issuer_ref}/sign-revocation-list",   crl_signing::sign,       "Signs a CRL with the given entries and extensions").gives::<CrlResponse>(),
-        read  ("issuer/{issuer_ref}/json",                   issuers::json,           "An issuer's certificate and chain").for_anybody(),
-        read  ("issuer/{issuer_ref}/der",                    issuers::der,            "An issuer's certificate in DER").for_anybody(),
-        read  ("issuer/{issuer_ref}/pem",                    issuers::pem,            "An issuer's certificate in PEM").for_anybody(),
-        read  ("issuer/{issuer_ref}/crl",                    crl::json,               "What an issuer's certificates are revoked").for_anybody().gives::<CrlResponse>(),
-        read  ("issuer/{issuer_ref}/crl/der",                crl::der,                "The same in DER").for_anybody().gives::<()>(),
-        read  ("issuer/{issuer_ref}/crl/pem",                crl::pem,                "The same in PEM").for_anybody().gives::<()>(),
-        read  ("issuer/{issuer_ref}/crl/delta",              crl::json,               "What was revoked since the last complete list").for_anybody().gives::<CrlResponse>(),
-        read  ("issuer/{issuer_ref}/crl/delta/der",          crl::der,                "The same in DER").for_anybody().gives::<()>(),
-        read  ("issuer/{issuer_ref}/crl/delta/pem",          crl::pem,                "The same in PEM").for_anybody().gives::<()>(),
+        read  ("issuer/{issuer_ref}/json",                   issuers::json,           "Reads an issuer's certificate and CA chain").for_anybody(),
+        read  ("issuer/{issuer_ref}/der",                    issuers::der,            "Returns an issuer's certificate in DER format").for_anybody(),
+        read  ("issuer/{issuer_ref}/pem",                    issuers::pem,            "Returns an issuer's certificate in PEM format").for_anybody(),
+        read  ("issuer/{issuer_ref}/crl",                    crl::json,               "Reads an issuer's CRL").for_anybody().gives::<CrlResponse>(),
+        read  ("issuer/{issuer_ref}/crl/der",                crl::der,                "Returns an issuer's CRL in DER format").for_anybody().gives::<()>(),
+        read  ("issuer/{issuer_ref}/crl/pem",                crl::pem,                "Returns an issuer's CRL in PEM format").for_anybody().gives::<()>(),
+        read  ("issuer/{issuer_ref}/crl/delta",              crl::json,               "Reads an issuer's delta CRL").for_anybody().gives::<CrlResponse>(),
+        read  ("issuer/{issuer_ref}/crl/delta/der",          crl::der,                "Returns an issuer's delta CRL in DER format").for_anybody().gives::<()>(),
+        read  ("issuer/{issuer_ref}/crl/delta/pem",          crl::pem,                "Returns an issuer's delta CRL in PEM format").for_anybody().gives::<()>(),
     ]
 }
 
 #[rustfmt::skip]
 fn public_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        read  ("ca",                                         certs::ca,               "The default issuer's certificate in DER").for_anybody(),
-        read  ("ca/pem",                                     certs::ca_pem,           "The same in PEM").for_anybody(),
-        read  ("ca_chain",                                   certs::ca_chain,         "It and those that have signed it, in PEM").for_anybody(),
-        read  ("crl",                                        crl::der,                "What certificates are revoked, in DER").for_anybody().gives::<()>(),
-        read  ("crl/pem",                                    crl::pem,                "The same in PEM").for_anybody().gives::<()>(),
-        read  ("crl/delta",                                  crl::der,                "What was revoked since the last complete list, in DER").for_anybody().gives::<()>(),
-        read  ("crl/delta/pem",                              crl::pem,                "The same in PEM").for_anybody().gives::<()>(),
-        read  ("cert/{+serial}",                             certs::show,             "A certificate; or `ca`, `ca_chain`, `crl`, `delta-crl`").for_anybody(),
-        read  ("cert/{+serial}/raw",                         certs::der,              "A certificate in DER").for_anybody(),
-        read  ("cert/{+serial}/raw/pem",                     certs::pem,              "A certificate in PEM").for_anybody(),
-        write ("ocsp",                                       ocsp::post,              "Whether certificates are revoked: a request of OCSP in DER").for_anybody().only_reads().takes_bytes(),
-        read  ("ocsp/{+request}",                            ocsp::get,               "The same, asked in the path in base64").for_anybody(),
+        read  ("ca",                                         certs::ca,               "Returns the default issuer's certificate in DER format").for_anybody(),
+        read  ("ca/pem",                                     certs::ca_pem,           "Returns the default issuer's certificate in PEM format").for_anybody(),
+        read  ("ca_chain",                                   certs::ca_chain,         "Returns the default issuer's CA chain in PEM format").for_anybody(),
+        read  ("crl",                                        crl::der,                "Returns the default issuer's CRL in DER format").for_anybody().gives::<()>(),
+        read  ("crl/pem",                                    crl::pem,                "Returns the default issuer's CRL in PEM format").for_anybody().gives::<()>(),
+        read  ("crl/delta",                                  crl::der,                "Returns the default issuer's delta CRL in DER format").for_anybody().gives::<()>(),
+        read  ("crl/delta/pem",                              crl::pem,                "Returns the default issuer's delta CRL in PEM format").for_anybody().gives::<()>(),
+        read  ("cert/{+serial}",                             certs::show,             "Reads a certificate by serial number, or the default issuer's `ca`, `ca_chain`, `crl` or `delta-crl`").for_anybody(),
+        read  ("cert/{+serial}/raw",                         certs::der,              "Returns a certificate in DER format").for_anybody(),
+        read  ("cert/{+serial}/raw/pem",                     certs::pem,              "Returns a certificate in PEM format").for_anybody(),
+        write ("ocsp",                                       ocsp::post,              "Responds to a DER-encoded OCSP request in the body").for_anybody().only_reads().takes_bytes(),
+        read  ("ocsp/{+request}",                            ocsp::get,               "Responds to a base64-encoded OCSP request in the path").for_anybody(),
     ]
 }
 
 #[rustfmt::skip]
 fn config_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        read  ("config/issuers",                             config::issuers,         "Which issuer signs if nothing else is said"),
-        write ("config/issuers",                             config::set_issuers,     "Changes that"),
-        read  ("config/keys",                                config::keys,            "Which key is used if nothing else is said"),
-        write ("config/keys",                                config::set_keys,        "Changes that"),
-        read  ("config/urls",                                show_or_default::<Urls>, "Addresses that certificates name"),
-        write ("config/urls",                                config::set_urls,        "Changes them"),
-        read  ("config/cluster",                             show_or_default::<Cluster>, "Where this mount is reached"),
-        write ("config/cluster",                             config::set_cluster,     "Changes that"),
-        read  ("config/crl",                                 config::crl,             "How this mount tells of revoked certificates"),
-        write ("config/crl",                                 config::set_crl,         "Changes that").gives::<CrlSettings>(),
-        read  ("config/auto-tidy",                           auto_tidy::read,         "What is cleared away by itself").gives::<Auto>(),
-        write ("config/auto-tidy",                           auto_tidy::write,        "Changes that").gives::<Auto>()
+        read  ("config/issuers",                             config::issuers,         "Reads the default issuer configuration"),
+        write ("config/issuers",                             config::set_issuers,     "Sets the default issuer"),
+        read  ("config/keys",                                config::keys,            "Reads the ID of the default key"),
+        write ("config/keys",                                config::set_keys,        "Sets the default key"),
+        read  ("config/urls",                                show_or_default::<Urls>, "Reads the AIA, CRL and OCSP URLs that are written into issued certificates"),
+        write ("config/urls",                                config::set_urls,        "Sets the AIA, CRL and OCSP URLs that are written into issued certificates"),
+        read  ("config/cluster",                             show_or_default::<Cluster>, "Reads the external URLs of this mount"),
+        write ("config/cluster",                             config::set_cluster,     "Sets the external URLs of this mount, for ACME and URL templates"),
+        read  ("config/crl",                                 config::crl,             "Reads the CRL and OCSP configuration"),
+        write ("config/crl",                                 config::set_crl,         "Updates the CRL and OCSP configuration").gives::<CrlSettings>(),
+        read  ("config/auto-tidy",                           auto_tidy::read,         "Reads the automatic tidy configuration").gives::<Auto>(),
+        write ("config/auto-tidy",                           auto_tidy::write,        "Updates the automatic tidy configuration").gives::<Auto>()
             .also(&[("tidy_revocation_list", "tidy_revoked_certs")]).unsupported(TIDY_ENTERPRISE),
-        read  ("crl/rotate",                                 revocation::rotate,      "Has lists of revoked certificates made anew"),
-        write ("crl/rotate",                                 revocation::rotate,      "The same"),
-        read  ("crl/rotate-delta",                           revocation::rotate_delta, "Taken for Vault's sake: deltas are always up to date"),
-        write ("crl/rotate-delta",                           revocation::rotate_delta, "The same"),
-        write ("tidy",                                       tidy::tidy,              "Clears away what has ended").runs(Where::Leader)
+        read  ("crl/rotate",                                 revocation::rotate,      "Rebuilds the CRLs of all issuers"),
+        write ("crl/rotate",                                 revocation::rotate,      "Rebuilds the CRLs of all issuers"),
+        read  ("crl/rotate-delta",                           revocation::rotate_delta, "Has no effect, because delta CRLs are always current; exists for compatibility with Vault"),
+        write ("crl/rotate-delta",                           revocation::rotate_delta, "Has no effect, because delta CRLs are always current; exists for compatibility with Vault"),
+        write ("tidy",                                       tidy::tidy,              "Deletes expired certificates, revocation entries, issuers and ACME data").runs(Where::Leader)
             .unsupported(TIDY_ENTERPRISE).unsupported(TIDY_CROSS_CLUSTER),
-        write ("tidy-cancel",                                tidy::cancel,            "Taken for Vault's sake: tidy is done when it is answered"),
-        read  ("tidy-status",                                tidy::status,            "What tidy has done last"),
+        write ("tidy-cancel",                                tidy::cancel,            "Has no effect, because tidy finishes before it responds; exists for compatibility with Vault"),
+        read  ("tidy-status",                                tidy::status,            "Reads the result of the last tidy operation"),
     ]
 }

@@ -357,7 +357,7 @@ pub(crate) fn other_names(
             ));
         }
         let Some(id) = asn1::oid(id) else {
-            return refuse(format!("the OID in other SAN {text:?} is none"));
+            return refuse(format!("invalid OID in other SAN {text:?}"));
         };
         names.push((id, value.to_owned()));
     }

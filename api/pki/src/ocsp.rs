@@ -166,7 +166,7 @@ impl Asked {
 /// `ocsp/{request}`.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct InPath {
-    /// The request, in base64.
+    /// Base64-encoded DER OCSP request.
     #[serde(default)]
     request: String,
 }

@@ -9,7 +9,7 @@ use serde::Deserialize;
 pub(crate) struct Page {
     /// Lists only the keys that sort after this one, which need not exist.
     pub(crate) after: String,
-    /// Lists at most this many keys; 0 or less lists all.
+    /// Maximum number of keys to list. 0 or less lists all.
     limit: i64,
 }
 

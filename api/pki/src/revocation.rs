@@ -105,6 +105,7 @@ pub(crate) async fn renew_all(cx: Cx<'_>) -> Result<(), Failure> {
 /// What [`rotate`] says.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Rotated {
+    /// Always true.
     success: bool,
 }
 
@@ -241,6 +242,7 @@ pub(crate) fn forget(cx: Cx<'_>, serial: &str, known: &Revocation) {
 /// What the lease of a certificate keeps.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Leased {
+    /// Serial number of the certificate, in colon-separated hexadecimal.
     serial_number: String,
 }
 
@@ -254,7 +256,7 @@ pub(crate) fn lease(cx: Cx<'_>, serial_number: String, not_after: i64) -> Result
     let ttl = u64::try_from(left).unwrap_or(0).max(1);
     if ttl > cx.request.mount.max_lease_ttl {
         return Err(Failure::bad(
-            "with generate_lease a certificate cannot outlast the mount's max_lease_ttl: ask for a shorter one, or tune the mount",
+            "with generate_lease, the certificate's TTL cannot exceed the mount's max_lease_ttl: request a shorter TTL, or tune the mount",
         ));
     }
     Ok(Lease {
@@ -287,9 +289,9 @@ fn has_expired(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Revoke {
-    /// Of a certificate that is stored here.
+    /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens. Cannot be combined with `certificate`.
     serial_number: String,
-    /// A certificate that is not, in PEM.
+    /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be combined with `serial_number`.
     certificate: String,
 }
 
@@ -297,22 +299,22 @@ pub(crate) struct Revoke {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct RevokeWithKey {
-    /// Of a certificate that is stored here.
+    /// Serial number of the stored certificate to revoke, in hexadecimal with colons or hyphens. Cannot be combined with `certificate`.
     serial_number: String,
-    /// A certificate that is not, in PEM.
+    /// Certificate to revoke, in PEM format. It does not have to be stored in this mount. Cannot be combined with `serial_number`.
     certificate: String,
-    /// The certificate's private key, in PEM: who has it may revoke.
+    /// Private key of the certificate, in PEM format, as proof of possession.
     private_key: strongroom_kit::Secret,
 }
 
 /// What became of it.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Outcome {
-    /// Seconds since the Unix epoch.
+    /// Revocation time, in seconds since the Unix epoch.
     revocation_time: i64,
-    /// The same as a time.
+    /// Revocation time, in RFC 3339 format.
     revocation_time_rfc3339: String,
-    /// `revoked`.
+    /// Always `revoked`.
     state: &'static str,
 }
 

@@ -16,113 +16,123 @@ use crate::{
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Role {
-    /// Whether any name can be asked for.
+    /// Allows any common name, DNS SAN and email SAN. `enforce_hostnames` and `allow_wildcard_certificates` still apply.
     pub(crate) allow_any_name: bool,
-    /// Whether the allowed domains themselves can be.
+    /// Allows the domains in `allowed_domains` themselves, such as `example.com`.
     pub(crate) allow_bare_domains: bool,
-    /// Whether `*` in the allowed domains stands for anything.
+    /// Treats `*` in `allowed_domains` as a glob that matches any characters, including dots.
     pub(crate) allow_glob_domains: bool,
-    /// Whether what is filled into templates may hold `*`.
+    /// Allows values that identity templates insert into `allowed_domains` and `allowed_uri_sans` to contain `*`.
     pub(crate) allow_globs_in_identity_templates: bool,
-    /// Whether addresses can be asked for.
+    /// Allows IP SANs.
     pub(crate) allow_ip_sans: bool,
-    /// Whether `localhost` can be.
+    /// Allows the names `localhost` and `localdomain`.
     pub(crate) allow_localhost: bool,
-    /// Whether names below the allowed domains can be.
+    /// Allows subdomains of `allowed_domains`, at any depth.
     pub(crate) allow_subdomains: bool,
-    /// Whether the display name of the caller's token can be.
+    /// Allows a name that equals the display name of the requesting token.
     pub(crate) allow_token_displayname: bool,
-    /// Whether `*.example.com` and its like can be.
+    /// Allows wildcard names, such as `*.example.com`.
     pub(crate) allow_wildcard_certificates: bool,
-    /// Domains that names can be in.
+    /// Domains for which certificates can be issued. Takes effect with `allow_bare_domains`, `allow_subdomains` or `allow_glob_domains`.
     pub(crate) allowed_domains: Vec<String>,
-    /// Whether they are templates, as `{{identity.entity.name}}.example.com`.
+    /// Expands identity templates in `allowed_domains`, such as `{{identity.entity.name}}.example.com`.
     pub(crate) allowed_domains_template: bool,
-    /// Networks that addresses must be in; none: all.
+    /// CIDR ranges that IP SANs must be in. Empty allows all addresses.
     pub(crate) allowed_ip_sans_cidr: Vec<String>,
-    /// Other names, as `OID;UTF8:value`; `*` allows all.
+    /// Allowed other SANs, each as `OID;UTF8:value`, where the value may contain `*` globs. A single `*` allows all, and empty allows none.
     pub(crate) allowed_other_sans: Vec<String>,
-    /// Serial numbers in the subject.
+    /// Allowed values of the subject's `serialNumber` attribute, with `*` globs. Empty allows none.
     pub(crate) allowed_serial_numbers: Vec<String>,
-    /// URIs; `*` stands for anything.
+    /// Allowed URI SANs, with `*` globs. Empty allows none.
     pub(crate) allowed_uri_sans: Vec<String>,
-    /// Whether they are templates.
+    /// Expands identity templates in `allowed_uri_sans`.
     pub(crate) allowed_uri_sans_template: bool,
-    /// User ids in the subject.
+    /// Allowed values of the subject's user ID (UID) attribute, with `*` globs. Empty allows none.
     pub(crate) allowed_user_ids: Vec<String>,
-    /// Says in each certificate that it is no authority.
+    /// Adds a Basic Constraints extension with `CA:FALSE` to certificates.
     pub(crate) basic_constraints_valid_for_non_ca: bool,
-    /// For clients of TLS.
+    /// Adds the `ClientAuth` extended key usage, for TLS clients.
     pub(crate) client_flag: bool,
-    /// What the common name can be: `hostname`, `email`; `disabled`: anything.
+    /// Allowed forms of the common name. `disabled` turns off all checks of the common name, and cannot be combined with other values.
+    #[schemars(extend("items" = {"type": "string", "enum": ["email", "hostname", "disabled"]}))]
     pub(crate) cn_validations: Vec<String>,
-    /// For signing code.
+    /// Adds the `CodeSigning` extended key usage.
     pub(crate) code_signing_flag: bool,
-    /// Of the subject.
+    /// Country (C) values of the subject.
     pub(crate) country: Vec<String>,
-    /// For protecting mail.
+    /// Adds the `EmailProtection` extended key usage.
     pub(crate) email_protection_flag: bool,
-    /// Whether names must be names of hosts.
+    /// Requires the common name, DNS SANs and the domain of email SANs to be valid host names.
     pub(crate) enforce_hostnames: bool,
-    /// What the key may be used for besides, by name.
+    /// Extended key usages to add, by name, such as `ServerAuth`, `ClientAuth`, `CodeSigning`, `TimeStamping` or `OCSPSigning`. Unknown
+    /// names are ignored.
     pub(crate) ext_key_usage: Vec<String>,
-    /// The same by identifier.
+    /// Extended key usages to add, by OID.
     pub(crate) ext_key_usage_oids: Vec<String>,
-    /// Whether certificates have leases: who revokes the lease, or the token that asked, revokes the certificate.
+    /// Creates a lease for each certificate. Revoking the lease, or the token that requested it, revokes the certificate.
     pub(crate) generate_lease: bool,
-    /// Who signs.
+    /// ID or name of the issuer that signs the role's certificates.
     pub(crate) issuer_ref: String,
-    /// Of the key; 0: as is usual.
+    /// Size of generated keys in bits, and minimum size of keys in CSRs: 2048, 3072, 4096 or 8192 for `rsa`; 256, 384 or 521 for `ec`. 0
+    /// selects 2048 or 256.
     pub(crate) key_bits: u32,
-    /// `rsa`, `ec`, `ed25519`; `any` for keys that others have made.
+    /// Type of generated keys, and required type of keys in CSRs. `any` accepts every supported type.
+    #[schemars(extend("enum" = ["rsa", "ec", "ed25519", "any"]))]
     pub(crate) key_type: String,
-    /// What the key may be used for.
+    /// Key usages of certificates: `DigitalSignature`, `ContentCommitment`, `KeyEncipherment`, `DataEncipherment`, `KeyAgreement`,
+    /// `CertSign`, `CRLSign`, `EncipherOnly`, `DecipherOnly`. Unknown names are ignored.
     pub(crate) key_usage: Vec<String>,
-    /// Of the subject.
+    /// Locality (L) values of the subject.
     pub(crate) locality: Vec<String>,
-    /// The longest that a certificate can be valid; 0: the mount's.
+    /// Maximum TTL of certificates. 0 uses the mount's maximum lease TTL.
     pub(crate) max_ttl: Seconds,
-    /// Whether certificates are not stored: they cannot be listed, nor revoked without being shown.
+    /// Does not store issued certificates. They cannot be listed, and revoking one requires the certificate itself instead of its serial
+    /// number.
     pub(crate) no_store: bool,
-    /// When all certificates end, as a time.
+    /// Fixed expiration time of all certificates, in RFC 3339 format. Overrides the TTLs.
     pub(crate) not_after: String,
-    /// Whether a request can say when it ends: `permit`, `forbid`, `ttl-limited`, or a time up to which it can.
+    /// Restricts `not_after` in requests: `permit` allows any time, `forbid` rejects the field, `ttl-limited` allows times within the TTL,
+    /// and an RFC 3339 time sets the latest expiration.
     pub(crate) not_after_bound: String,
-    /// When all certificates begin, as a time.
+    /// Fixed start of the validity period of all certificates, in RFC 3339 format.
     pub(crate) not_before: String,
-    /// Whether a request can say when it begins: `permit`, `forbid`, or `duration`: no earlier than by that.
+    /// Restricts `not_before` in requests: `permit` allows any time, `forbid` rejects the field, and `duration` allows backdating by at
+    /// most `not_before_duration`.
+    #[schemars(extend("enum" = ["permit", "forbid", "duration"]))]
     pub(crate) not_before_bound: String,
-    /// How long before it is made a certificate is valid: clocks differ.
+    /// How far the start of the validity period is backdated, to allow for clock skew.
     pub(crate) not_before_duration: Seconds,
-    /// Of the subject.
+    /// Organization (O) values of the subject.
     pub(crate) organization: Vec<String>,
-    /// Of the subject.
+    /// Organizational unit (OU) values of the subject.
     pub(crate) ou: Vec<String>,
-    /// Policies that certificates are issued under: identifiers, or objects with `oid`, `cps` and `notice`.
+    /// Certificate policies: OIDs, or JSON objects with `oid`, `cps` and `notice`.
     pub(crate) policy_identifiers: Vec<String>,
-    /// Of the subject.
+    /// Postal code values of the subject.
     pub(crate) postal_code: Vec<String>,
-    /// Of the subject.
+    /// State or province (ST) values of the subject.
     pub(crate) province: Vec<String>,
-    /// Whether there must be a common name.
+    /// Requires a common name in each request.
     pub(crate) require_cn: bool,
-    /// Where the subject's serial number comes from: `json-csr` (the default) is the request's `serial_number` or else the CSR's, `json`
-    /// ignores the CSR's.
+    /// Source of the subject's `serialNumber` attribute: `json-csr` uses the request's `serial_number` and falls back to the CSR; `json`
+    /// ignores the CSR.
     #[serde(skip_serializing_if = "String::is_empty")]
+    #[schemars(extend("enum" = ["json-csr", "json"], "default" = "json-csr"))]
     pub(crate) serial_number_source: String,
-    /// For servers of TLS.
+    /// Adds the `ServerAuth` extended key usage, for TLS servers.
     pub(crate) server_flag: bool,
-    /// Of the hash that is signed; 0: as is usual.
+    /// Size of the signature hash if the issuer has an RSA key: 256, 384 or 512. 0 selects 256. For EC keys the curve determines the hash.
     pub(crate) signature_bits: u32,
-    /// Of the subject.
+    /// Street address values of the subject.
     pub(crate) street_address: Vec<String>,
-    /// How long a certificate is valid if nobody says otherwise; 0: the mount's default.
+    /// Default TTL of certificates. 0 uses the mount's default lease TTL.
     pub(crate) ttl: Seconds,
-    /// Whether the common name comes from the request for a certificate, not from its fields.
+    /// When signing a CSR, uses its common name instead of the request's `common_name`.
     pub(crate) use_csr_common_name: bool,
-    /// The same for all other names.
+    /// When signing a CSR, uses its SANs instead of the request's `alt_names`, `ip_sans` and `uri_sans`.
     pub(crate) use_csr_sans: bool,
-    /// Whether RSA signs by PSS.
+    /// Signs with RSA-PSS instead of PKCS#1 v1.5 if the issuer has an RSA key.
     pub(crate) use_pss: bool,
 }
 
@@ -328,7 +338,7 @@ impl Role {
             let is_time = words.contains(&"ttl-limited") && crate::time::parse(bound).is_ok();
             if !words.contains(&bound.as_str()) && !is_time {
                 return Err(Failure::bad(
-                    "not_before_bound and not_after_bound must be one of the words that they know, or for not_after_bound a time",
+                    "not_before_bound must be permit, forbid or duration, and not_after_bound must be permit, forbid, ttl-limited or an RFC 3339 time",
                 ));
             }
         }
@@ -414,7 +424,7 @@ async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure>
     }
     if role.key_type == "any" && role.allow_any_name && !role.enforce_hostnames {
         // As in Vault this is allowed; who reads the answer should know.
-        answer = answer.warn("this role lets its users have anything signed");
+        answer = answer.warn("this role allows certificates for any name and any key type");
     }
     Ok(answer)
 }

@@ -198,7 +198,7 @@ fn requested_names(
             )));
         } else {
             return Err(Failure::bad(
-                "names with other characters than those of ASCII must be given in Punycode (xn--…)",
+                "non-ASCII names must be given in Punycode (xn--…)",
             ));
         };
         if !list.iter().any(|known| known == name) {

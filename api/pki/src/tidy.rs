@@ -26,33 +26,34 @@ const STEP: u64 = 100;
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Tidy {
-    /// Certificates that have ended.
+    /// Deletes expired certificates that are not revoked from storage.
     pub(crate) tidy_cert_store: bool,
-    /// Word of revoked certificates that have ended.
+    /// Deletes expired revoked certificates from storage and from the CRL.
     pub(crate) tidy_revoked_certs: bool,
-    /// The same, under an older name.
+    /// Older name of `tidy_revoked_certs`.
     pub(crate) tidy_revocation_list: bool,
-    /// Issuers that have ended; their keys stay.
+    /// Deletes expired issuers, except the default issuer. Their keys are kept.
     pub(crate) tidy_expired_issuers: bool,
-    /// Certificates that cannot be read: there are none.
+    /// Accepted for compatibility with Vault. Has no effect.
     pub(crate) tidy_invalid_certs: bool,
-    /// What older versions of Vault have left: there is nothing.
+    /// Accepted for compatibility with Vault. Has no effect.
     pub(crate) tidy_move_legacy_ca_bundle: bool,
-    /// Which issuer has revoked a certificate: that is always known.
+    /// Accepted for compatibility with Vault. Has no effect.
     pub(crate) tidy_revoked_cert_issuer_associations: bool,
-    /// Orders of ACME that have ended, and accounts that have none.
+    /// Deletes expired ACME orders, and ACME accounts that have no orders or certificates left.
     pub(crate) tidy_acme: bool,
-    /// How long after its end a certificate is kept.
+    /// How long a certificate is kept after it expires.
     pub(crate) safety_buffer: Seconds,
-    /// The same for a revoked one; as `safety_buffer` if it is not said.
+    /// How long a revoked certificate is kept after it expires. Defaults to `safety_buffer`.
     pub(crate) revoked_safety_buffer: Option<Seconds>,
-    /// The same for an issuer.
+    /// How long an issuer is kept after it expires.
     pub(crate) issuer_safety_buffer: Seconds,
-    /// The same for an account of ACME.
+    /// How long an ACME account is kept after it was created or revoked, and after its last certificate expired.
     pub(crate) acme_account_safety_buffer: Seconds,
-    /// Taken for Vault's sake.
+    /// Accepted for compatibility with Vault. Has no effect.
+    #[schemars(extend("format" = "duration"))]
     pub(crate) pause_duration: String,
-    /// The same.
+    /// Accepted for compatibility with Vault. Has no effect.
     pub(crate) page_size: u64,
 }
 
@@ -96,31 +97,53 @@ pub(crate) const NOTHING: &str = "no tidy operations were requested. Enable at l
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Status {
-    /// `Inactive` before the first time, then `Finished`.
+    /// `Inactive` if tidy has never run, otherwise `Finished`.
     state: String,
+    /// Start time of the last tidy operation, in RFC 3339 format.
     time_started: Option<String>,
+    /// Reported end time of the last tidy operation. Always equal to `time_started`.
     time_finished: Option<String>,
+    /// Always null. Returned for compatibility with Vault.
     error: Option<String>,
-    /// Whether there is more.
+    /// Set if the operation reached its limit and must be run again.
     message: Option<String>,
+    /// Number of certificates deleted, including revoked ones.
     cert_store_deleted_count: Option<u64>,
+    /// Number of revocation entries deleted.
     revoked_cert_deleted_count: Option<u64>,
+    /// Always 0 after a tidy operation. Returned for compatibility with Vault.
     missing_issuer_cert_count: Option<u64>,
+    /// Always null. Returned for compatibility with Vault.
     current_cert_store_count: Option<u64>,
+    /// Always null. Returned for compatibility with Vault.
     current_revoked_cert_count: Option<u64>,
+    /// Number of ACME orders deleted.
     acme_orders_deleted_count: Option<u64>,
+    /// Number of ACME accounts deleted.
     acme_account_deleted_count: Option<u64>,
+    /// Always null. Returned for compatibility with Vault.
     acme_account_revoked_count: Option<u64>,
+    /// Always null. Returned for compatibility with Vault.
     total_acme_account_count: Option<u64>,
+    /// Whether the operation included expired certificates.
     tidy_cert_store: Option<bool>,
+    /// Whether the operation included expired revoked certificates.
     tidy_revoked_certs: Option<bool>,
+    /// Whether the operation included expired issuers.
     tidy_expired_issuers: Option<bool>,
+    /// Whether the operation included ACME orders and accounts.
     tidy_acme: Option<bool>,
+    /// Safety buffer used for certificates, in seconds.
     safety_buffer: Option<u64>,
+    /// Safety buffer used for revoked certificates, in seconds.
     revoked_safety_buffer: Option<u64>,
+    /// Safety buffer used for issuers, in seconds.
     issuer_safety_buffer: Option<u64>,
+    /// Safety buffer used for ACME accounts, in seconds.
     acme_account_safety_buffer: Option<u64>,
+    /// The `pause_duration` of the request, which has no effect.
     pause_duration: Option<String>,
+    /// The `page_size` of the request, which has no effect.
     page_size: Option<u64>,
 }
 
@@ -144,7 +167,7 @@ pub(crate) async fn tidy(cx: Cx<'_>, ask: Tidy) -> Result<Answer, Failure> {
         return Ok(accepted().warn(why));
     }
     let status = run(cx, &ask, Some((MOST, MAX_BACKFILL))).await?;
-    let answer = accepted().warn("Tidy operation finished; see tidy-status for what it has done.");
+    let answer = accepted().warn("Tidy operation finished; see tidy-status for the result.");
     cx.store.put("", &status)?;
     Ok(match status.message {
         Some(message) => answer.warn(message),

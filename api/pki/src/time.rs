@@ -15,7 +15,7 @@ pub(crate) fn parse(text: &str) -> Result<i64, Failure> {
     let time = text.parse::<Timestamp>().map(Timestamp::as_second);
     time.map_err(|_| {
         Failure::BadRequest(format!(
-            "parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": it is not in this form"
+            "parsing time {text:?} as \"2006-01-02T15:04:05Z07:00\": expected a time in RFC 3339 format"
         ))
     })
 }

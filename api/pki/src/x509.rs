@@ -60,7 +60,7 @@ pub(crate) fn colons(bytes: &[u8]) -> String {
 pub(crate) fn certificate(der: &[u8]) -> Result<X509Certificate<'_>, Failure> {
     match X509Certificate::from_der(der) {
         Ok(([], certificate)) => Ok(certificate),
-        Ok(_) | Err(_) => Err(Failure::bad("a certificate cannot be read")),
+        Ok(_) | Err(_) => Err(Failure::bad("failed to parse the certificate")),
     }
 }
 
@@ -242,9 +242,7 @@ impl<'a> Csr<'a> {
         let info = &csr.inside.certification_request_info;
         check_subject_and_key(&info.subject, &info.subject_pki)?;
         if csr.kind().is_none() {
-            return Err(Failure::bad(
-                "the key in the certificate request is of a type that is not supported",
-            ));
+            return Err(Failure::bad("the key type of the CSR is not supported"));
         }
         let is_proved = keys::proves_possession(
             &info.subject_pki,

@@ -97,7 +97,7 @@ fn check_contact(contact: &[String]) -> Result<(), Problem> {
     }
     Err(Problem::new(
         Kind::UnsupportedContact,
-        "contacts must be mailto: URLs, and not many",
+        "contacts must be mailto: URLs: at most 10, each of at most 320 characters",
     ))
 }
 
@@ -116,7 +116,9 @@ async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
         return answer(directory, 200, &id, &account);
     }
     if wanted.only_return_existing {
-        return Err(Problem::new(Kind::AccountDoesNotExist, "no account has this key").into());
+        return Err(
+            Problem::new(Kind::AccountDoesNotExist, "no account exists for this key").into(),
+        );
     }
     let contact = wanted.contact.unwrap_or_default();
     check_contact(&contact)?;
@@ -160,10 +162,10 @@ async fn bind(
     let header = shown.header()?;
     let id = header
         .kid
-        .ok_or_else(|| refuse("the binding names no key"))?;
+        .ok_or_else(|| refuse("the external account binding has no 'kid'"))?;
     if header.alg != "HS256" || header.url != directory.url("new-account") {
         return Err(refuse(
-            "the binding must be by HS256, for the URL of this request",
+            "the external account binding must use HS256 and the URL of this request",
         ));
     }
     // An id is a UUID: nothing else is looked for.
@@ -176,12 +178,16 @@ async fn bind(
     } else {
         None
     };
-    let binding = binding.ok_or_else(|| refuse("the binding's key does not exist, or was used"))?;
+    let binding = binding.ok_or_else(|| {
+        refuse("the external account binding key does not exist or was already used")
+    })?;
     let secret = super::jws::decode(binding.key.reveal())?;
     let bound: Jwk = serde_json::from_slice(&shown.open_by_secret(&secret)?)
-        .map_err(|_| refuse("the binding holds no key"))?;
+        .map_err(|_| refuse("the payload of the external account binding is not a JWK"))?;
     if bound.thumbprint()? != key.thumbprint()? {
-        return Err(refuse("the binding is of another account's key"));
+        return Err(refuse(
+            "the external account binding is for a different account key",
+        ));
     }
     if binding.directory.strip_suffix("directory") != Some(directory.path.as_str()) {
         return Err(refuse(
@@ -200,7 +206,11 @@ pub(crate) async fn change(cx: Cx<'_>, jws: Jws) -> Result<Answer, Failure> {
 async fn changed(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let (signed, id, mut account) = by_account(cx, jws).await?;
     if cx.request.path.rsplit('/').next() != Some(id.as_str()) {
-        return Err(Problem::new(Kind::Unauthorized, "this is another account").into());
+        return Err(Problem::new(
+            Kind::Unauthorized,
+            "the account in the URL is not the account that signed the request",
+        )
+        .into());
     }
     let wanted: Wanted = signed.said()?;
     let mut is_new = false;
@@ -216,7 +226,7 @@ async fn changed(cx: Cx<'_>, jws: &Jws) -> Outcome {
             is_new = true;
         }
         _ => {
-            let why = "an account can only be deactivated";
+            let why = "the account status can only be changed to deactivated";
             return Err(Problem::new(Kind::Malformed, why).into());
         }
     }
@@ -245,19 +255,23 @@ async fn key_changed(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let header = inner.header()?;
     let key = header
         .jwk
-        .ok_or_else(|| refuse("the inner request must hold the new key"))?;
+        .ok_or_else(|| refuse("the inner JWS must contain the new key as 'jwk'"))?;
     if header.url != signed.directory.url("key-change") {
-        return Err(refuse("the inner request is for another URL"));
+        return Err(refuse(
+            "the 'url' of the inner JWS does not match the request",
+        ));
     }
     let said = inner.open(&header.alg, &key)?.unwrap_or_default();
-    let said: KeyChange =
-        serde_json::from_slice(&said).map_err(|_| refuse("the inner request cannot be read"))?;
+    let said: KeyChange = serde_json::from_slice(&said)
+        .map_err(|_| refuse("the payload of the inner JWS could not be parsed"))?;
     let is_own = said.account.rsplit('/').next() == Some(id.as_str());
     if !is_own || said.old_key.thumbprint()? != account.key.thumbprint()? {
-        return Err(refuse("the inner request is about another account or key"));
+        return Err(refuse(
+            "the 'account' or 'oldKey' of the inner JWS does not match this account",
+        ));
     }
     if account_of(cx, &key).await?.is_some() {
-        return Err(refuse("another account has this key"));
+        return Err(refuse("the new key is already used by another account"));
     }
     cx.store.remove::<AccountKey>(&name_of(&account.key)?);
     let account_key = AccountKey {

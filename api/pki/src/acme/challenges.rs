@@ -195,7 +195,7 @@ impl Proof<'_> {
         }
         Err(Problem::new(
             Kind::IncorrectResponse,
-            format!("what was found for {kind} is not the key authorization"),
+            format!("the {kind} challenge response does not match the key authorization"),
         ))
     }
 }

@@ -18,11 +18,11 @@ use super::request::{Kind, Problem};
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Jws {
-    /// Header, in base64url.
+    /// Base64url-encoded protected header of the JWS.
     protected: String,
-    /// What is said, in base64url; empty: it only asks.
+    /// Base64url-encoded payload of the JWS. Empty for a POST-as-GET request.
     payload: String,
-    /// In base64url.
+    /// Base64url-encoded signature of the JWS.
     signature: String,
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Jwk {
 
 pub(super) fn decode(text: &str) -> Result<Vec<u8>, Problem> {
     let decoded = BASE64_URL_SAFE_NO_PAD.decode(text);
-    decoded.map_err(|_| Problem::new(Kind::Malformed, "a field is no base64url"))
+    decoded.map_err(|_| Problem::new(Kind::Malformed, "a field is not valid base64url"))
 }
 
 pub(super) fn encode(bytes: impl AsRef<[u8]>) -> String {
@@ -75,7 +75,7 @@ impl Jws {
             ));
         }
         serde_json::from_slice(&decode(&self.protected)?)
-            .map_err(|_| Problem::new(Kind::Malformed, "the protected header cannot be read"))
+            .map_err(|_| Problem::new(Kind::Malformed, "the protected header could not be parsed"))
     }
 
     fn signed(&self) -> Vec<u8> {
@@ -87,7 +87,7 @@ impl Jws {
         if !key.verifies(algorithm, &self.signed(), &decode(&self.signature)?)? {
             return Err(Problem::new(
                 Kind::Malformed,
-                "the signature does not verify",
+                "the JWS signature is invalid",
             ));
         }
         let payload = decode(&self.payload)?;
@@ -97,8 +97,12 @@ impl Jws {
     /// The same for one that is signed by a secret.
     pub(super) fn open_by_secret(&self, secret: &[u8]) -> Result<Vec<u8>, Problem> {
         let key = hmac::Key::new(hmac::HMAC_SHA256, secret);
-        hmac::verify(&key, &self.signed(), &decode(&self.signature)?)
-            .map_err(|_| Problem::new(Kind::Unauthorized, "the binding's MAC does not verify"))?;
+        hmac::verify(&key, &self.signed(), &decode(&self.signature)?).map_err(|_| {
+            Problem::new(
+                Kind::Unauthorized,
+                "the MAC of the external account binding is invalid",
+            )
+        })?;
         decode(&self.payload)
     }
 }
@@ -129,7 +133,7 @@ impl Jwk {
             )),
             _ => Err(Problem::new(
                 Kind::BadPublicKey,
-                "keys are of type RSA, EC or OKP",
+                "unsupported key type: 'kty' must be RSA, EC or OKP",
             )),
         }
     }
@@ -169,7 +173,7 @@ impl Jwk {
         } else {
             return Err(Problem::new(
                 Kind::BadPublicKey,
-                "a coordinate has another length than its curve's",
+                "the length of a key coordinate does not match the curve",
             ));
         };
         Ok(UnparsedPublicKey::new(by, key)
@@ -207,7 +211,7 @@ fn short(number: &[u8]) -> &[u8] {
 fn unknown_algorithm() -> Problem {
     Problem::new(
         Kind::BadSignatureAlgorithm,
-        "use RS256, ES256, ES384, ES512 or EdDSA, whichever fits the key",
+        "unsupported signature algorithm for this key: use RS256, RS384, RS512, ES256, ES384, ES512 or EdDSA",
     )
 }
 

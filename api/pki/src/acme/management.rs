@@ -13,54 +13,69 @@ use crate::time;
 /// Names an account.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct ReadRequest {
-    /// The last segment of the account's URL.
+    /// Key ID of the ACME account: the last segment of its URL.
     keyid: String,
 }
 
 /// A new status for an account.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct UpdateRequest {
-    /// The last segment of the account's URL.
+    /// Key ID of the ACME account: the last segment of its URL.
     keyid: String,
-    /// `valid` or `revoked`. The account's certificates are not revoked.
+    /// New status of the account. Revoking an account does not revoke its certificates.
     #[serde(default)]
+    #[schemars(extend("enum" = ["valid", "revoked"]))]
     status: String,
 }
 
 /// An account. Times are in RFC 3339, or empty.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct AccountResponse {
+    /// Contact URLs of the account.
     contacts: Vec<String>,
+    /// Creation time of the account, in RFC 3339 format.
     created_time: String,
-    /// The directory that it is valid in; empty: all.
+    /// ACME directory in which the account is valid. Empty means all directories.
     directory: String,
-    /// The external account binding that it was created with.
+    /// External account binding with which the account was created.
     #[serde(skip_serializing_if = "Option::is_none")]
     eab: Option<BindingResponse>,
+    /// Key ID of the ACME account: the last segment of its URL.
     key_id: String,
-    /// Only in the response to a read.
+    /// Orders of the account. Returned only by a read.
     #[serde(skip_serializing_if = "Option::is_none")]
     orders: Option<Vec<OrderResponse>>,
+    /// Revocation time of the account, in RFC 3339 format. Empty if it is not revoked.
     revoked_time: String,
-    /// `valid`, `deactivated` or `revoked`.
+    /// Status of the account: `valid`, `deactivated` or `revoked`.
     status: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct BindingResponse {
+    /// Creation time of the binding key, in RFC 3339 format.
     created_time: String,
+    /// ACME directory in which the binding key is valid.
     directory: String,
+    /// ID of the binding key.
     eab_id: String,
+    /// Type of the binding key. Always `hs` (HMAC).
     key_type: &'static str,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct OrderResponse {
+    /// Expiration time of the certificate, in RFC 3339 format. Empty if there is no certificate.
     cert_expiry: String,
+    /// Serial number of the certificate. Empty if none was issued.
     cert_serial_number: String,
+    /// DNS names and IP addresses in the order.
     identifiers: Vec<String>,
+    /// Expiration time of the order, in RFC 3339 format.
     order_expiry: String,
+    /// ID of the order.
     order_id: String,
+    /// Status of the order: `pending`, `ready`, `valid` or `invalid`.
     status: &'static str,
 }
 

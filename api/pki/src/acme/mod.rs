@@ -41,20 +41,20 @@ use self::{accounts::Account, settings::Settings};
 macro_rules! directory {
     ($at:literal) => {{
         let rows = [
-            read (concat!($at, "acme/directory"),      request::directory,     "Where everything is").for_anybody(),
-            read (concat!($at, "acme/new-nonce"),      request::new_nonce,     "A nonce for the next request").for_anybody().answers_head(),
-            write(concat!($at, "acme/new-account"),    accounts::make,         "Makes an account, or finds it by its key").for_anybody(),
-            write(concat!($at, "acme/account/{kid}"),  accounts::change,       "Shows or changes an account").for_anybody(),
-            write(concat!($at, "acme/key-change"),     accounts::change_key,   "Gives an account another key").for_anybody(),
-            write(concat!($at, "acme/new-order"),      orders::make,           "Asks for a certificate").for_anybody(),
-            write(concat!($at, "acme/orders"),         orders::list,           "An account's orders").for_anybody(),
-            write(concat!($at, "acme/order/{order_id}"),          orders::show,        "An order").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/order/{order_id}/finalize"), orders::finalize,    "Brings the request for the certificate").for_anybody(),
-            write(concat!($at, "acme/order/{order_id}/cert"),     orders::certificate, "The certificate").for_anybody(),
-            write(concat!($at, "acme/authorization/{auth_id}"),   orders::authorization, "What must be proved of a name").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/challenge/{auth_id}/{challenge_type}"), challenges::answer, "Has a proof looked at").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/revoke-cert"),    orders::revoke,         "Revokes a certificate").for_anybody(),
-            write(concat!($at, "acme/new-eab"),        settings::new_binding,  "A key by which somebody may make an account"),
+            read (concat!($at, "acme/directory"),      request::directory,     "Returns the ACME directory").for_anybody(),
+            read (concat!($at, "acme/new-nonce"),      request::new_nonce,     "Returns a nonce for the next ACME request").for_anybody().answers_head(),
+            write(concat!($at, "acme/new-account"),    accounts::make,         "Creates an ACME account, or looks one up by its key").for_anybody(),
+            write(concat!($at, "acme/account/{kid}"),  accounts::change,       "Reads, updates or deactivates an ACME account").for_anybody(),
+            write(concat!($at, "acme/key-change"),     accounts::change_key,   "Replaces the key of an ACME account").for_anybody(),
+            write(concat!($at, "acme/new-order"),      orders::make,           "Creates an ACME order for a certificate").for_anybody(),
+            write(concat!($at, "acme/orders"),         orders::list,           "Lists the orders of an ACME account").for_anybody(),
+            write(concat!($at, "acme/order/{order_id}"),          orders::show,        "Reads an ACME order").for_anybody().runs(Where::Leader),
+            write(concat!($at, "acme/order/{order_id}/finalize"), orders::finalize,    "Finalizes an ACME order with a CSR").for_anybody(),
+            write(concat!($at, "acme/order/{order_id}/cert"),     orders::certificate, "Downloads the certificate chain of an ACME order").for_anybody(),
+            write(concat!($at, "acme/authorization/{auth_id}"),   orders::authorization, "Reads or deactivates an ACME authorization").for_anybody().runs(Where::Leader),
+            write(concat!($at, "acme/challenge/{auth_id}/{challenge_type}"), challenges::answer, "Starts or polls the validation of an ACME challenge").for_anybody().runs(Where::Leader),
+            write(concat!($at, "acme/revoke-cert"),    orders::revoke,         "Revokes a certificate through ACME").for_anybody(),
+            write(concat!($at, "acme/new-eab"),        settings::new_binding,  "Generates an external account binding (EAB) key for one ACME account"),
         ];
         rows.map(|row| if $at.is_empty() { row } else { row.unlisted() })
     }};
@@ -64,13 +64,13 @@ macro_rules! directory {
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     let own = [
-        read  ("config/acme",  settings::read,              "What ACME allows").gives::<Settings>(),
-        write ("config/acme",  settings::change,            "Changes that").gives::<Settings>(),
-        list  ("eab",          settings::bindings,          "Keys by which accounts can be made, and which nobody has used yet"),
-        delete("eab/{name}", settings::remove_binding,    "Removes one"),
+        read  ("config/acme",  settings::read,              "Reads the ACME configuration").gives::<Settings>(),
+        write ("config/acme",  settings::change,            "Updates the ACME configuration").gives::<Settings>(),
+        list  ("eab",          settings::bindings,          "Lists unused external account binding (EAB) keys"),
+        delete("eab/{name}", settings::remove_binding,    "Deletes an unused external account binding (EAB) key"),
         list  ("acme/mgmt/account/keyid",         names::<Account>,   "Lists the key IDs of all ACME accounts"),
         read  ("acme/mgmt/account/keyid/{keyid}", management::read,   "Reads an ACME account and its orders"),
-        write ("acme/mgmt/account/keyid/{keyid}", management::update, "Revokes an ACME account, or makes it valid again").since(Feature::VaultSettings),
+        write ("acme/mgmt/account/keyid/{keyid}", management::update, "Revokes or reinstates an ACME account").since(Feature::VaultSettings),
     ];
     own.into_iter()
         .chain(directory!(""))

@@ -147,7 +147,7 @@ async fn role_of(cx: Cx<'_>, directory: &Directory) -> Result<Role, Refused> {
     let name = match (&directory.role, policy) {
         (Some(name), _) => Some(name.as_str()),
         (None, "forbid") => {
-            let why = "the default directory is not allowed: use a role's";
+            let why = "the default directory is not allowed by default_directory_policy: use the directory of a role";
             return Err(Problem::new(Kind::Unauthorized, why).into());
         }
         (None, policy) => policy.strip_prefix("role:"),
@@ -265,11 +265,12 @@ async fn made(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let directory = &signed.directory;
     let mut wanted: NewOrder = signed.said()?;
     if wanted.not_before.is_some() || wanted.not_after.is_some() {
-        let why = "'notBefore' and 'notAfter' are not supported: the role decides";
+        let why =
+            "'notBefore' and 'notAfter' are not supported: the role determines the validity period";
         return Err(Problem::new(Kind::Malformed, why).into());
     }
     if wanted.identifiers.is_empty() || wanted.identifiers.len() > MOST_NAMES {
-        let why = format!("an order has 1 to {MOST_NAMES} identifiers");
+        let why = format!("an order must have 1 to {MOST_NAMES} identifiers");
         return Err(Problem::new(Kind::Malformed, why).into());
     }
     let role = role_of(cx, directory).await?;
@@ -310,16 +311,21 @@ impl Identifier {
             }
             "ip" => match self.value.parse() {
                 Ok(ip) => names.ips.push(ip),
-                Err(_) => return Err(Problem::new(Kind::Malformed, "this is no IP address")),
+                Err(_) => {
+                    return Err(Problem::new(
+                        Kind::Malformed,
+                        "the identifier is not a valid IP address",
+                    ));
+                }
             },
             "dns" => {
                 return Err(Problem::new(
                     Kind::RejectedIdentifier,
-                    "this is no name of a host",
+                    "the identifier is not a valid DNS name",
                 ));
             }
             _ => {
-                let why = "identifiers are of type dns or ip";
+                let why = "the identifier type must be dns or ip";
                 return Err(Problem::new(Kind::UnsupportedIdentifier, why));
             }
         }
@@ -546,9 +552,7 @@ impl Order {
     fn check(&self, csr: &Csr<'_>) -> Result<(), Failure> {
         let names = csr.names()?;
         if !names.emails.is_empty() || !names.uris.is_empty() || !names.others.is_empty() {
-            return Err(Failure::bad(
-                "only names of hosts and addresses can be asked for",
-            ));
+            return Err(Failure::bad("the CSR may only contain DNS and IP SANs"));
         }
         let of = |kind: &str, value: String| (kind.to_owned(), value);
         let common = x509::part(csr.subject(), asn1::COMMON_NAME).filter(|name| !name.is_empty());
@@ -574,7 +578,7 @@ impl Order {
             return Ok(());
         }
         Err(Failure::bad(
-            "the names in the request for a certificate are not those of the order",
+            "the names in the CSR do not match the identifiers of the order",
         ))
     }
 }
@@ -592,7 +596,12 @@ async fn fetched(cx: Cx<'_>, jws: &Jws) -> Outcome {
         return Err(Problem::new(Kind::OrderNotReady, why).into());
     };
     let der = certs::find(cx, serial).await?;
-    let der = der.ok_or_else(|| Problem::new(Kind::Malformed, "the certificate has ended"))?;
+    let der = der.ok_or_else(|| {
+        Problem::new(
+            Kind::Malformed,
+            "the certificate has expired and is no longer stored",
+        )
+    })?;
     let mut text = x509::pem("CERTIFICATE", &der);
     if let Some(issuer) = cx.store.get::<Issuer>(&order.issuer).await? {
         text.push_str(&chain(cx, &issuer).await?.concat());
@@ -617,7 +626,12 @@ struct Revoke {
 
 async fn revoked(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let is_by_account = jws.header()?.kid.is_some();
-    let not_yours = || Problem::new(Kind::Unauthorized, "the certificate is somebody else's");
+    let not_yours = || {
+        Problem::new(
+            Kind::Unauthorized,
+            "the request is not signed by the account that ordered the certificate, or by the certificate's key",
+        )
+    };
     let der = if is_by_account {
         let (signed, account, _) = by_account(cx, jws).await?;
         let der = decode(&signed.said::<Revoke>()?.certificate)?;
@@ -641,7 +655,9 @@ async fn revoked(cx: Cx<'_>, jws: &Jws) -> Outcome {
         return Err(Problem::new(Kind::Malformed, "no such certificate").into());
     }
     if cx.store.get::<Revocation>(&serial).await?.is_some() {
-        return Err(Problem::new(Kind::AlreadyRevoked, "it is revoked already").into());
+        return Err(
+            Problem::new(Kind::AlreadyRevoked, "the certificate is already revoked").into(),
+        );
     }
     revocation::revoke(cx, &serial, &der).await?;
     Ok(Answer {

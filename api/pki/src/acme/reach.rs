@@ -102,7 +102,9 @@ impl Reach {
                 return Ok(stream);
             }
         }
-        let why = format!("nobody answers at port {port}, or it is not allowed to look there");
+        let why = format!(
+            "could not connect to port {port}: the host is unreachable, or its addresses are not permitted for challenges"
+        );
         Err(Problem::new(Kind::Connection, why))
     }
 
@@ -118,10 +120,10 @@ impl Reach {
             let is_tls = uri.scheme_str() == Some("https");
             let host = uri
                 .host()
-                .ok_or_else(|| wrong("a redirect names no host"))?;
+                .ok_or_else(|| wrong("the redirect URL has no host"))?;
             let port = if is_tls { self.ports.1 } else { self.ports.0 };
             if uri.port_u16().is_some_and(|other| other != port) {
-                return Err(wrong("a redirect leads to another port"));
+                return Err(wrong("redirects to a non-standard port are not allowed"));
             }
             let stream = self.connect(host, port).await?;
             let answer = if is_tls {
@@ -151,11 +153,11 @@ impl Reach {
         let stream = secured(stream, name, &[b"acme-tls/1"]).await?;
         let (_, session) = stream.get_ref();
         if session.alpn_protocol() != Some(b"acme-tls/1") {
-            return Err(tls("the server does not speak acme-tls/1"));
+            return Err(tls("the server did not negotiate the acme-tls/1 protocol"));
         }
         match session.peer_certificates() {
             Some([one]) => Ok(one.to_vec()),
-            _ => Err(tls("the server must show one certificate")),
+            _ => Err(tls("the server must present exactly one certificate")),
         }
     }
 
@@ -175,10 +177,10 @@ fn tls(why: &str) -> Problem {
 
 fn parse(url: &str) -> Result<Uri, Problem> {
     let uri = url.parse::<Uri>();
-    let uri = uri.map_err(|_| wrong("a redirect leads to no URL"))?;
+    let uri = uri.map_err(|_| wrong("the challenge URL or a redirect URL is invalid"))?;
     match uri.scheme_str() {
         Some("http" | "https") => Ok(uri),
-        _ => Err(wrong("a redirect leads away from HTTP")),
+        _ => Err(wrong("redirects must use http or https")),
     }
 }
 
@@ -191,7 +193,12 @@ async fn request(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     uri: &Uri,
 ) -> Result<Answered, Problem> {
-    let broken = |_| Problem::new(Kind::Connection, "the web server does not speak HTTP");
+    let broken = |_| {
+        Problem::new(
+            Kind::Connection,
+            "the web server did not return a valid HTTP response",
+        )
+    };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(broken)?;
@@ -204,7 +211,7 @@ async fn request(
         .header(header::USER_AGENT, "strongroom-acme")
         .header(header::CONNECTION, "close")
         .body(Empty::<bytes::Bytes>::new())
-        .map_err(|_| wrong("a redirect leads to no URL"))?;
+        .map_err(|_| wrong("the challenge URL or a redirect URL is invalid"))?;
     let answer = sender.send_request(asked).await.map_err(broken)?;
     let place = answer.headers().get(header::LOCATION);
     let place = place
@@ -213,10 +220,12 @@ async fn request(
     let (status, body) = (answer.status(), answer.into_body());
     let told = match place {
         Some(place) if status.is_redirection() => Ok(Answered::Elsewhere(place)),
-        _ if status != StatusCode::OK => Err(wrong(&format!("the web server answers {status}"))),
+        _ if status != StatusCode::OK => {
+            Err(wrong(&format!("the web server returned status {status}")))
+        }
         _ => match Limited::new(body, MOST_BYTES).collect().await {
             Ok(body) => Ok(Answered::Body(body.to_bytes().to_vec())),
-            Err(_) => Err(wrong("the web server's answer is too long, or cut off")),
+            Err(_) => Err(wrong("the web server's response is too large or truncated")),
         },
     };
     connection.abort();
@@ -234,7 +243,7 @@ async fn secured(
     let mut config = config.map_err(|error| tls(&error.to_string()))?;
     config.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
     let name = ServerName::try_from(name.trim_matches(['[', ']']).to_owned());
-    let name = name.map_err(|_| tls("the name cannot be asked for"))?;
+    let name = name.map_err(|_| tls("the identifier is not a valid TLS server name"))?;
     let connector = TlsConnector::from(Arc::new(config));
     let connected = timeout(STEP, connector.connect(name, stream)).await;
     let connected = connected.map_err(|_| tls("the TLS handshake timed out"))?;

@@ -227,7 +227,12 @@ async fn nonce(cx: Cx<'_>) -> Result<String, Failure> {
 
 /// Takes a nonce: it was given out here, not long ago, and nobody has used it.
 async fn take_nonce(cx: Cx<'_>, text: &str) -> Result<(), Refused> {
-    let bad = || Problem::new(Kind::BadNonce, "the nonce is not good, or not any more");
+    let bad = || {
+        Problem::new(
+            Kind::BadNonce,
+            "the nonce is invalid, expired or already used",
+        )
+    };
     let nonce = decode(text).map_err(|_| bad())?;
     let (head, tag) = nonce.split_at_checked(NONCE_HEAD).ok_or_else(bad)?;
     let mac = hmac::sign(&nonce_key(cx).await?, head);
@@ -279,7 +284,7 @@ impl Signed {
     pub(super) fn said<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         let payload = self.payload.as_deref().unwrap_or(b"{}");
         serde_json::from_slice(payload)
-            .map_err(|_| Problem::new(Kind::Malformed, "the payload cannot be read"))
+            .map_err(|_| Problem::new(Kind::Malformed, "the payload could not be parsed"))
     }
 }
 
@@ -287,9 +292,12 @@ impl Signed {
 pub(super) async fn by_key(cx: Cx<'_>, jws: &Jws) -> Result<(Signed, Jwk), Refused> {
     let directory = Directory::of(cx).await?;
     let header = jws.header()?;
-    let key = header
-        .jwk
-        .ok_or_else(|| Problem::new(Kind::Malformed, "the header must hold the key as 'jwk'"))?;
+    let key = header.jwk.ok_or_else(|| {
+        Problem::new(
+            Kind::Malformed,
+            "the protected header must contain the key as 'jwk'",
+        )
+    })?;
     let payload = jws.open(&header.alg, &key)?;
     check(cx, &directory, &header.url, &header.nonce).await?;
     Ok((Signed { directory, payload }, key))
@@ -303,7 +311,10 @@ pub(super) async fn by_account(
     let directory = Directory::of(cx).await?;
     let header = jws.header()?;
     let kid = header.kid.ok_or_else(|| {
-        Problem::new(Kind::Malformed, "the header must name the account as 'kid'")
+        Problem::new(
+            Kind::Malformed,
+            "the protected header must contain the account URL as 'kid'",
+        )
     })?;
     let id = kid.rsplit('/').next().unwrap_or_default();
     let account = cx.store.get::<Account>(id).await?;
@@ -319,7 +330,7 @@ pub(super) async fn by_account(
     if directory.settings.eab_policy == "always-required" && account.eab.is_none() {
         return Err(Problem::new(
             Kind::ExternalAccountRequired,
-            "accounts without external account binding are not allowed any more",
+            "eab_policy is always-required, and this account has no external account binding",
         )
         .into());
     }
@@ -331,7 +342,7 @@ async fn check(cx: Cx<'_>, directory: &Directory, url: &str, nonce: &str) -> Res
     if url != directory.url(inside) {
         return Err(Problem::new(
             Kind::Unauthorized,
-            "the header's 'url' is not the request's",
+            "the 'url' in the protected header does not match the request URL",
         )
         .into());
     }

@@ -16,26 +16,28 @@ const DEFAULT_MAX_TTL: Seconds = Seconds(90 * 24 * 3600);
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Settings {
-    /// Whether there is any. Needs `path` in config/cluster.
+    /// Enables ACME on this mount. Requires `path` in `config/cluster`.
     pub(super) enabled: bool,
-    /// Whether certificates may have the role's uses; else they are for servers of TLS.
+    /// Applies the role's extended key usages to ACME certificates. If false, they only have `ServerAuth`.
     pub(super) allow_role_ext_key_usage: bool,
-    /// Issuers that may sign through ACME, in any directory; `*`: all.
+    /// Issuers that may sign ACME certificates, in any directory. `*` allows all.
     pub(super) allowed_issuers: Vec<String>,
-    /// Roles that may be used through ACME; `*`: all.
+    /// Roles that may be used through ACME. `*` allows all.
     pub(super) allowed_roles: Vec<String>,
-    /// Networks that proofs may not be looked for in.
+    /// CIDR ranges or IP addresses that challenge validation never connects to. Overrides `challenge_permitted_ip_ranges`.
     pub(super) challenge_excluded_ip_ranges: Vec<String>,
-    /// Networks that proofs must be looked for in; none: all.
+    /// CIDR ranges or IP addresses that challenge validation may connect to. Empty allows all.
     pub(super) challenge_permitted_ip_ranges: Vec<String>,
-    /// What the directory without a role does: `sign-verbatim`, `forbid`, or `role:` and a name.
+    /// Policy for ACME directories whose path has no role: `sign-verbatim`, `forbid` or `role:NAME`.
     pub(super) default_directory_policy: String,
-    /// Address and port of a DNS server; empty: the machine's own.
+    /// IP address and port of the DNS server for challenge validation. Empty uses the system resolver.
     pub(super) dns_resolver: String,
-    /// Whether accounts must be bound: `not-required`, `new-account-required`, `always-required`.
+    /// Whether ACME accounts need an external account binding (EAB): never, only new accounts, or all accounts.
+    #[schemars(extend("enum" = ["not-required", "new-account-required", "always-required"]))]
     pub(super) eab_policy: String,
-    /// The longest validity of a certificate that is issued through ACME; 90 days by default.
+    /// Maximum validity period of a certificate issued through ACME.
     #[serde(skip_serializing_if = "is_default_max_ttl")]
+    #[schemars(extend("default" = 7776000))]
     pub(super) max_ttl: Seconds,
 }
 
@@ -150,7 +152,7 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
             .is_err()
     {
         return Err(Failure::listed(
-            "failed to parse DNS resolver address: it must be an IP address and a port, as 192.0.2.1:53",
+            "failed to parse DNS resolver address: it must be an IP address and a port, such as 192.0.2.1:53",
         ));
     }
     reach::check_ranges(&settings.challenge_excluded_ip_ranges)?;
@@ -192,11 +194,15 @@ impl Kept for Binding {
 /// A new one.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct NewBinding {
+    /// ACME directory in which the binding key is valid.
     acme_directory: String,
+    /// Creation time of the binding key, in RFC 3339 format.
     created_on: String,
+    /// ID of the binding key.
     id: String,
-    /// Shown this once.
+    /// Base64url-encoded HMAC key. Returned only once.
     key: Secret,
+    /// Type of the binding key. Always `hs` (HMAC).
     key_type: &'static str,
 }
 
