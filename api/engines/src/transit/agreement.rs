@@ -14,17 +14,19 @@ use super::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Agreement {
-    /// The new key's name.
+    /// Name of the key to create. If an imported or derived key of this type has the name, a version is added to it.
     name: String,
-    /// `ecdh`, which is all there is.
+    /// Key agreement algorithm. The shared secret is expanded with HKDF-SHA256.
+    #[schemars(extend("enum" = ["ecdh"], "default" = "ecdh"))]
     key_derivation_algorithm: String,
-    /// The other side's, in PEM; of the same curve.
+    /// Public key of the other party, in PEM format. Must be on the curve of the base key.
     peer_public_key: String,
-    /// A key here, of a curve.
+    /// Name of the ECDSA key in this mount whose private key is used.
     base_key_name: String,
-    /// Instead of the latest.
+    /// Version of the base key. 0 uses the latest version.
     base_key_version: u32,
-    /// `aes256-gcm96` (the default) or another that encrypts by one secret.
+    /// Type of the symmetric key to create.
+    #[schemars(extend("enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"], "default" = "aes256-gcm96"))]
     derived_key_type: String,
 }
 
@@ -66,7 +68,7 @@ pub(super) async fn derive(cx: Cx<'_>, ask: Agreement) -> Result<(), Failure> {
     })?;
     let material = base.whole(number)?;
     if !material.is_whole() {
-        return Err(Failure::bad("this version has no private part"));
+        return Err(Failure::bad("this key version has no private key"));
     }
     let secret = material.agreed(&peer, len)?.ok_or_else(|| {
         Failure::BadRequest(format!(
@@ -80,7 +82,11 @@ pub(super) async fn derive(cx: Cx<'_>, ask: Agreement) -> Result<(), Failure> {
             ..Key::default()
         },
         Some(key) if key.kind == kind && key.imported => key,
-        Some(_) => return Err(Failure::bad("there is another key of this name")),
+        Some(_) => {
+            return Err(Failure::bad(
+                "a key with this name already exists, and it is of another type or was not imported",
+            ));
+        }
     };
     key.imported = true;
     key.add(cx, &ask.name, encoded(&secret), String::new())

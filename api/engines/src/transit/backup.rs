@@ -361,6 +361,7 @@ impl RsaKey {
 /// A key as a text.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Backup {
+    /// Base64-encoded backup of the key, with all versions and settings. The key material in it is not encrypted.
     backup: Secret,
 }
 
@@ -435,11 +436,11 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Restore {
-    /// Instead of its own name.
+    /// Name for the restored key. Empty uses the name in the backup.
     name: String,
-    /// What `backup` has given, here or in Vault.
+    /// Backup as returned by the `backup` endpoint of Strongroom or Vault.
     backup: Secret,
-    /// Whether it may take the place of a key that is there.
+    /// Overwrites an existing key with the same name.
     force: bool,
 }
 
@@ -475,7 +476,7 @@ pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
 }
 
 fn invalid() -> Failure {
-    Failure::bad("this is no backup of a key")
+    Failure::bad("the backup is malformed or does not contain a valid key")
 }
 
 impl Whole {
@@ -493,8 +494,8 @@ impl Whole {
                     .parameter_set()
                     .is_none_or(|set| set == policy.parameter_set)
         });
-        let kind = kind
-            .ok_or_else(|| Failure::bad("the backup is of a type of key that is not known here"))?;
+        let kind =
+            kind.ok_or_else(|| Failure::bad("the backup contains an unsupported key type"))?;
         let mut entries = policy.keys;
         let first = policy.archive_min_version;
         for (number, entry) in (first..).zip(archived_keys.keys) {
@@ -506,7 +507,7 @@ impl Whole {
             |entry: &Entry| entry.convergent_version != 3 && policy.convergent_version != 3;
         if policy.convergent_encryption && entries.values().any(is_old) {
             return Err(Failure::bad(
-                "convergent encryption as Vault did it before version 0.9 is not available",
+                "convergent encryption versions 1 and 2 of older Vault releases are not supported",
             ));
         }
         let mut key = Key {

@@ -133,20 +133,23 @@ async fn ring(cx: Cx<'_>, name: &str) -> Result<Ring, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Ask {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// Instead of the latest.
+    /// Version of the key. Defaults to the latest version.
     version: Option<u32>,
-    /// A request in PEM: subject and attributes are taken from it.
+    /// Template CSR in PEM format, whose subject and attributes are copied. Empty generates a CSR with an empty subject.
     csr: String,
 }
 
 /// A certificate signing request in PEM.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Request {
+    /// Name of the key.
     name: String,
+    /// Type of the key.
     #[serde(rename = "type")]
     kind: &'static str,
+    /// CSR signed by the key, in PEM format.
     csr: String,
 }
 
@@ -177,20 +180,23 @@ pub(super) async fn csr(cx: Cx<'_>, ask: Ask) -> Result<Data<Request>, Failure> 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Chain {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// Instead of the latest.
+    /// Version of the key. Defaults to the latest version.
     version: Option<u32>,
-    /// In PEM, that of the key first, then those of who signed it.
+    /// Certificate chain in PEM format, starting with the leaf certificate of the key.
     certificate_chain: String,
 }
 
 /// Certificates of a key.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Kept {
+    /// Name of the key.
     name: String,
+    /// Type of the key.
     #[serde(rename = "type")]
     kind: &'static str,
+    /// Certificate chain in PEM format, starting with the leaf certificate of the key.
     certificate_chain: String,
 }
 

@@ -22,19 +22,21 @@ const PADDING_AT_LEVEL_1: &str = "the ciphertext has OAEP padding: pkcs1v15 need
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Plain {
-    /// In base64.
+    /// Base64-encoded plaintext to encrypt.
     plaintext: Option<Secret>,
-    /// For derived keys, in base64.
+    /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// In base64: what must be said again to decrypt it.
+    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption requires the same value. Not supported by RSA
+    /// keys.
     associated_data: String,
-    /// Instead of the latest.
+    /// Key version to encrypt with. 0 uses the latest version.
     key_version: i64,
-    /// For RSA keys: `oaep` (the default) or `pkcs1v15`.
+    /// Padding scheme for RSA keys.
+    #[schemars(extend("default" = "oaep"))]
     padding_scheme: Padding,
     /// Not supported: the server generates every nonce.
     nonce: String,
-    /// Comes back with the answer.
+    /// Caller's identifier for the batch item, returned with its result.
     reference: String,
 }
 
@@ -42,34 +44,41 @@ pub(super) struct Plain {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Encrypt {
-    /// The key's name.
+    /// Name of the key. A missing key is created if the token has the `create` capability and `disable_upsert` is not set.
     name: String,
-    /// In base64.
+    /// Base64-encoded plaintext to encrypt.
     plaintext: Option<Secret>,
-    /// For derived keys, in base64.
+    /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// In base64: what must be said again to decrypt it.
+    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption requires the same value. Not supported by RSA
+    /// keys.
     associated_data: String,
-    /// Instead of the latest.
+    /// Key version to encrypt with. 0 uses the latest version.
     key_version: i64,
-    /// For RSA keys: `oaep` (the default) or `pkcs1v15`.
+    /// Padding scheme for RSA keys.
+    #[schemars(extend("default" = "oaep"))]
     padding_scheme: Padding,
-    /// Many at once, instead of all that.
+    /// Items to encrypt in one request. If set, the top-level fields that an item also has are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Plain>>,
-    /// Status of the answer when some of a batch have failed; 400 if nothing is said.
+    /// HTTP status to return if some, but not all, batch items fail.
+    #[schemars(extend("default" = 400))]
     partial_failure_response_code: Option<u16>,
-    /// Type of the key, should it have to be made.
+    /// Type of the key to create if it does not exist.
     #[serde(rename = "type")]
+    #[schemars(extend("enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305"], "default" = "aes256-gcm96"))]
     kind: String,
-    /// The same: whether the same plaintext gives the same ciphertext.
+    /// Enables convergent encryption if the key is created by this request: the same plaintext and context then produce the same
+    /// ciphertext. Requires `context`.
     convergent_encryption: bool,
 }
 
 /// A ciphertext.
 #[derive(Serialize, JsonSchema)]
 struct Encrypted {
+    /// Ciphertext, prefixed with `vault:v` and the key version.
     ciphertext: String,
+    /// Key version that encrypted the data.
     key_version: u32,
 }
 
@@ -277,23 +286,26 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Sealed {
-    /// As `encrypt` has given it.
+    /// Ciphertext as returned by `encrypt`, including its `vault:v` prefix.
     ciphertext: Option<String>,
-    /// For derived keys, in base64.
+    /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// What was said when it was encrypted, in base64.
+    /// Base64-encoded associated data that was supplied for encryption.
     associated_data: String,
-    /// `rewrap`: instead of the latest.
+    /// For `rewrap`: key version to re-encrypt with. 0 uses the latest version.
     key_version: i64,
-    /// `decrypt`, for RSA keys: `oaep` (the default) or `pkcs1v15`.
+    /// For `decrypt` with an RSA key: padding scheme of the ciphertext.
+    #[schemars(extend("default" = "oaep"))]
     padding_scheme: Padding,
-    /// `rewrap`, for RSA keys: the padding of the old ciphertext, `oaep` (the default) or `pkcs1v15`.
+    /// For `rewrap` with an RSA key: padding scheme of the existing ciphertext.
+    #[schemars(extend("default" = "oaep"))]
     decrypt_padding_scheme: Padding,
-    /// `rewrap`, for RSA keys: the padding of the new ciphertext, `oaep` (the default) or `pkcs1v15`.
+    /// For `rewrap` with an RSA key: padding scheme of the new ciphertext.
+    #[schemars(extend("default" = "oaep"))]
     encrypt_padding_scheme: Padding,
     /// Not supported: the server generates every nonce.
     nonce: String,
-    /// Comes back with the answer.
+    /// Caller's identifier for the batch item, returned with its result.
     reference: String,
 }
 
@@ -301,26 +313,30 @@ pub(super) struct Sealed {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Decrypt {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// As `encrypt` has given it.
+    /// Ciphertext as returned by `encrypt`, including its `vault:v` prefix.
     ciphertext: Option<String>,
-    /// For derived keys, in base64.
+    /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// What was said when it was encrypted, in base64.
+    /// Base64-encoded associated data that was supplied for encryption.
     associated_data: String,
-    /// `rewrap`: instead of the latest.
+    /// For `rewrap`: key version to re-encrypt with. 0 uses the latest version.
     key_version: i64,
-    /// `decrypt`, for RSA keys: `oaep` (the default) or `pkcs1v15`.
+    /// For `decrypt` with an RSA key: padding scheme of the ciphertext.
+    #[schemars(extend("default" = "oaep"))]
     padding_scheme: Padding,
-    /// `rewrap`, for RSA keys: the padding of the old ciphertext, `oaep` (the default) or `pkcs1v15`.
+    /// For `rewrap` with an RSA key: padding scheme of the existing ciphertext.
+    #[schemars(extend("default" = "oaep"))]
     decrypt_padding_scheme: Padding,
-    /// `rewrap`, for RSA keys: the padding of the new ciphertext, `oaep` (the default) or `pkcs1v15`.
+    /// For `rewrap` with an RSA key: padding scheme of the new ciphertext.
+    #[schemars(extend("default" = "oaep"))]
     encrypt_padding_scheme: Padding,
-    /// Many at once, instead of all that.
+    /// Items to decrypt or rewrap in one request. If set, the top-level fields that an item also has are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Sealed>>,
-    /// Status of the answer when some of a batch have failed; 400 if nothing is said.
+    /// For `decrypt`: HTTP status to return if some, but not all, batch items fail.
+    #[schemars(extend("default" = 400))]
     partial_failure_response_code: Option<u16>,
 }
 
@@ -385,6 +401,7 @@ impl Sealed {
 /// A plaintext.
 #[derive(Serialize, JsonSchema)]
 struct Decrypted {
+    /// Base64-encoded plaintext.
     plaintext: Secret,
 }
 
@@ -487,19 +504,23 @@ pub(super) async fn rewrap(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failu
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewDataKey {
-    /// `plaintext` or `wrapped`.
+    /// `plaintext` returns the data key both encrypted and in plaintext. `wrapped` returns it only encrypted.
+    #[schemars(extend("enum" = ["plaintext", "wrapped"]))]
     form: String,
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// 128, 256 (the default) or 512.
+    /// Size of the data key in bits: 128, 256 or 512.
+    #[schemars(extend("default" = 256))]
     bits: Option<u32>,
-    /// For derived keys, in base64.
+    /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// In base64: what must be said again to decrypt it.
+    /// Base64-encoded associated data, which is authenticated but not encrypted. Decryption requires the same value. Not supported by RSA
+    /// keys.
     associated_data: String,
-    /// Instead of the latest.
+    /// Key version to encrypt with. 0 uses the latest version.
     key_version: i64,
-    /// For RSA keys: `oaep` (the default) or `pkcs1v15`.
+    /// Padding scheme for RSA keys.
+    #[schemars(extend("default" = "oaep"))]
     padding_scheme: Padding,
 }
 
@@ -507,6 +528,7 @@ pub(super) struct NewDataKey {
 struct DataKey {
     #[serde(flatten)]
     encrypted: Encrypted,
+    /// Base64-encoded data key. Returned only for the type `plaintext`.
     #[serde(skip_serializing_if = "Option::is_none")]
     plaintext: Option<Secret>,
 }

@@ -12,21 +12,25 @@ use super::ring::{Key, Ring, encoded};
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Wanted {
-    /// `encryption-key`, `signing-key`, `hmac-key`, `public-key` or `certificate-chain`.
+    /// What to export. `public-key` and `certificate-chain` do not require an exportable key.
     #[serde(rename = "type")]
+    #[schemars(extend("enum" = ["encryption-key", "signing-key", "hmac-key", "public-key", "certificate-chain"]))]
     what: String,
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// Only this version, or the `latest`.
+    /// Key version to export, or `latest`. Empty exports all versions from `min_decryption_version` on.
     version: String,
 }
 
 /// Secrets by version.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Exported {
+    /// Name of the key.
     name: String,
+    /// Type of the key.
     #[serde(rename = "type")]
     kind: &'static str,
+    /// Exported key material by version, in PEM format or base64-encoded.
     keys: BTreeMap<u32, Secret>,
 }
 

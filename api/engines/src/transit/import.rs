@@ -42,6 +42,7 @@ impl Kept for WrappingKey {
 /// A public key in PEM.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct PublicKey {
+    /// Public part of the RSA-4096 wrapping key, in PEM format.
     public_key: String,
 }
 
@@ -105,7 +106,7 @@ pub(super) fn unwrapped(aes: &[u8], wrapped: &[u8]) -> Result<Bytes, Failure> {
     let mut out = Zeroizing::new(vec![0; wrapped.len()]);
     let opened = aes.unwrap_with_padding(wrapped, &mut out);
     let len = opened
-        .map_err(|_| Failure::bad("kwp: the wrapped key cannot be opened"))?
+        .map_err(|_| Failure::bad("kwp: failed to unwrap the key"))?
         .len();
     out.truncate(len);
     Ok(out)
@@ -134,7 +135,10 @@ fn closed(
 
 /// A key that comes from elsewhere, as it is stored: a text says what is wrong with it. Asymmetric ones come as PKCS#8, but for ML-KEM.
 pub(super) fn taken(kind: Kind, key: &[u8]) -> Result<Bytes, String> {
-    let malformed = |_| "error parsing asymmetric key: it is no such key in PKCS#8".to_owned();
+    let malformed = |_| {
+        "error parsing asymmetric key: expected a PKCS#8 private key of the requested type"
+            .to_owned()
+    };
     let wrong_len = || {
         let (len, name) = (key.len(), kind.name());
         Err(format!("invalid key size {len} bytes for key type {name}"))
@@ -145,7 +149,7 @@ pub(super) fn taken(kind: Kind, key: &[u8]) -> Result<Bytes, String> {
         Family::Aead(_) | Family::XChaCha | Family::Hmac => Ok(Zeroizing::new(key.to_vec())),
         Family::MlKem(set) if set.is_private_key(key) => Ok(Zeroizing::new(key.to_vec())),
         Family::MlKem(_) => Err(format!(
-            "it is no expanded decapsulation key of {}",
+            "expected an expanded decapsulation key of type {}",
             kind.name()
         )),
         Family::Ed25519 => {
@@ -158,7 +162,7 @@ pub(super) fn taken(kind: Kind, key: &[u8]) -> Result<Bytes, String> {
         Family::Ec(curve) => {
             let pair = EcdsaKeyPair::from_private_key_der(curve.asn1.0, key);
             let pair =
-                pair.map_err(|_| format!("it is no private key of the curve {}", curve.name))?;
+                pair.map_err(|_| format!("expected a private key on the curve {}", curve.name))?;
             let der = pair.to_pkcs8v1().map_err(|_| malformed(()))?;
             Ok(Zeroizing::new(der.as_ref().to_vec()))
         }
@@ -178,7 +182,7 @@ pub(super) fn taken(kind: Kind, key: &[u8]) -> Result<Bytes, String> {
             // The seed stands last, if the key came with it.
             let der = pair
                 .to_pkcs8v1()
-                .map_err(|_| "a key without its seed".to_owned())?;
+                .map_err(|_| "the ML-DSA private key must include its seed".to_owned())?;
             let at = der.as_ref().len().saturating_sub(strength.signs.seed_len());
             let seed = Zeroizing::new(der.as_ref().get(at..).unwrap_or_default().to_vec());
             let again =
@@ -193,7 +197,7 @@ pub(super) fn taken(kind: Kind, key: &[u8]) -> Result<Bytes, String> {
 
 /// A public key that comes from elsewhere, as `SubjectPublicKeyInfo`: as it is stored, or what is wrong with it.
 pub(super) fn taken_public(kind: Kind, der: &[u8]) -> Result<Vec<u8>, String> {
-    let wrong = |_| format!("it is no public key of type {}", kind.name());
+    let wrong = |_| format!("expected a public key of type {}", kind.name());
     let parsed = match kind.family() {
         Family::Rsa(size) => {
             let key = PublicEncryptingKey::from_der(der).map_err(wrong)?;
@@ -225,7 +229,7 @@ pub(super) fn taken_public(kind: Kind, der: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 fn wrong_form() -> String {
-    "the public key cannot be used".to_owned()
+    "the public key is invalid for this key type".to_owned()
 }
 
 /// A key's secret, or its public key, as they are stored.
@@ -260,28 +264,37 @@ async fn brought(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Import {
-    /// The name it is to have.
+    /// Name of the key to create.
     name: String,
-    /// As for `keys`; `aes256-gcm96` if nothing is said.
+    /// Type of the imported key.
     #[serde(rename = "type")]
+    #[schemars(extend(
+        "enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305", "ed25519", "ecdsa-p256",
+            "ecdsa-p384", "ecdsa-p521", "rsa-2048", "rsa-3072", "rsa-4096", "mldsa-44", "mldsa-65", "mldsa-87", "mlkem-512",
+            "mlkem-768", "mlkem-1024", "hmac"],
+        "default" = "aes256-gcm96"
+    ))]
     kind: String,
-    /// The secret, encrypted for the wrapping key, in base64.
+    /// Base64-encoded wrapped key: an ephemeral AES-256 key encrypted with RSA-OAEP under the wrapping key, followed by the key material
+    /// wrapped under it with AES-KWP.
     ciphertext: Option<Secret>,
-    /// Instead of the secret: the public key alone, in PEM.
+    /// Public key in PEM format, to import without its private key. Ignored if `ciphertext` is set.
     public_key: Option<String>,
-    /// Of OAEP: `SHA256` (the default), `SHA1`, `SHA384` or `SHA512`.
+    /// Hash function for RSA-OAEP.
+    #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA384", "SHA512"], "default" = "SHA256"))]
     hash_function: String,
-    /// Whether there may be versions made here.
+    /// Allows rotation, which generates new versions of the key on this server.
     allow_rotation: bool,
-    /// Whether another key is derived from it for every context.
+    /// Derives a separate key for each `context`, which every operation must then supply. For symmetric and Ed25519 keys only.
     derived: bool,
-    /// Not possible for such keys.
+    /// Must be false: imported keys do not support convergent encryption.
     convergent_encryption: bool,
-    /// Whether its secrets can be had. For good.
+    /// Allows the key material to be exported. Cannot be disabled later.
     exportable: bool,
-    /// Whether there are backups. For good.
+    /// Allows plaintext backups of the key, if it is also `exportable`. Cannot be disabled later.
     allow_plaintext_backup: bool,
-    /// When it is rotated by itself; takes `allow_rotation`.
+    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable automatic rotation. Requires
+    /// `allow_rotation`.
     auto_rotate_period: Seconds,
 }
 
@@ -338,15 +351,18 @@ pub(super) async fn import(cx: Cx<'_>, ask: Import) -> Result<(), Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ImportVersion {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// The secret, encrypted for the wrapping key, in base64.
+    /// Base64-encoded wrapped key: an ephemeral AES-256 key encrypted with RSA-OAEP under the wrapping key, followed by the key material
+    /// wrapped under it with AES-KWP.
     ciphertext: Option<Secret>,
-    /// Instead of the secret: the public key alone, in PEM.
+    /// Public key in PEM format, to import without its private key. Ignored if `ciphertext` is set.
     public_key: Option<String>,
-    /// Of OAEP: `SHA256` (the default), `SHA1`, `SHA384` or `SHA512`.
+    /// Hash function for RSA-OAEP.
+    #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA384", "SHA512"], "default" = "SHA256"))]
     hash_function: String,
-    /// A version of which only the public key is known, to be completed. Without this a new one is made, unless the secret is the latest's.
+    /// Existing version that has only a public key, to which the private key is added. If omitted, a new version is created, unless the
+    /// private key completes the latest version.
     version: Option<u32>,
 }
 
@@ -402,22 +418,26 @@ pub(super) async fn import_version(cx: Cx<'_>, ask: ImportVersion) -> Result<(),
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Transfer {
-    /// An RSA key: the other server's wrapping key, imported here.
+    /// Name of the RSA key to wrap with, usually the imported wrapping key of the destination server.
     destination: String,
-    /// The key that goes there.
+    /// Name of the key to export. It must be exportable.
     source: String,
-    /// Only this version, or the `latest`.
+    /// Key version to export, or `latest`. Empty exports all versions from `min_decryption_version` on.
     version: String,
-    /// Of OAEP: `SHA256` (the default), `SHA1`, `SHA384` or `SHA512`.
+    /// Hash function for RSA-OAEP.
+    #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA384", "SHA512"], "default" = "SHA256"))]
     hash: String,
 }
 
 /// Ciphertexts for `import` by version.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Transferred {
+    /// Name of the key.
     name: String,
+    /// Type of the key.
     #[serde(rename = "type")]
     kind: &'static str,
+    /// Wrapped key material by version, for the `ciphertext` field of `import`.
     keys: BTreeMap<u32, String>,
 }
 
@@ -446,7 +466,7 @@ pub(super) async fn byok_export(cx: Cx<'_>, ask: Transfer) -> Result<Data<Transf
     for number in numbers {
         let material = source.whole(number)?;
         if !material.is_whole() {
-            return Err(Failure::bad("this version has no private part"));
+            return Err(Failure::bad("this key version has no private key"));
         }
         let secret = material.transferable()?;
         keys.insert(number, closed(&secret, &public, algorithm)?);

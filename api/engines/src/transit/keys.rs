@@ -21,38 +21,62 @@ const HOUR: Seconds = Seconds(3600);
 /// A key, as everybody may see it.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct View {
+    /// Name of the key.
     name: String,
+    /// Type of the key.
     #[serde(rename = "type")]
     kind: &'static str,
-    /// By version, from the oldest that decrypts: when it was made, or that and the public key.
+    /// Versions from `min_decryption_version` on. For a symmetric key, each has its creation time in seconds since the Unix epoch; for an
+    /// asymmetric key, its creation time, public key and certificate chain.
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<BTreeMap<u32, Value>>,
+    /// Size of an HMAC key, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_size: Option<u32>,
+    /// Parameter set of an `ml-dsa` key.
     #[serde(skip_serializing_if = "Option::is_none")]
     parameter_set: Option<&'static str>,
+    /// Latest version of the key.
     latest_version: u32,
+    /// Oldest version that has not been trimmed. 0 if the key was never trimmed.
     min_available_version: u32,
+    /// Oldest version that can decrypt ciphertexts and verify signatures and HMACs.
     min_decryption_version: u32,
+    /// Oldest version that a request can select to encrypt, sign or generate HMACs. 0 sets no minimum.
     min_encryption_version: u32,
+    /// Whether a separate key is derived for each context.
     derived: bool,
+    /// Key derivation function of a derived key.
     #[serde(skip_serializing_if = "Option::is_none")]
     kdf: Option<&'static str>,
+    /// Whether the same plaintext and context produce the same ciphertext. Returned only for derived keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     convergent_encryption: Option<bool>,
+    /// Always -1 for convergent keys. Returned for compatibility with Vault.
     #[serde(skip_serializing_if = "Option::is_none")]
     convergent_encryption_version: Option<i8>,
+    /// Whether the key material can be exported.
     exportable: bool,
+    /// Whether plaintext backups are allowed.
     allow_plaintext_backup: bool,
+    /// Automatic rotation period, in seconds. 0 means no automatic rotation.
     auto_rotate_period: Seconds,
+    /// Whether the key can be deleted.
     deletion_allowed: bool,
+    /// Whether the key is soft-deleted, and so cannot be used.
     soft_deleted: bool,
+    /// Whether the latest version was imported.
     imported_key: bool,
+    /// Whether the imported key can be rotated.
     #[serde(skip_serializing_if = "Option::is_none")]
     imported_key_allow_rotation: Option<bool>,
+    /// Whether the key can encrypt.
     supports_encryption: bool,
+    /// Whether the key can decrypt.
     supports_decryption: bool,
+    /// Whether the key type supports key derivation.
     supports_derivation: bool,
+    /// Whether the key can sign.
     supports_signing: bool,
 }
 
@@ -128,9 +152,9 @@ impl View {
 /// Which one, and for whom.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Wanted {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// In base64: the public key that is derived for it.
+    /// Base64-encoded context. For a derived Ed25519 key, the response contains the public keys derived for it.
     #[serde(default)]
     context: String,
 }
@@ -146,29 +170,35 @@ pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<View>, Failure>
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewKey {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// `aes256-gcm96` (the default), `aes128-gcm96`, `chacha20-poly1305`, `xchacha20-poly1305`, `ed25519`, `ecdsa-p256`, `-p384` or `-p521`,
-    /// `rsa-2048`, `-3072` or `-4096`, `mldsa-44`, `-65` or `-87`, `ml-dsa`, `mlkem-512`, `-768` or `-1024`, `hmac`, `managed_key`.
+    /// Type of the key. `ml-dsa` requires `parameter_set`. `managed_key` uses a key in an HSM.
     #[serde(rename = "type")]
+    #[schemars(extend(
+        "enum" = ["aes128-gcm96", "aes256-gcm96", "chacha20-poly1305", "xchacha20-poly1305", "ed25519", "ecdsa-p256",
+            "ecdsa-p384", "ecdsa-p521", "rsa-2048", "rsa-3072", "rsa-4096", "ml-dsa", "mldsa-44", "mldsa-65", "mldsa-87",
+            "mlkem-512", "mlkem-768", "mlkem-1024", "hmac", "managed_key"],
+        "default" = "aes256-gcm96"
+    ))]
     kind: String,
-    /// For the type `ml-dsa`: `44`, `65` or `87`.
+    /// Parameter set for the type `ml-dsa`.
+    #[schemars(extend("enum" = ["44", "65", "87"]))]
     parameter_set: String,
-    /// For the type `managed_key`: name of the key in an HSM.
+    /// Name of the managed key, for the type `managed_key`.
     managed_key_name: String,
-    /// The same by its id.
+    /// ID of the managed key, for the type `managed_key`. An alternative to `managed_key_name`.
     managed_key_id: String,
-    /// Bytes of an HMAC key: 32 to 512.
+    /// Key size in bytes, from 32 to 512. Required for the type `hmac`, and ignored for other types.
     key_size: i64,
-    /// Whether another key is derived from it for every context.
+    /// Derives a separate key for each `context`, which every operation must then supply. For symmetric and Ed25519 keys only.
     derived: bool,
-    /// Whether the same plaintext gives the same ciphertext; takes `derived`.
+    /// Makes the same plaintext and context produce the same ciphertext. Requires `derived` and a symmetric key.
     convergent_encryption: bool,
-    /// Whether its secrets can be had. For good.
+    /// Allows the key material to be exported. Cannot be disabled later.
     exportable: bool,
-    /// Whether there are backups. For good.
+    /// Allows plaintext backups of the key, if it is also `exportable`. Cannot be disabled later.
     allow_plaintext_backup: bool,
-    /// When it is rotated by itself: at its first use after so long. At least an hour; 0: never.
+    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable automatic rotation.
     auto_rotate_period: Seconds,
 }
 
@@ -266,11 +296,11 @@ async fn create(cx: Cx<'_>, ask: NewKey) -> Result<View, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Rotate {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// For the type `managed_key`: name of the next key in an HSM.
+    /// Name of the managed key that becomes the new version, for the type `managed_key`.
     managed_key_name: String,
-    /// The same by its id.
+    /// ID of the managed key that becomes the new version, for the type `managed_key`. An alternative to `managed_key_name`.
     managed_key_id: String,
 }
 
@@ -296,19 +326,19 @@ pub(super) async fn rotate(cx: Cx<'_>, ask: Rotate) -> Result<Data<View>, Failur
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Change {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// Oldest version that decrypts and verifies.
+    /// Oldest version that can decrypt ciphertexts and verify signatures and HMACs.
     min_decryption_version: Option<i64>,
-    /// Oldest version that encrypts and signs; 0: only the latest, unless a request wants another.
+    /// Oldest version that a request can select to encrypt, sign or generate HMACs. 0 sets no minimum.
     min_encryption_version: Option<i64>,
-    /// Whether the key can be removed.
+    /// Allows the key to be deleted.
     deletion_allowed: Option<bool>,
-    /// Whether its secrets can be had; for good.
+    /// Allows the key material to be exported. Cannot be disabled later.
     exportable: Option<bool>,
-    /// Whether there are backups; for good.
+    /// Allows plaintext backups of the key, if it is also `exportable`. Cannot be disabled later.
     allow_plaintext_backup: Option<bool>,
-    /// At least an hour; 0: never.
+    /// Age after which the key is rotated on its next use: at least one hour, or 0 to disable automatic rotation.
     auto_rotate_period: Option<Seconds>,
 }
 
@@ -376,9 +406,10 @@ pub(super) async fn configure(cx: Cx<'_>, ask: Change) -> Result<Answer, Failure
 /// Which versions go.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Trim {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// Oldest version that stays.
+    /// Oldest version to keep. Older versions are permanently deleted. Cannot exceed `min_decryption_version` or `min_encryption_version`,
+    /// which must be set.
     #[serde(default)]
     min_available_version: Option<i64>,
 }

@@ -39,7 +39,7 @@ impl Key {
     pub(super) fn refuse_managed(&self) -> Result<(), Failure> {
         if self.is_managed() {
             return Err(Failure::bad(
-                "a key of type managed_key only signs (a key pair) or encrypts (AES)",
+                "a key of type managed_key supports only signing (key pairs) or encryption (AES keys)",
             ));
         }
         Ok(())
@@ -53,7 +53,7 @@ impl Key {
             || self.auto_rotate_period.0 > 0;
         if self.is_managed() && needs_secret {
             return Err(Failure::bad(
-                "derived, exportable, allow_plaintext_backup and auto_rotate_period do not go with the type managed_key",
+                "derived, exportable, allow_plaintext_backup and auto_rotate_period are not supported for the type managed_key",
             ));
         }
         Ok(())
@@ -79,7 +79,7 @@ impl Key {
         };
         if self.is_managed() && kind != self.kind {
             return Err(Failure::BadRequest(format!(
-                "the managed key must be {}, as the earlier versions are",
+                "the managed key must be of type {}, like the earlier versions",
                 self.kind.name()
             )));
         }
@@ -102,13 +102,13 @@ pub(super) async fn sign(
         ("sha2-256", 32) | ("sha2-384", 48) | ("sha2-512", 64)
     ) {
         return Err(Failure::bad(
-            "a managed key signs hashes of sha2-256, sha2-384 and sha2-512 only",
+            "a managed key can only sign sha2-256, sha2-384 and sha2-512 hashes",
         ));
     }
     let pss = matches!(key.key_type, KeyType::Rsa(_)) && !manner.pkcs1;
     if pss && matches!(manner.salt, Salt::Bytes(len) if len != digest.len()) {
         return Err(Failure::bad(
-            "the salt of a managed key is as long as the hash",
+            "with a managed key, salt_length must equal the length of the hash",
         ));
     }
     if manner.jws {

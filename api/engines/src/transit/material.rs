@@ -34,7 +34,7 @@ use super::{
 pub(super) type Bytes = Zeroizing<Vec<u8>>;
 
 pub(super) fn failed<E>(_: E) -> Failure {
-    Failure::Internal("a transit key cannot be made or used".to_owned())
+    Failure::Internal("a cryptographic operation on a transit key failed".to_owned())
 }
 
 impl Curve {

@@ -55,7 +55,7 @@ use ring::{Cache, Key, Settings};
 
 /// The table.
 pub(super) fn endpoints() -> Endpoints {
-    let about = "Encrypts, signs and hashes for programs that never see a key";
+    let about = "Encrypts, decrypts, signs and verifies data with keys that stay on the server";
     Endpoints::new("transit", about, key_rows().into_iter().chain(use_rows()))
 }
 
@@ -87,62 +87,62 @@ const VERIFY: &[Unsupported] = &[
         "it applies to CMAC keys, which are not available",
     ),
 ];
-const DRBG: &[Unsupported] =
-    &[
-        Unsupported::ignored("drbg", "all bytes come from the system's generator")
-            .default_is("auto"),
-    ];
+const DRBG: &[Unsupported] = &[Unsupported::ignored(
+    "drbg",
+    "all bytes come from the system's random number generator",
+)
+.default_is("auto")];
 
 #[rustfmt::skip]
 fn key_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        list  ("keys",                             names::<Key>,               "Names of all keys"),
-        read  ("keys/{name}",                      keys::show,                 "A key, without its secrets"),
-        write ("keys/{name}",                      keys::make,                 "Makes a key, if there is none of this name").gives::<keys::View>().unsupported(CREATE_KEY),
-        delete("keys/{name}",                      keys::remove,               "Removes a key that may be removed, for ever"),
-        write ("keys/{name}/config",               keys::configure,            "Changes what may be done with a key"),
-        write ("keys/{name}/rotate",               keys::rotate,               "Makes a new version of a key").unsupported(&[EXTERNAL_KEY]),
-        write ("keys/{name}/trim",                 keys::trim,                 "Removes old versions of a key, for ever"),
-        delete("keys/{name}/soft-delete",          keys::soft_delete,          "Has a key refuse everything, until it is restored"),
+        list  ("keys",                             names::<Key>,               "Lists keys"),
+        read  ("keys/{name}",                      keys::show,                 "Reads the settings, versions and public keys of a key"),
+        write ("keys/{name}",                      keys::make,                 "Creates a key; an existing key is returned unchanged").gives::<keys::View>().unsupported(CREATE_KEY),
+        delete("keys/{name}",                      keys::remove,               "Permanently deletes a key that has `deletion_allowed` set"),
+        write ("keys/{name}/config",               keys::configure,            "Updates the settings of a key"),
+        write ("keys/{name}/rotate",               keys::rotate,               "Rotates a key by generating a new version").unsupported(&[EXTERNAL_KEY]),
+        write ("keys/{name}/trim",                 keys::trim,                 "Permanently deletes old versions of a key"),
+        delete("keys/{name}/soft-delete",          keys::soft_delete,          "Soft-deletes a key, which disables it until it is restored"),
         write ("keys/{name}/soft-delete-restore",  keys::restore_soft_deleted, "Restores a soft-deleted key"),
-        read  ("config/keys",                      show_or_default::<Settings>, "Whether keys are made when they are first used"),
-        write ("config/keys",                      keys::set,                  "Changes that"),
-        read  ("export/{type}/{name}",             export::show,               "A key's secrets, if it may be exported"),
-        read  ("export/{type}/{name}/{version}",   export::show,               "Those of one version, or of the `latest`"),
-        read  ("backup/{name}",                    backup::backup,             "All there is of a key, as a text for `restore`"),
-        write ("restore",                          backup::restore,            "Brings a key back from its backup"),
-        write ("restore/{name}",                   backup::restore,            "The same, under another name"),
-        read  ("wrapping_key",                     import::wrapping_key,       "The public key that keys are encrypted for on their way here"),
-        write ("keys/{name}/import",               import::import,             "Takes a key in that was made elsewhere").unsupported(&[CONTEXT]),
-        write ("keys/{name}/import_version",       import::import_version,     "Takes in another version of such a key"),
-        read  ("byok-export/{destination}/{source}",           import::byok_export, "A key, encrypted for another server's wrapping key"),
-        read  ("byok-export/{destination}/{source}/{version}", import::byok_export, "One version of it, or the `latest`"),
-        write ("derive-key/{name}",                agreement::derive,          "Makes a key from a key here and somebody's public key, who can make the same"),
-        write ("keys/{name}/csr",                  certificates::csr,          "A certificate signing request for a key").only_reads(),
-        write ("keys/{name}/set-certificate",      certificates::set,          "Keeps the certificates of a key"),
-        read  ("cache-config",                     show_or_default::<Cache>,   "The size of Vault's cache of keys; there is none here"),
-        write ("cache-config",                     keys::set_cache,            "Keeps that number, and nothing else: there is no such cache here"),
+        read  ("config/keys",                      show_or_default::<Settings>, "Reads whether encryption creates missing keys"),
+        write ("config/keys",                      keys::set,                  "Sets whether encryption creates missing keys"),
+        read  ("export/{type}/{name}",             export::show,               "Exports the key material, public keys or certificates of a key"),
+        read  ("export/{type}/{name}/{version}",   export::show,               "Exports one version of a key"),
+        read  ("backup/{name}",                    backup::backup,             "Returns a plaintext backup of a key, with all versions and settings"),
+        write ("restore",                          backup::restore,            "Restores a key from a backup"),
+        write ("restore/{name}",                   backup::restore,            "Restores a key from a backup under the given name"),
+        read  ("wrapping_key",                     import::wrapping_key,       "Returns the public key with which keys are wrapped for import"),
+        write ("keys/{name}/import",               import::import,             "Imports an externally generated key").unsupported(&[CONTEXT]),
+        write ("keys/{name}/import_version",       import::import_version,     "Imports a new version of an imported key"),
+        read  ("byok-export/{destination}/{source}",           import::byok_export, "Exports a key, wrapped for import into another server"),
+        read  ("byok-export/{destination}/{source}/{version}", import::byok_export, "Exports one version of a key, wrapped for import into another server"),
+        write ("derive-key/{name}",                agreement::derive,          "Derives a symmetric key by ECDH from an ECDSA key and a peer's public key"),
+        write ("keys/{name}/csr",                  certificates::csr,          "Generates a CSR for a key").only_reads(),
+        write ("keys/{name}/set-certificate",      certificates::set,          "Stores the certificate chain of a key version"),
+        read  ("cache-config",                     show_or_default::<Cache>,   "Reads the key cache size, which has no effect; exists for compatibility with Vault"),
+        write ("cache-config",                     keys::set_cache,            "Sets the key cache size, which has no effect; exists for compatibility with Vault"),
     ]
 }
 
 #[rustfmt::skip]
 fn use_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write("encrypt/{name}",                  ciphers::encrypt,   "Encrypts; makes the key if there is none").only_reads().creates_unless(exists::<Key>).unsupported(ENCRYPT),
-        write("decrypt/{name}",                  ciphers::decrypt,   "Decrypts").only_reads().unsupported(DECRYPT),
-        write("rewrap/{name}",                   ciphers::rewrap,    "Encrypts anew what an older version has encrypted, without showing it").only_reads().unsupported(&[NONCE]),
-        write("datakey/{form}/{name}",           ciphers::data_key,  "A new key for use elsewhere, encrypted (`wrapped`), or as it is too (`plaintext`)").only_reads().unsupported(&[NONCE]),
-        write("sign/{name}",                     signatures::sign,   "Signs").only_reads(),
-        write("sign/{name}/{urlalgorithm}",      signatures::sign,   "Signs a hash by an algorithm").only_reads(),
-        write("verify/{name}",                   signatures::verify, "Whether a signature or an HMAC is right").only_reads().unsupported(VERIFY),
-        write("verify/{name}/{urlalgorithm}",    signatures::verify, "The same for a hash by an algorithm").only_reads().unsupported(VERIFY),
-        write("hmac/{name}",                     signatures::hmac,   "An HMAC").only_reads(),
-        write("hmac/{name}/{urlalgorithm}",      signatures::hmac,   "An HMAC by an algorithm").only_reads(),
-        write("random",                          tools::random,      "Random bytes").only_reads().unsupported(DRBG),
-        write("random/{urlbytes}",               tools::random,      "So many random bytes").only_reads().unsupported(DRBG),
-        write("random/{source}/{urlbytes}",      tools::random,      "So many random bytes from a source").only_reads().unsupported(DRBG),
-        write("hash",                            tools::hash,        "The hash of some bytes").only_reads(),
-        write("hash/{urlalgorithm}",             tools::hash,        "The hash of some bytes by an algorithm").only_reads(),
+        write("encrypt/{name}",                  ciphers::encrypt,   "Encrypts data, and creates the key if it does not exist").only_reads().creates_unless(exists::<Key>).unsupported(ENCRYPT),
+        write("decrypt/{name}",                  ciphers::decrypt,   "Decrypts a ciphertext").only_reads().unsupported(DECRYPT),
+        write("rewrap/{name}",                   ciphers::rewrap,    "Re-encrypts a ciphertext with the latest key version, without returning the plaintext").only_reads().unsupported(&[NONCE]),
+        write("datakey/{form}/{name}",           ciphers::data_key,  "Generates a data key, encrypted with the named key").only_reads().unsupported(&[NONCE]),
+        write("sign/{name}",                     signatures::sign,   "Signs data").only_reads(),
+        write("sign/{name}/{urlalgorithm}",      signatures::sign,   "Signs data, with the hash algorithm in the path").only_reads(),
+        write("verify/{name}",                   signatures::verify, "Verifies a signature or an HMAC").only_reads().unsupported(VERIFY),
+        write("verify/{name}/{urlalgorithm}",    signatures::verify, "Verifies a signature or an HMAC, with the hash algorithm in the path").only_reads().unsupported(VERIFY),
+        write("hmac/{name}",                     signatures::hmac,   "Generates an HMAC").only_reads(),
+        write("hmac/{name}/{urlalgorithm}",      signatures::hmac,   "Generates an HMAC, with the hash algorithm in the path").only_reads(),
+        write("random",                          tools::random,      "Generates random bytes").only_reads().unsupported(DRBG),
+        write("random/{urlbytes}",               tools::random,      "Generates the given number of random bytes").only_reads().unsupported(DRBG),
+        write("random/{source}/{urlbytes}",      tools::random,      "Generates the given number of random bytes from the given source").only_reads().unsupported(DRBG),
+        write("hash",                            tools::hash,        "Hashes data").only_reads(),
+        write("hash/{urlalgorithm}",             tools::hash,        "Hashes data, with the algorithm in the path").only_reads(),
     ]
 }
 
@@ -172,6 +172,7 @@ const BAD_REQUEST: u16 = 400;
 /// What came of the items of a batch, or of the one that a request without a batch is.
 #[derive(Serialize, JsonSchema)]
 struct Results<T> {
+    /// Results of the batch items, in the order of `batch_input`.
     batch_results: Vec<T>,
 }
 
@@ -188,10 +189,10 @@ trait ItemResult: Serialize + Sized {
 struct Outcome<T> {
     #[serde(flatten)]
     done: Option<T>,
-    /// Why there is nothing else.
+    /// Error message, if the item failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
-    /// As it was sent.
+    /// The `reference` of the batch item.
     reference: String,
 }
 
@@ -298,6 +299,6 @@ impl<I> Items<I> {
 /// `{name}` of the path, and nothing else.
 #[derive(Deserialize, JsonSchema)]
 struct Named {
-    /// The key's name.
+    /// Name of the key.
     name: String,
 }

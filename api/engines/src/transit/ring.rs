@@ -25,7 +25,7 @@ use super::{
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// Whether encrypting by a key that is not there fails, instead of making it.
+    /// Makes encryption with a missing key fail, instead of creating the key.
     pub(super) disable_upsert: bool,
 }
 
@@ -37,7 +37,7 @@ impl Kept for Settings {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Cache {
-    /// Keys; 0: any number.
+    /// Number of keys to cache: 0, or at least 10. Stored for compatibility with Vault, and has no effect.
     pub(super) size: i64,
 }
 

@@ -99,7 +99,7 @@ pub(super) fn sign(key: &[u8], hash: &[u8], manner: &Manner) -> Result<Vec<u8>, 
     });
     let wrong = || {
         Failure::bad(
-            "the salt does not fit into this key, or the input is no hash of this algorithm",
+            "salt_length is too large for this key, or the prehashed input has the wrong length for the hash algorithm",
         )
     };
     if let Some((algorithm, encoding)) = encoding {

@@ -28,17 +28,17 @@ const LONGEST_SALT: usize = 478;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Item {
-    /// In base64.
+    /// Base64-encoded input data.
     input: Option<Secret>,
-    /// For derived keys, in base64.
+    /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// `verify`: as `sign` has given it.
+    /// For `verify`: signature as returned by `sign`.
     signature: Option<String>,
-    /// `verify`: as `hmac` has given it.
+    /// For `verify`: HMAC as returned by `hmac`.
     hmac: Option<String>,
-    /// Not supported: an Ed25519 or ML-DSA key refuses it, and other keys ignore it.
+    /// Not supported: rejected for Ed25519 and ML-DSA keys, and ignored for other keys.
     signature_context: String,
-    /// Comes back with the answer.
+    /// Caller's identifier for the batch item, returned with its result.
     reference: String,
 }
 
@@ -46,36 +46,45 @@ pub(super) struct Item {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Ask {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// In base64.
+    /// Base64-encoded input data.
     input: Option<Secret>,
-    /// For derived keys, in base64.
+    /// Base64-encoded context for key derivation. Required if the key is derived.
     context: String,
-    /// `verify`: as `sign` has given it.
+    /// For `verify`: signature as returned by `sign`.
     signature: Option<String>,
-    /// `verify`: as `hmac` has given it.
+    /// For `verify`: HMAC as returned by `hmac`.
     hmac: Option<String>,
-    /// Not supported: an Ed25519 or ML-DSA key refuses it, and other keys ignore it.
+    /// Not supported: rejected for Ed25519 and ML-DSA keys, and ignored for other keys.
     signature_context: String,
-    /// Many at once, instead of all that.
+    /// Items to process in one request. If set, the top-level `input`, `context`, `signature` and `hmac` are ignored.
     #[serde(default, deserialize_with = "strongroom_kit::fields::ignore_null")]
     batch_input: Option<Vec<Item>>,
-    /// `sha2-224`, `sha2-256` (the default), `sha2-384`, `sha2-512`, the same with `sha3`, `sha1` for what is old; `none`: see `prehashed`.
+    /// Hash algorithm. Ignored for Ed25519 and ML-DSA signatures. `none` requires `prehashed` and the signature algorithm `pkcs1v15`. Use
+    /// `sha1` only for legacy systems.
+    #[schemars(extend(
+        "enum" = ["sha1", "sha2-224", "sha2-256", "sha2-384", "sha2-512", "sha3-224", "sha3-256", "sha3-384", "sha3-512", "none"],
+        "default" = "sha2-256"
+    ))]
     hash_algorithm: String,
-    /// The same, under its old name.
+    /// Older name of `hash_algorithm`.
     algorithm: String,
-    /// The same, in the path.
+    /// Hash algorithm, such as `sha2-256`. Takes precedence over `hash_algorithm`.
     urlalgorithm: String,
-    /// Whether the input is a hash already; with `hash_algorithm=none` and `pkcs1v15` RSA signs it as it is.
+    /// Treats the input as a hash that was already computed with `hash_algorithm`. For RSA and ECDSA keys.
     prehashed: bool,
-    /// RSA: `pss` (the default) or `pkcs1v15`.
+    /// Signature scheme for RSA keys.
+    #[schemars(extend("enum" = ["pss", "pkcs1v15"], "default" = "pss"))]
     signature_algorithm: String,
-    /// RSA with PSS: `auto` (as long as can be), `hash`, or so many bytes.
+    /// Salt length for RSA-PSS: `auto` (the maximum when signing, and detected when verifying), `hash` (the length of the hash), or a
+    /// number of bytes.
+    #[schemars(extend("default" = "auto"))]
     salt_length: String,
-    /// `asn1` (the default) or `jws`.
+    /// Signature encoding. `asn1` uses DER for ECDSA, and standard base64. `jws` uses fixed-width ECDSA values, and unpadded base64url.
+    #[schemars(extend("enum" = ["asn1", "jws"], "default" = "asn1"))]
     marshaling_algorithm: String,
-    /// `sign` and `hmac`: instead of the latest.
+    /// For `sign` and `hmac`: key version to use. 0 uses the latest version.
     key_version: i64,
 }
 
@@ -91,7 +100,7 @@ impl Ask {
         let hash = self.hash();
         if !matches!(hash, "sha2-256" | "none") && mac(hash, &[0], &[]).is_none() {
             return Err(Failure::BadRequest(if hash == "mldsa-mu" {
-                "signing what ML-DSA makes of a message (mldsa-mu) is not available: send the message".to_owned()
+                "the hash algorithm mldsa-mu (external mu) is not supported: send the message itself".to_owned()
             } else {
                 format!("invalid hash algorithm {hash:?}")
             }));
@@ -152,7 +161,7 @@ impl Ask {
             || items.iter().any(|item| !item.signature_context.is_empty());
         if has_context && signs_hashes(kind) {
             warnings.push(format!(
-                "signature_context is ignored: key type {} has none",
+                "signature_context is ignored: key type {} does not use it",
                 kind.name()
             ));
         }
@@ -217,12 +226,14 @@ fn check_kind(key: &Key, what: &str) -> Result<(), Failure> {
 
 #[derive(Serialize, JsonSchema)]
 struct Signed {
+    /// Signature, prefixed with `vault:v` and the key version.
     signature: String,
+    /// Key version that signed the data.
     key_version: u32,
-    /// Of a derived key.
+    /// Public key derived for the context. Returned only for derived keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     public_key: Option<String>,
-    /// Vault's name for `public_key` in a batch.
+    /// Copy of `public_key` in batch results, for compatibility with Vault.
     #[serde(skip_serializing_if = "Option::is_none")]
     publickey: Option<String>,
 }
@@ -307,6 +318,7 @@ fn text(number: u32, signature: &[u8], manner: &Manner) -> String {
 
 #[derive(Serialize, JsonSchema)]
 struct Verdict {
+    /// Whether the signature or HMAC is valid.
     valid: bool,
 }
 
@@ -393,6 +405,7 @@ fn hashed(ring: &Ring, number: u32, hash: &str, message: &[u8]) -> Result<Vec<u8
 
 #[derive(Serialize, JsonSchema)]
 struct Hashed {
+    /// HMAC, prefixed with `vault:v` and the key version.
     hmac: String,
 }
 
