@@ -14,18 +14,18 @@ use strongroom_kit::{
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("kv", "Secrets by name; the last write wins", [
-        read  ("{*path}", show,   "A secret").looks_up(),
-        list  ("{*path}", names,  "Names in a folder"),
-        write ("{*path}", put,    "Writes a secret; all that is sent belongs to it").creates_unless(exists),
-        delete("{*path}", remove, "Removes a secret"),
+    Endpoints::new("kv", "Stores key/value secrets without versioning (KV version 1)", [
+        read  ("{*path}", show,   "Reads a secret").looks_up(),
+        list  ("{*path}", names,  "Lists the secrets and folders under a path"),
+        write ("{*path}", put,    "Creates or replaces a secret with the fields of the request body").creates_unless(exists),
+        delete("{*path}", remove, "Permanently deletes a secret"),
     ])
 }
 
 /// Where a secret is.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Place {
-    /// Location of the secret, or a folder.
+    /// Path of the secret, or of the folder to list.
     #[serde(default)]
     pub(crate) path: String,
 }
@@ -73,7 +73,7 @@ fn lease(stored: &[u8]) -> Result<Option<u64>, Failure> {
 /// A stored secret; `null` has no fields.
 pub(crate) fn parse(stored: &[u8]) -> Result<Fields, Failure> {
     let data: Option<serde_json::Map<_, _>> = serde_json::from_slice(stored)
-        .map_err(|_| Failure::Internal("a stored secret is no JSON object".to_owned()))?;
+        .map_err(|_| Failure::Internal("a stored secret is not a JSON object".to_owned()))?;
     Ok(data.unwrap_or_default().into())
 }
 

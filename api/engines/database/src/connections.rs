@@ -36,24 +36,31 @@ pub(crate) async fn named(cx: Cx<'_>, name: &str) -> Result<Connection, Failure>
 
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Shown {
+    /// Roles and static roles that may use this connection, with `*` globs. Empty allows none.
     allowed_roles: Vec<String>,
-    /// What was said of the kind of database, without secrets.
+    /// Plugin-specific settings of the connection, without passwords and private keys.
     connection_details: Map<String, Value>,
+    /// Name of the password policy for generated passwords. Empty generates 20 characters from letters, digits and hyphens.
     password_policy: String,
+    /// Name of the database plugin.
     plugin_name: String,
+    /// Stored for compatibility with Vault. Has no effect: plugins are built in.
     plugin_version: String,
+    /// Statements that `rotate-root` runs. Empty means the plugin's default.
     root_credentials_rotate_statements: Vec<String>,
+    /// Whether the connection is tested when it is configured.
     verify_connection: bool,
+    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated automatically.
     disable_automated_rotation: bool,
     /// Always 0: root credentials are not rotated automatically.
     rotation_period: Seconds,
-    /// Always empty.
+    /// Always empty: root credentials are not rotated automatically.
     rotation_policy: String,
-    /// Always empty.
+    /// Always empty: root credentials are not rotated automatically.
     rotation_schedule: String,
-    /// Always 0.
+    /// Always 0: root credentials are not rotated automatically.
     rotation_window: Seconds,
-    /// Always false.
+    /// Always false: a static role's password is rotated when the role is created.
     skip_static_role_import_rotation: bool,
 }
 
@@ -178,6 +185,7 @@ pub(crate) struct ReloadRequest {
 pub(crate) struct ReloadResponse {
     /// Names of the connections that were reset.
     connections: Vec<String>,
+    /// Number of connections that were reset.
     count: usize,
 }
 
@@ -286,7 +294,7 @@ pub(crate) async fn finish_rotations(cx: Cx<'_>) -> Result<(), Failure> {
     for name in cx.store.names::<Rotation>("").await? {
         match finish_rotation(cx, &name).await {
             Err(Failure::Internal(error)) => {
-                tracing::warn!(error, "the rotation of a root password is skipped");
+                tracing::warn!(error, "skipping an unfinished root password rotation");
             }
             finished => finished?,
         }

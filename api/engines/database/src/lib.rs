@@ -61,7 +61,7 @@ const ROUND: Duration = Duration::from_secs(5);
 const NO_ROOT_ROTATION: &str = "root credentials are not rotated automatically; use rotate-root";
 const ALWAYS_ROTATED: &str = "a static role's password is rotated when the role is created";
 const NO_CLOUD_LOGIN: &str = "cloud IAM authentication is not available";
-const NO_SNAPSHOTS: &str = "snapshots cannot be loaded beside the live data";
+const NO_SNAPSHOTS: &str = "recovery from a loaded snapshot is not supported";
 
 #[rustfmt::skip]
 const CONNECTION_FIELDS: &[Unsupported] = &[
@@ -101,25 +101,25 @@ pub fn plugins() -> Vec<&'static str> {
 #[rustfmt::skip]
 fn endpoints() -> Endpoints {
     use Where::Leader;
-    Endpoints::new("database", "Users of databases, for a time", [
-        list  ("config",              names::<Connection>,  "Names of all databases"),
-        read  ("config/{name}",       connections::show,    "How a database is reached"),
-        write ("config/{name}",       connections::change,  "Says how a database is reached, and tries it").creates_unless(exists::<Connection>).runs(Leader).unsupported(CONNECTION_FIELDS).stores_pem(),
-        delete("config/{name}",       connections::forget,  "Forgets a database; what was made there stays until it is reached again"),
-        write ("reset/{name}",        connections::reset,   "Closes all connections to a database, and opens new ones").runs(Leader),
+    Endpoints::new("database", "Generates dynamic database credentials, and rotates the passwords of existing database users", [
+        list  ("config",              names::<Connection>,  "Lists database connections"),
+        read  ("config/{name}",       connections::show,    "Reads the configuration of a database connection"),
+        write ("config/{name}",       connections::change,  "Creates or updates a database connection, and verifies it").creates_unless(exists::<Connection>).runs(Leader).unsupported(CONNECTION_FIELDS).stores_pem(),
+        delete("config/{name}",       connections::forget,  "Deletes a database connection; its users cannot be revoked until it is configured again"),
+        write ("reset/{name}",        connections::reset,   "Closes the open connections to a database and reconnects").runs(Leader),
         write ("reload/{plugin_name}", connections::reload, "Resets every connection that uses the named plugin").runs(Leader),
-        write ("rotate-root/{name}",  connections::rotate,  "Changes the password that the server itself uses there; nobody knows it from then on").runs(Leader),
-        list  ("roles",               names::<Role>,        "Names of all roles"),
-        read  ("roles/{name}",        roles::show,          "A role"),
-        write ("roles/{name}",        roles::change,        "Makes or changes a role: what users are like").creates_unless(exists::<Role>),
-        delete("roles/{name}",        remove::<Role>,       "Deletes a role; its users live on until their leases end"),
-        read  ("creds/{name}",        roles::give_out,      "Makes a user").makes(),
-        list  ("static-roles",        names::<StaticRole>,  "Names of all static roles").unsupported(SNAPSHOT_READ),
-        read  ("static-roles/{name}", static_roles::show,   "A static role").unsupported(SNAPSHOT_READ),
-        write ("static-roles/{name}", static_roles::change, "Takes over the password of a user, or changes how that is done").creates_unless(exists::<StaticRole>).runs(Leader).unsupported(STATIC_ROLE_FIELDS),
-        delete("static-roles/{name}", static_roles::forget, "Leaves a user alone from now on"),
-        read  ("static-creds/{name}", static_roles::creds,  "The password of a user").unsupported(SNAPSHOT_READ),
-        write ("rotate-role/{name}",  static_roles::rotate, "Changes the password of a user now").runs(Leader),
+        write ("rotate-root/{name}",  connections::rotate,  "Rotates the password of the connection's own user; the new password cannot be read").runs(Leader),
+        list  ("roles",               names::<Role>,        "Lists roles"),
+        read  ("roles/{name}",        roles::show,          "Reads a role"),
+        write ("roles/{name}",        roles::change,        "Creates or updates a role for dynamic credentials").creates_unless(exists::<Role>),
+        delete("roles/{name}",        remove::<Role>,       "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
+        read  ("creds/{name}",        roles::give_out,      "Generates dynamic credentials by creating a database user").makes(),
+        list  ("static-roles",        names::<StaticRole>,  "Lists static roles").unsupported(SNAPSHOT_READ),
+        read  ("static-roles/{name}", static_roles::show,   "Reads a static role").unsupported(SNAPSHOT_READ),
+        write ("static-roles/{name}", static_roles::change, "Creates or updates a static role; creating it rotates the user's password").creates_unless(exists::<StaticRole>).runs(Leader).unsupported(STATIC_ROLE_FIELDS),
+        delete("static-roles/{name}", static_roles::forget, "Deletes a static role; the database user and its password remain"),
+        read  ("static-creds/{name}", static_roles::creds,  "Reads the current credentials of a static role").unsupported(SNAPSHOT_READ),
+        write ("rotate-role/{name}",  static_roles::rotate, "Rotates the password of a static role immediately").runs(Leader),
     ])
     .revokes_by(roles::revoke)
     .renews_leases_by(roles::renew)

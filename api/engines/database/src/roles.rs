@@ -76,7 +76,9 @@ impl Made {
 
 #[derive(Serialize, JsonSchema)]
 struct Credentials {
+    /// Name of the generated database user.
     username: String,
+    /// Password of the generated database user.
     password: Secret,
 }
 
@@ -84,7 +86,7 @@ struct Credentials {
 fn expiration(cx: Cx<'_>, ttl: u64) -> Result<String, Failure> {
     let seconds = i64::try_from(cx.now().saturating_add(ttl).saturating_add(GRACE));
     let moment = seconds.ok().and_then(|at| Timestamp::from_second(at).ok());
-    let moment = moment.ok_or_else(|| Failure::bad("the time is too long"))?;
+    let moment = moment.ok_or_else(|| Failure::bad("the TTL is too long"))?;
     Ok(moment.strftime("%Y-%m-%d %H:%M:%S+0000").to_string())
 }
 

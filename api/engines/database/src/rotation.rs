@@ -212,7 +212,7 @@ async fn due_roles(cx: Cx<'_>) -> Result<Vec<Queue>, Failure> {
         for name in cx.store.list(&format!("{TURNS}/{folder}")).await? {
             let role = match cx.store.get::<StaticRole>(&name).await {
                 Err(Failure::Internal(error)) => {
-                    tracing::warn!(error, "the rotation of a static role is skipped");
+                    tracing::warn!(error, "skipping the rotation of a static role");
                     continue;
                 }
                 role => role?,
@@ -244,7 +244,7 @@ async fn begin(cx: Cx<'_>, name: &str, is_unavailable: bool) -> Result<Option<At
         return Ok(None);
     };
     let due = if !role.is_in_window(now)? {
-        tracing::warn!("a static role has missed its rotation window; it waits for the next one");
+        tracing::warn!("a static role missed its rotation window; waiting for the next one");
         role.next_rotation(now)?
     } else if is_unavailable {
         now + AGAIN
@@ -260,14 +260,14 @@ async fn begin(cx: Cx<'_>, name: &str, is_unavailable: bool) -> Result<Option<At
 /// Postpones a role whose rotation has failed. Returns a failure that is not the role's or its database's.
 async fn retry_later(cx: Cx<'_>, name: &str, failure: Failure) -> Result<(), Failure> {
     if let Failure::Internal(error) = &failure {
-        tracing::warn!(error, "a rotation failed");
+        tracing::warn!(error, "failed to rotate the password of a static role");
     } else if !matches!(
         failure,
         Failure::Away(_) | Failure::Refused(_) | Failure::BadRequest(_)
     ) {
         return Err(failure);
     }
-    tracing::warn!("a password could not be changed; it will be tried again");
+    tracing::warn!("a static role's password was not rotated; the rotation will be retried");
     if let Some(role) = cx.store.get::<StaticRole>(name).await? {
         put(cx, name, role, cx.now() + AGAIN)?;
     }

@@ -115,7 +115,7 @@ pub(crate) fn unless_refused<T>(outcome: Result<T, Failure>) -> Result<Option<T>
 /// For a URL that names something on the server's machine where it may not.
 pub(crate) fn only_in_root() -> Failure {
     Failure::bad(
-        "connection_url can name files and Unix sockets only in the root namespace: use TCP, and give certificates and keys as fields",
+        "connection_url can name files and Unix sockets only in the root namespace: use TCP, and supply certificates and keys as fields",
     )
 }
 

@@ -23,7 +23,10 @@ pub(crate) enum Dialect {
 /// For fields of statements. Other lists may come as one text with commas; here a comma is part of the statement.
 pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     #[derive(Deserialize)]
-    #[serde(untagged, expecting = "statements are a text, or a list of texts")]
+    #[serde(
+        untagged,
+        expecting = "statements must be a string or a list of strings"
+    )]
     enum Sent {
         One(String),
         Many(Vec<String>),

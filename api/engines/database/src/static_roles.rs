@@ -27,20 +27,29 @@ fn time(ms: u64) -> String {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Shown {
+    /// Name of the database connection.
     db_name: String,
+    /// Name of the database user.
     username: String,
+    /// Interval between password rotations, in seconds. Omitted if the role has a schedule.
     #[serde(skip_serializing_if = "is_zero")]
     rotation_period: Seconds,
+    /// Cron schedule of rotations. Omitted if the role has a rotation period.
     #[serde(skip_serializing_if = "String::is_empty")]
     rotation_schedule: String,
+    /// How long after its scheduled time a rotation may still run, in seconds. Omitted if there is no limit.
     #[serde(skip_serializing_if = "is_zero")]
     rotation_window: Seconds,
+    /// SQL statements that set the user's password. Empty means the plugin's default.
     rotation_statements: Vec<String>,
+    /// Type of credential. Always `password`.
     credential_type: String,
+    /// Options for generated credentials. Its `password_policy` overrides that of the connection.
     #[serde(skip_serializing_if = "Texts::is_empty")]
     credential_config: Texts,
+    /// Time of the last password rotation, in RFC 3339 format.
     last_vault_rotation: String,
-    /// Always false.
+    /// Always false: a static role's password is rotated when the role is created.
     skip_import_rotation: bool,
 }
 
@@ -62,16 +71,22 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>,
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Credentials {
+    /// Name of the database user.
     username: String,
+    /// Current password of the database user.
     password: Secret,
-    /// Seconds until it is changed.
+    /// Time until the next rotation, in seconds.
     ttl: u64,
+    /// Interval between password rotations, in seconds. Omitted if the role has a schedule.
     #[serde(skip_serializing_if = "is_zero")]
     rotation_period: Seconds,
+    /// Cron schedule of rotations. Omitted if the role has a rotation period.
     #[serde(skip_serializing_if = "String::is_empty")]
     rotation_schedule: String,
+    /// How long after its scheduled time a rotation may still run, in seconds. Omitted if there is no limit.
     #[serde(skip_serializing_if = "is_zero")]
     rotation_window: Seconds,
+    /// Time of the last password rotation, in RFC 3339 format.
     last_vault_rotation: String,
 }
 

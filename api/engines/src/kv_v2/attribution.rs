@@ -20,15 +20,15 @@ const MAX_ACTOR: usize = 128;
 /// Who made a change.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Attribution {
-    /// The display name of the token.
+    /// Display name of the token that made the change.
     actor: String,
-    /// The entity ID, if the token has one.
+    /// Entity ID of the token that made the change. Omitted if it has no entity.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     client_id: String,
-    /// The entity ID, if the token has one.
+    /// Entity ID of the token that made the change. Omitted if it has no entity.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     entity_id: String,
-    /// `create`, `update`, `patch`, `delete` or `undelete`.
+    /// Type of change: `create`, `update`, `patch`, `delete` or `undelete`.
     operation: String,
 }
 

@@ -43,13 +43,15 @@ impl Config {
 /// Settings for all secrets.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Shown {
-    /// Whether every write must say which version it replaces.
+    /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.
     cas_required: bool,
-    /// Time after which a version is deleted; `0s`: none, `-1s`: none, whatever a secret says.
+    /// How long after its creation a version is soft-deleted. `0s` sets no limit for the mount, and `-1s` also disables the limits of
+    /// individual secrets.
     delete_version_after: String,
-    /// How many versions of a secret are kept; 0: as many as the secret says, or 10.
+    /// Number of versions kept for each secret. The larger of this and the secret's `max_versions` applies. If both are 0, 10 versions are
+    /// kept.
     max_versions: u32,
-    /// Whether every change of a secret's settings must say which it replaces.
+    /// Requires the check-and-set parameter `metadata_cas` on every metadata update in this mount.
     metadata_cas_required: bool,
     /// Whether metadata has `created_by`, `deleted_by` and `last_updated_by`. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -75,13 +77,16 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
 /// New settings; what is not sent stays.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Changes {
-    /// Whether every write must say which version it replaces.
+    /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.
     cas_required: Option<bool>,
-    /// Time after which a version is deleted. 0: none; negative: none, whatever a secret says.
+    /// How long after its creation a version is soft-deleted. 0 sets no limit for the mount, and a negative value also disables the limits
+    /// of individual secrets.
+    #[schemars(extend("format" = "duration"))]
     delete_version_after: Option<String>,
-    /// How many versions of a secret are kept, if it does not want more. 0: as many as it wants, or 10.
+    /// Number of versions kept for each secret. The larger of this and the secret's `max_versions` applies. If both are 0, 10 versions are
+    /// kept.
     max_versions: Option<u32>,
-    /// Whether every change of a secret's settings must say which it replaces.
+    /// Requires the check-and-set parameter `metadata_cas` on every metadata update in this mount.
     metadata_cas_required: Option<bool>,
     /// Records who writes and deletes each version, as `created_by`, `deleted_by` and `last_updated_by` in metadata, for the newest 500 versions. Cannot be disabled later.
     record_attribution: Option<bool>,

@@ -22,9 +22,9 @@ type Object = Map<String, Value>;
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: see `with_metadata`")]
 pub(super) struct Secret {
-    /// What was written; `null` if the version was deleted.
+    /// Key/value pairs of the secret. `null` if the version is deleted or destroyed.
     data: Option<Object>,
-    /// What is known of the version.
+    /// Metadata of the version.
     metadata: VersionInfo,
 }
 
@@ -32,9 +32,9 @@ pub(super) struct Secret {
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: see `with_metadata`")]
 pub(super) struct Outline {
-    /// What is known of the version.
+    /// Metadata of the version.
     metadata: VersionInfo,
-    /// Names, with the names inside or `null`; `null` if the version was deleted.
+    /// Keys of the secret, each with its nested keys, or with `null` in place of its value. `null` if the version is deleted or destroyed.
     subkeys: Option<Object>,
 }
 
@@ -60,10 +60,10 @@ fn with_metadata(name: &str, data: Option<&Text>, info: &VersionInfo) -> Result<
 /// Which version to show.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Wanted {
-    /// Location of the secret.
+    /// Path of the secret.
     #[serde(default)]
     path: String,
-    /// Number of the version; by default the latest.
+    /// Version to read. 0 reads the latest version.
     #[serde(default)]
     version: i64,
 }
@@ -76,13 +76,13 @@ pub(super) async fn show(cx: Cx<'_>, wanted: Wanted) -> Result<Answer, Failure> 
 /// Which version to show, and how much of it.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct WantedOutline {
-    /// Location of the secret.
+    /// Path of the secret.
     #[serde(default)]
     path: String,
-    /// Number of the version; by default the latest.
+    /// Version to read. 0 reads the latest version.
     #[serde(default)]
     version: i64,
-    /// How many levels of names to show; 0: all.
+    /// Maximum nesting depth of the returned keys. 0 means no limit.
     #[serde(default)]
     depth: u32,
 }
@@ -111,11 +111,11 @@ fn names(data: &Object, depth: u32) -> Value {
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: the data are taken as they come")]
 pub(super) struct Sent {
-    /// The secret.
+    /// Key/value pairs of the secret.
     data: Object,
-    /// How to write it.
+    /// Write options, such as the check-and-set version `cas`.
     options: Option<Options>,
-    /// Ignored with a warning; `options.cas` names the version to replace.
+    /// Ignored with a warning. Use `options.cas` for check-and-set.
     version: Option<u64>,
 }
 
@@ -123,7 +123,7 @@ pub(super) struct Sent {
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation")]
 struct Options {
-    /// Number of the version that this one must follow; 0: there must be none.
+    /// Check-and-set: the write succeeds only if this is the current version. 0 requires that the secret has no version.
     cas: Option<u64>,
 }
 

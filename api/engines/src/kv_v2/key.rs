@@ -352,14 +352,14 @@ impl Settings {
 /// What is known of a version.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct VersionInfo {
-    /// When it was written.
+    /// Creation time of the version, in RFC 3339 format.
     created_time: String,
-    /// What its users say of the secret.
+    /// User-defined metadata of the secret. `null` if there is none.
     custom_metadata: Option<Texts>,
-    /// When it was or will be deleted; empty: never.
+    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no deletion is scheduled.
     deletion_time: String,
-    /// Whether its data are gone for ever.
+    /// Whether the data of the version was permanently destroyed.
     destroyed: bool,
-    /// Its number.
+    /// Version number.
     version: u64,
 }

@@ -23,47 +23,48 @@ const MAX_DETAILED: usize = 10_000;
 /// What is known of a secret.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Metadata {
-    /// Whether every write must say which version it replaces.
+    /// Whether writes to this secret require the check-and-set parameter `options.cas`.
     cas_required: bool,
-    /// When it came to be.
+    /// Creation time of the secret, in RFC 3339 format.
     created_time: String,
-    /// Counts the changes of the settings.
+    /// Version of the metadata, which every metadata update increments. Pass it as `metadata_cas`.
     current_metadata_version: u64,
-    /// Number of the latest version.
+    /// Latest version of the secret. 0 if it only has metadata.
     current_version: u64,
-    /// What its users say of it.
+    /// User-defined metadata of the secret. `null` if there is none.
     custom_metadata: Option<Texts>,
-    /// Time after which a version is deleted; `0s`: none.
+    /// How long after its creation a version is soft-deleted. `0s` uses the mount's setting.
     delete_version_after: String,
-    /// Who last wrote, deleted or undeleted a version; `null` if that is unknown. Only in a mount with `record_attribution`.
+    /// Caller that last wrote, deleted or undeleted a version, or `null` if unknown. Returned only if the mount has `record_attribution`
+    /// set.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_updated_by: Option<Option<Attribution>>,
-    /// How many versions are kept; 0: as many as the mount says.
+    /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If both are 0, 10 versions are kept.
     max_versions: u32,
-    /// Whether every change of the settings must say which it replaces.
+    /// Whether metadata updates of this secret require the check-and-set parameter `metadata_cas`.
     metadata_cas_required: bool,
-    /// Number of the oldest version.
+    /// Oldest version that is kept. Can be 0 until the secret has reached its maximum number of versions.
     oldest_version: u64,
-    /// When it was changed last.
+    /// Time of the last write or metadata update, in RFC 3339 format.
     updated_time: String,
-    /// The versions, by number.
+    /// Metadata of each version, by version number.
     versions: BTreeMap<u64, Times>,
 }
 
 /// What is known of a version.
 #[derive(Serialize, JsonSchema)]
 struct Times {
-    /// Who wrote it; `null` if that is unknown. Only in a mount with `record_attribution`.
+    /// Caller that wrote the version, or `null` if unknown. Returned only if the mount has `record_attribution` set.
     #[serde(skip_serializing_if = "Option::is_none")]
     created_by: Option<Option<Attribution>>,
-    /// When it was written.
+    /// Creation time of the version, in RFC 3339 format.
     created_time: String,
-    /// Who deleted it; `null` if that is unknown. Only in a mount with `record_attribution`.
+    /// Caller that deleted the version, or `null` if unknown. Returned only if the mount has `record_attribution` set.
     #[serde(skip_serializing_if = "Option::is_none")]
     deleted_by: Option<Option<Attribution>>,
-    /// When it was or will be deleted; empty: never.
+    /// Time at which the version was or will be soft-deleted, in RFC 3339 format. Empty if no deletion is scheduled.
     deletion_time: String,
-    /// Whether its data are gone for ever.
+    /// Whether the data of the version was permanently destroyed.
     destroyed: bool,
 }
 
@@ -125,13 +126,13 @@ pub(super) async fn remove(cx: Cx<'_>, Place { path }: Place) -> Result<(), Fail
 /// Which names to show.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Folder {
-    /// Where they are.
+    /// Path of the folder to list.
     #[serde(default)]
     path: String,
-    /// Only names that come after this one.
+    /// Lists only the keys that sort after this one, which need not exist.
     #[serde(default)]
     after: String,
-    /// How many names at most; 0: all.
+    /// Maximum number of keys to list. 0 or less lists all.
     #[serde(default)]
     limit: i64,
     /// Omits secrets whose current version is deleted.
@@ -183,9 +184,9 @@ pub(super) async fn names(cx: Cx<'_>, folder: Folder) -> Result<Data<Keys>, Fail
 /// Names, and what is known of them.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Detailed {
-    /// By name.
+    /// Metadata of each secret, by name. A folder has an empty object.
     key_info: BTreeMap<String, Entry>,
-    /// A folder's name ends with a slash.
+    /// Names of the secrets and folders. Folder names end with a slash.
     keys: Vec<String>,
 }
 
@@ -195,7 +196,7 @@ pub(super) struct Detailed {
 enum Entry {
     /// More names.
     Folder {},
-    /// A secret.
+    /// Metadata of a secret.
     Secret(Box<Metadata>),
 }
 
@@ -203,7 +204,7 @@ pub(super) async fn detailed(cx: Cx<'_>, folder: Folder) -> Result<Data<Detailed
     let Data(Keys { keys }) = Keys::of(folder.names(cx).await?)?;
     if keys.len() > MAX_DETAILED {
         return Err(Failure::BadRequest(format!(
-            "there are more than {MAX_DETAILED} names: ask for them in parts, with `limit` and `after`"
+            "there are more than {MAX_DETAILED} keys: page through them with `limit` and `after`"
         )));
     }
     let mut key_info = BTreeMap::new();
@@ -221,20 +222,22 @@ pub(super) async fn detailed(cx: Cx<'_>, folder: Folder) -> Result<Data<Detailed
 /// New settings of a secret; what is not sent stays.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Changes {
-    /// Location of the secret.
+    /// Path of the secret.
     #[serde(default)]
     path: String,
-    /// Whether every write must say which version it replaces; false: as the mount says.
+    /// Requires the check-and-set parameter `options.cas` on every write to this secret. If false, the mount's setting applies.
     cas_required: Option<bool>,
-    /// What to say of the secret: names and texts, which whoever may list can see.
+    /// User-defined string pairs that describe the secret: at most 64, with keys of up to 128 bytes and values of up to 512. They are
+    /// visible to callers that can read or list metadata, so do not store secrets in them.
     custom_metadata: Option<Map<String, Value>>,
-    /// Time after which a version is deleted, if the mount says no shorter one; 0: none.
+    /// How long after its creation a version is soft-deleted. The shorter of this and the mount's setting applies. 0 uses the mount's
+    /// setting.
     delete_version_after: Option<Seconds>,
-    /// How many versions are kept, if the mount does not want more; 0: as many as the mount says.
+    /// Number of versions to keep. The larger of this and the mount's `max_versions` applies. If both are 0, 10 versions are kept.
     max_versions: Option<u32>,
-    /// The `current_metadata_version` that this change must follow; 0: there must be none.
+    /// Check-and-set: the update succeeds only if this is the `current_metadata_version`. 0 requires that the metadata was never updated.
     metadata_cas: Option<i64>,
-    /// Whether every change of the settings must say which it replaces; false: as the mount says.
+    /// Requires the check-and-set parameter `metadata_cas` on every metadata update of this secret. If false, the mount's setting applies.
     metadata_cas_required: Option<bool>,
 }
 
@@ -320,7 +323,7 @@ fn with(mut old: Texts, new: Map<String, Value>, patches: bool) -> Result<Texts,
             Value::String(text) => text,
             Value::Array(_) | Value::Object(_) => {
                 return Err(Failure::bad(
-                    "custom_metadata validation failed: a value is no string",
+                    "custom_metadata validation failed: values must be strings",
                 ));
             }
         };

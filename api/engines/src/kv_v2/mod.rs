@@ -42,28 +42,28 @@ const NO_SCAN: &str = "listings are not recursive; list each folder";
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("kv", "Secrets by name, with their versions", [
-        read  ("config",                    config::show,       "Settings for all secrets"),
-        write ("config",                    config::change,     "Changes settings for all secrets"),
-        read  ("data/{*path}",              data::show,         "A version of a secret, by default the latest").gives::<Secret>().looks_up(),
-        write ("data/{*path}",              data::put,          "Writes a version of a secret").creates_unless(exists).gives::<VersionInfo>(),
-        patch ("data/{*path}",              data::patch,        "Writes a version that differs from the latest in what is sent; `null` removes").gives::<VersionInfo>(),
-        delete("data/{*path}",              data::delete,       "Deletes the latest version; that can be undone"),
-        read  ("subkeys/{*path}",           data::outline,      "Names inside a secret, without the values").gives::<Outline>().looks_up(),
-        write ("delete/{*path}",            data::delete_some,  "Deletes versions; that can be undone"),
-        write ("undelete/{*path}",          data::undelete,     "Undoes the deletion of versions"),
-        write ("destroy/{*path}",           data::destroy,      "Removes the data of versions for ever"),
-        read  ("metadata/{*path}",          metadata::show,     "What is known of a secret and its versions").looks_up().unsupported(&[Unsupported::refused("scan", NO_SCAN)]),
-        list  ("metadata/{*path}",          metadata::names,    "Names in a folder"),
-        write ("metadata/{*path}",          metadata::change,   "Changes settings of a secret").creates_unless(exists).unsupported(LIST_FIELDS),
-        patch ("metadata/{*path}",          metadata::change,   "The same, and keeps custom metadata that are not sent").unsupported(LIST_FIELDS),
-        delete("metadata/{*path}",          metadata::remove,   "Removes a secret with all its versions for ever"),
-        list  ("detailed-metadata/{*path}", metadata::detailed, "Names in a folder, and what is known of each secret").unsupported(&[Unsupported::ignored("scan", NO_SCAN)]),
-        read  ("{*path}",                   nowhere,            "Says where secrets are").unlisted(),
-        list  ("{*path}",                   nowhere,            "Says where secrets are").unlisted(),
-        write ("{*path}",                   nowhere,            "Says where secrets are").unlisted(),
-        patch ("{*path}",                   nowhere,            "Says where secrets are").unlisted(),
-        delete("{*path}",                   nowhere,            "Says where secrets are").unlisted(),
+    Endpoints::new("kv", "Stores versioned key/value secrets (KV version 2)", [
+        read  ("config",                    config::show,       "Reads the configuration that applies to all secrets in the mount"),
+        write ("config",                    config::change,     "Updates the configuration that applies to all secrets in the mount"),
+        read  ("data/{*path}",              data::show,         "Reads a version of a secret, by default the latest").gives::<Secret>().looks_up(),
+        write ("data/{*path}",              data::put,          "Writes a new version of a secret").creates_unless(exists).gives::<VersionInfo>(),
+        patch ("data/{*path}",              data::patch,        "Writes a new version by applying a JSON merge patch to the latest; `null` removes a key").gives::<VersionInfo>(),
+        delete("data/{*path}",              data::delete,       "Soft-deletes the latest version of a secret"),
+        read  ("subkeys/{*path}",           data::outline,      "Reads the keys of a secret without their values").gives::<Outline>().looks_up(),
+        write ("delete/{*path}",            data::delete_some,  "Soft-deletes the given versions of a secret"),
+        write ("undelete/{*path}",          data::undelete,     "Restores soft-deleted versions of a secret"),
+        write ("destroy/{*path}",           data::destroy,      "Permanently destroys the data of the given versions of a secret"),
+        read  ("metadata/{*path}",          metadata::show,     "Reads the metadata and version history of a secret").looks_up().unsupported(&[Unsupported::refused("scan", NO_SCAN)]),
+        list  ("metadata/{*path}",          metadata::names,    "Lists the secrets and folders under a path"),
+        write ("metadata/{*path}",          metadata::change,   "Creates or updates the metadata of a secret; `custom_metadata` is replaced").creates_unless(exists).unsupported(LIST_FIELDS),
+        patch ("metadata/{*path}",          metadata::change,   "Updates the metadata of an existing secret; `custom_metadata` is merged").unsupported(LIST_FIELDS),
+        delete("metadata/{*path}",          metadata::remove,   "Permanently deletes a secret with its metadata and all versions"),
+        list  ("detailed-metadata/{*path}", metadata::detailed, "Lists the secrets under a path with their metadata").unsupported(&[Unsupported::ignored("scan", NO_SCAN)]),
+        read  ("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),
+        list  ("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),
+        write ("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),
+        patch ("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),
+        delete("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),
     ])
 }
 
@@ -105,10 +105,10 @@ async fn nowhere(cx: Cx<'_>, _: Any) -> Result<Answer, Failure> {
 /// The versions that a request is about.
 #[derive(Deserialize, JsonSchema)]
 struct Chosen {
-    /// Location of the secret.
+    /// Path of the secret.
     #[serde(default)]
     path: String,
-    /// Numbers of the versions.
+    /// Version numbers to operate on. At least one is required.
     #[serde(default)]
     versions: Vec<i64>,
 }

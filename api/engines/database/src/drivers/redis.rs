@@ -86,7 +86,7 @@ impl Redis {
 
     async fn connect(&self) -> Result<Link, Failure> {
         let connected = tokio::time::timeout(CONNECT, self.log_in()).await;
-        let connected = connected.map_err(|_| away("it does not answer in time"))?;
+        let connected = connected.map_err(|_| away("the connection to Redis timed out"))?;
         connected.map_err(|error| {
             // Whatever is asked, it is not heard.
             if let Failure::Refused(why) = error {
@@ -106,7 +106,8 @@ impl Redis {
                 None => Box::new(plain),
                 Some(tls) => {
                     let name = ServerName::try_from(self.host.clone());
-                    let name = name.map_err(|_| Failure::bad("host is no name"))?;
+                    let name =
+                        name.map_err(|_| Failure::bad("host is not a valid TLS server name"))?;
                     Box::new(tls.connect(name, plain).await.map_err(away)?)
                 }
             };

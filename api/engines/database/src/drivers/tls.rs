@@ -59,5 +59,5 @@ pub(super) fn client(
     };
     ServerVerifier::new(verification, trusted)
         .and_then(|verifier| tls::client_config(Arc::new(verifier), identity))
-        .map_err(|error| Failure::BadRequest(format!("TLS cannot be set up: {error}")))
+        .map_err(|error| Failure::BadRequest(format!("failed to configure TLS: {error}")))
 }

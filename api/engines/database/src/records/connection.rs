@@ -15,60 +15,69 @@ pub(crate) const NAME_FIELDS: [&str; 2] = ["DisplayName", "RoleName"];
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Connection {
-    /// `postgresql-database-plugin`, `mysql-database-plugin` or `redis-database-plugin`.
+    /// Name of the database plugin. The `aurora`, `legacy` and `rds` variants of MySQL generate usernames of at most 16 characters by
+    /// default.
+    #[schemars(extend(
+        "enum" = ["postgresql-database-plugin", "mysql-database-plugin", "mysql-aurora-database-plugin",
+            "mysql-legacy-database-plugin", "mysql-rds-database-plugin", "redis-database-plugin", "valkey-database-plugin"]
+    ))]
     pub(crate) plugin_name: String,
-    /// Means nothing here: there is one version.
+    /// Stored for compatibility with Vault. Has no effect: plugins are built in.
     pub(crate) plugin_version: String,
-    /// Connects to the database before the settings are stored. The default is true.
+    /// Tests the connection before storing the configuration.
+    #[schemars(extend("default" = true))]
     pub(crate) verify_connection: Option<bool>,
-    /// Roles that may use it; a `*` stands for anything.
+    /// Roles and static roles that may use this connection, with `*` globs. Empty allows none.
     pub(crate) allowed_roles: Vec<String>,
-    /// Statements that change the password of the server's own user; none: the usual ones.
+    /// Statements that `rotate-root` runs to change the password of the connection's user, with `{{username}}` and `{{password}}`
+    /// placeholders. Empty uses the plugin's default. Ignored for Redis.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) root_rotation_statements: Vec<String>,
-    /// Password policy; empty: 20 letters, digits and dashes.
+    /// Name of the password policy for generated passwords. Empty generates 20 characters from letters, digits and hyphens.
     pub(crate) password_policy: String,
-    /// Where it is; `{{username}}` and `{{password}}` stand for what the fields of these names say.
+    /// PostgreSQL connection string or MySQL data source name. `{{username}}` and `{{password}}` are replaced by those fields.
     pub(crate) connection_url: Option<String>,
-    /// The server's own user there.
+    /// Database user with which the server connects and manages other users.
     pub(crate) username: Option<String>,
-    /// Its password.
+    /// Password of the connection's user. Never returned.
     pub(crate) password: Option<Secret>,
-    /// Connections at a time; 4 if nothing is said.
+    /// Maximum number of open connections, up to 256. 0 uses the default, and a negative value means 256.
+    #[schemars(extend("default" = 4))]
     pub(crate) max_open_connections: Option<i64>,
-    /// Connections that stay open; as many if nothing is said, none if negative.
+    /// Maximum number of idle connections. 0 uses `max_open_connections`, and a negative value keeps none.
     pub(crate) max_idle_connections: Option<i64>,
-    /// For so long a connection is used; 0: for ever.
+    /// Maximum time for which a connection is reused. 0 means no limit.
     pub(crate) max_connection_lifetime: Option<Seconds>,
-    /// What users are called.
+    /// Template for generated usernames, with the fields `.DisplayName` and `.RoleName`. Empty uses the plugin's default.
     pub(crate) username_template: Option<String>,
-    /// Whether user and password are put into the URL as they are.
+    /// PostgreSQL: treats `username` and `password` as already percent-encoded when inserting them into a URL.
     pub(crate) disable_escaping: Option<bool>,
-    /// PostgreSQL: `password`, or `scram-sha-256` if passwords are hashed here.
+    /// PostgreSQL: how new passwords are sent to the database. `scram-sha-256` hashes them first, and `password` sends them unhashed.
+    #[schemars(extend("enum" = ["password", "scram-sha-256"], "default" = "password"))]
     pub(crate) password_authentication: Option<String>,
-    /// PEM of the authorities that the database's certificate may be from.
+    /// PostgreSQL and MySQL: CA certificates that verify the database's certificate, in PEM format.
     pub(crate) tls_ca: Option<String>,
-    /// PostgreSQL: PEM of a certificate to show there.
+    /// PostgreSQL: TLS client certificate, in PEM format.
     pub(crate) tls_certificate: Option<String>,
-    /// PostgreSQL: PEM of its key.
+    /// PostgreSQL: private key of the TLS client certificate, in PEM format. Never returned.
     pub(crate) private_key: Option<Secret>,
-    /// MySQL: PEM of a certificate to show there, and its key.
+    /// MySQL: TLS client certificate and its private key, in PEM format. Never returned.
     pub(crate) tls_certificate_key: Option<Secret>,
-    /// MySQL: name that the database's certificate is for.
+    /// MySQL: name to verify in the database's certificate. Empty uses the host of `connection_url`.
     pub(crate) tls_server_name: Option<String>,
-    /// MySQL: whether any certificate will do.
+    /// MySQL: disables verification of the database's certificate. Insecure.
     pub(crate) tls_skip_verify: Option<bool>,
-    /// Redis: where it is.
+    /// Redis: host name or IP address of the server.
     pub(crate) host: Option<String>,
-    /// Redis: its port.
+    /// Redis: TCP port of the server.
     pub(crate) port: Option<u16>,
-    /// Redis: whether to speak TLS.
+    /// Redis: connects with TLS.
     pub(crate) tls: Option<bool>,
-    /// Redis: whether any certificate will do.
+    /// Redis: disables verification of the server's certificate. Insecure.
     pub(crate) insecure_tls: Option<bool>,
-    /// Redis: PEM of the authorities that its certificate may be from.
+    /// Redis: CA certificates that verify the server's certificate, in PEM format. Empty uses the system's CAs.
     pub(crate) ca_cert: Option<String>,
-    /// Stored and returned. Root credentials are never rotated automatically.
+    /// Stored for compatibility with Vault. Has no effect: root credentials are never rotated automatically.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) disable_automated_rotation: bool,
     /// The JSON of each connection detail that the client wrote in another form than it would be returned in, such as `"1h"`.

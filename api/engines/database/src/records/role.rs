@@ -8,27 +8,30 @@ use strongroom_kit::{Kept, Seconds, fields::Texts};
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Role {
-    /// The database.
+    /// Name of the database connection.
     pub(crate) db_name: String,
-    /// Time for which a user is valid unless its lease is renewed; 0: the mount's.
+    /// Default TTL of the credentials' lease. 0 uses the mount's default lease TTL.
     pub(crate) default_ttl: Seconds,
-    /// The longest that renewing can make it; 0: the mount's.
+    /// Maximum TTL of the credentials' lease, including renewals. 0 uses the mount's maximum lease TTL.
     pub(crate) max_ttl: Seconds,
-    /// Statements that make a user; `{{name}}`, `{{password}}` and `{{expiration}}` stand for what it has.
+    /// SQL statements that create a user, with `{{name}}`, `{{password}}` and `{{expiration}}` placeholders. For Redis, a JSON array of ACL
+    /// rules; empty allows reading all keys.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) creation_statements: Vec<String>,
-    /// Statements that remove one; none: the usual ones.
+    /// SQL statements that revoke a user, with a `{{name}}` placeholder. Empty uses the plugin's default, which drops the user.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) revocation_statements: Vec<String>,
-    /// Kept and shown: what a failed creation has left is removed like any user.
+    /// Stored for compatibility with Vault. Has no effect: a failed creation is cleaned up by revoking the user.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) rollback_statements: Vec<String>,
-    /// Statements that have a user end later; none: the usual ones.
+    /// SQL statements that run when a lease is renewed, with `{{name}}` and `{{expiration}}` placeholders. If empty, PostgreSQL extends
+    /// `VALID UNTIL`, and MySQL runs nothing.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) renew_statements: Vec<String>,
-    /// `password`, the only one that there is for these databases.
+    /// Type of credential. The built-in plugins support only `password`.
+    #[schemars(extend("default" = "password"))]
     pub(crate) credential_type: String,
-    /// `password_policy`, if it is not the database's.
+    /// Options for generated credentials. Its `password_policy` overrides that of the connection.
     #[serde(skip_serializing_if = "Texts::is_empty")]
     pub(crate) credential_config: Texts,
 }

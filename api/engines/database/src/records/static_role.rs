@@ -10,24 +10,26 @@ use crate::schedule::Schedule;
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct StaticRole {
-    /// The database.
+    /// Name of the database connection.
     pub(crate) db_name: String,
-    /// The user; it stays that one.
+    /// Existing database user whose password is rotated. Cannot be changed later.
     pub(crate) username: String,
-    /// Time after which it gets another password.
+    /// Interval between password rotations: at least 5 seconds. Cannot be combined with `rotation_schedule`.
     pub(crate) rotation_period: Seconds,
-    /// Cron schedule of rotations, with five fields, in UTC. Mutually exclusive with `rotation_period`.
+    /// Cron schedule of rotations, with five fields, in UTC unless it starts with `CRON_TZ=ZONE`. Cannot be combined with
+    /// `rotation_period`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) rotation_schedule: String,
-    /// Time after each scheduled rotation in which it may still happen; at least one hour. 0: no limit.
+    /// How long after its scheduled time a rotation may still run: at least one hour, or 0 for no limit. Requires `rotation_schedule`.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) rotation_window: Seconds,
-    /// Statements that set it; none: the usual ones.
+    /// SQL statements that set the user's password, with `{{name}}` and `{{password}}` placeholders. Empty uses the plugin's default.
     #[serde(deserialize_with = "crate::statements::one_or_many")]
     pub(crate) rotation_statements: Vec<String>,
-    /// `password`, the only one that there is for these databases.
+    /// Type of credential. The built-in plugins support only `password`.
+    #[schemars(extend("default" = "password"))]
     pub(crate) credential_type: String,
-    /// `password_policy`, if it is not the database's.
+    /// Options for generated credentials. Its `password_policy` overrides that of the connection.
     pub(crate) credential_config: Texts,
     /// When it was changed last, and what to.
     #[schemars(skip)]

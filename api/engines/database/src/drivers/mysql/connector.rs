@@ -157,7 +157,7 @@ impl Connector {
                 Some(code) if !is_strict && UNKNOWN_SETTING.contains(&code) => {
                     tracing::warn!(
                         code,
-                        "MySQL rejects a parameter of connection_url; it is skipped"
+                        "MySQL rejected a parameter of connection_url; ignoring it"
                     );
                 }
                 _ => outcome?,

@@ -48,7 +48,7 @@ pub(super) struct Dsn {
 }
 
 fn bad_place() -> Failure {
-    Failure::bad("connection_url is none of the form user:password@tcp(host:port)/name")
+    Failure::bad("connection_url must have the form user:password@tcp(host:port)/name")
 }
 
 fn unescape(text: &str) -> String {
