@@ -11,11 +11,11 @@ use super::{
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("cubbyhole", "Secrets that only the token sees which wrote them", [
-        read  ("{*path}", show,   "A secret").unsupported(READ_SNAPSHOT),
-        list  ("{*path}", names,  "Names in a folder").unsupported(READ_SNAPSHOT),
-        write ("{*path}", put,    "Writes a secret; all that is sent belongs to it").creates_unless(exists).unsupported(RECOVER_SNAPSHOT),
-        delete("{*path}", remove, "Removes a secret"),
+    Endpoints::new("cubbyhole", "Stores secrets that only the token that wrote them can access", [
+        read  ("{*path}", show,   "Reads a secret").unsupported(READ_SNAPSHOT),
+        list  ("{*path}", names,  "Lists the secrets and folders under a path").unsupported(READ_SNAPSHOT),
+        write ("{*path}", put,    "Creates or replaces a secret with the fields of the request body").creates_unless(exists).unsupported(RECOVER_SNAPSHOT),
+        delete("{*path}", remove, "Permanently deletes a secret"),
     ])
 }
 

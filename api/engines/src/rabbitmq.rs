@@ -25,15 +25,15 @@ const NOT_FOUND: u16 = 404;
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Endpoints {
-    Endpoints::new("rabbitmq", "Users of RabbitMQ, for a time", [
-        write ("config/connection", connect,                  "Says how the broker is reached, and tries it").runs(Where::Leader),
-        read  ("config/lease",      show_or_default::<Times>, "How long users live"),
-        write ("config/lease",      change::<Times>,          "Changes that"),
-        list  ("roles",             names::<Role>,            "Names of all roles"),
-        read  ("roles/{name}",      show::<Role>,             "A role"),
-        write ("roles/{name}",      set_role,                 "Makes or replaces a role: what users may do"),
-        delete("roles/{name}",      remove::<Role>,           "Deletes a role; its users live on until their leases end"),
-        read  ("creds/{name}",      give_out,                 "Makes a user").makes(),
+    Endpoints::new("rabbitmq", "Generates dynamic credentials for RabbitMQ", [
+        write ("config/connection", connect,                  "Configures the connection to the RabbitMQ management API, and verifies it").runs(Where::Leader),
+        read  ("config/lease",      show_or_default::<Times>, "Reads the TTLs of generated credentials"),
+        write ("config/lease",      change::<Times>,          "Updates the TTLs of generated credentials"),
+        list  ("roles",             names::<Role>,            "Lists roles"),
+        read  ("roles/{name}",      show::<Role>,             "Reads a role"),
+        write ("roles/{name}",      set_role,                 "Creates or replaces a role, which sets the tags and permissions of generated users"),
+        delete("roles/{name}",      remove::<Role>,           "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
+        read  ("creds/{name}",      give_out,                 "Generates dynamic credentials by creating a RabbitMQ user").makes(),
     ])
     .revokes_by(revoke)
     .renews_leases_by(lease_of)
@@ -43,19 +43,20 @@ pub(super) fn endpoints() -> Endpoints {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Broker {
-    /// URL of the management API, without `/api`.
+    /// URL of the RabbitMQ management API, without `/api`.
     connection_uri: String,
-    /// An administrator there.
+    /// Name of a RabbitMQ user with the `administrator` tag.
     username: String,
-    /// Their password.
+    /// Password of the administrator. Required on every write, and never returned.
     password: Secret,
-    /// Authorities to trust, in PEM; none: the system's.
+    /// CA certificates that verify the management API's certificate, in PEM format. Empty uses the system's CAs.
     tls_ca: String,
-    /// `false`: it is stored without trying it.
+    /// Tests the connection before storing the configuration.
+    #[schemars(extend("default" = true))]
     verify_connection: Option<bool>,
-    /// How passwords are made.
+    /// Name of the password policy for generated passwords. Empty generates 20 characters from letters, digits and hyphens.
     password_policy: String,
-    /// What users are called.
+    /// Template for generated usernames, with the fields `.DisplayName` and `.RoleName`. Empty uses `{{.DisplayName}}-{{uuid}}`.
     username_template: String,
 }
 
@@ -67,7 +68,9 @@ impl Kept for Broker {
 impl Broker {
     async fn of(cx: Cx<'_>) -> Result<Self, Failure> {
         let stored = cx.store.get::<Self>("").await?;
-        stored.ok_or_else(|| Failure::bad("write config/connection first"))
+        stored.ok_or_else(|| {
+            Failure::bad("the RabbitMQ connection is not configured: write config/connection first")
+        })
     }
 
     fn template(&self) -> Result<Template, Failure> {
@@ -151,7 +154,7 @@ impl Broker {
 }
 
 fn succeeded(what: &str, status: u16) -> Result<(), Failure> {
-    let why = format!("failed to {what}: RabbitMQ answers with status {status}");
+    let why = format!("failed to {what}: RabbitMQ returned status {status}");
     match status {
         200..300 => Ok(()),
         502..=504 => Err(Failure::Away(why)),
@@ -183,9 +186,9 @@ async fn connect(cx: Cx<'_>, broker: Broker) -> Result<(), Failure> {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Times {
-    /// Unless they are renewed; 0: the mount's.
+    /// Default TTL of the credentials' lease. 0 uses the mount's default lease TTL.
     ttl: Seconds,
-    /// The longest that renewing can make it; 0: the mount's.
+    /// Maximum TTL of the credentials' lease, including renewals. 0 uses the mount's maximum lease TTL.
     max_ttl: Seconds,
 }
 
@@ -195,8 +198,11 @@ impl Kept for Times {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct Role {
+    /// Comma-separated RabbitMQ tags of generated users, such as `management`.
     tags: String,
+    /// Permissions of generated users, by virtual host.
     vhosts: BTreeMap<String, Rights>,
+    /// Topic permissions of generated users, by virtual host and exchange.
     vhost_topics: BTreeMap<String, BTreeMap<String, TopicRights>>,
 }
 
@@ -207,15 +213,20 @@ impl Kept for Role {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 struct Rights {
+    /// Regular expression for the resources that the user may configure.
     configure: String,
+    /// Regular expression for the resources that the user may write to.
     write: String,
+    /// Regular expression for the resources that the user may read from.
     read: String,
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 struct TopicRights {
+    /// Regular expression for the routing keys that the user may publish with.
     write: String,
+    /// Regular expression for the routing keys that the user may bind to.
     read: String,
 }
 
@@ -223,13 +234,15 @@ struct TopicRights {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewRole {
-    /// The role's name.
+    /// Name of the role.
     name: String,
-    /// The broker's tags, with commas between them.
+    /// Comma-separated RabbitMQ tags of generated users, such as `management`.
     tags: String,
-    /// JSON: patterns for `configure`, `write` and `read`, by virtual host.
+    /// Permissions as a JSON string: an object that maps each virtual host to regular expressions for `configure`, `write` and `read`.
+    /// Required unless `tags` is set.
     vhosts: String,
-    /// JSON: patterns for `write` and `read`, by virtual host and exchange.
+    /// Topic permissions as a JSON string: an object that maps each virtual host and exchange to regular expressions for `write` and
+    /// `read`.
     vhost_topics: String,
 }
 
@@ -263,7 +276,9 @@ struct Made {
 
 #[derive(Serialize, JsonSchema)]
 struct Credentials {
+    /// Name of the generated RabbitMQ user.
     username: String,
+    /// Password of the generated RabbitMQ user.
     password: Secret,
 }
 
@@ -281,9 +296,9 @@ async fn give_out(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
     let username = broker.template()?.make(&fields, cx.request.now_ms)?;
     let status = broker.look_up(&username).await?;
     if status != NOT_FOUND {
-        succeeded("look for the user", status)?;
+        succeeded("look up the user", status)?;
         return Err(Failure::bad(
-            "the user exists already; username_template must make a new name each time",
+            "the user already exists; username_template must generate a unique name each time",
         ));
     }
     let user = Credentials {

@@ -17,15 +17,16 @@ use super::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// Which one. Without it mount and name say which, and if there is none it is made.
+    /// ID of the alias to update. If omitted, `mount_accessor` and `name` select the alias, which is created if it does not exist.
     id: String,
-    /// What the auth method calls the entity: a user name, or a role's id.
+    /// Name by which the auth method identifies the user, such as a username or a role ID.
     name: String,
-    /// Accessor of the auth method's mount.
+    /// Accessor of the auth mount that the alias belongs to.
     mount_accessor: String,
-    /// The entity that it belongs to, or is to belong to. A new alias without it gets an entity of its own.
+    /// ID of the entity that the alias belongs to. If omitted for a new alias, an entity is created.
     canonical_id: String,
-    /// For templates of policies. Without it an alias that was found by mount and name loses what it had.
+    /// User-defined string pairs, available to policy templates. If omitted, they are kept when the alias is selected by `id`, and cleared
+    /// when it is selected by mount and name.
     custom_metadata: Option<Texts>,
     /// The user's ID at the identity provider. Stored and returned; logins do not use it.
     external_id: String,
@@ -122,7 +123,7 @@ async fn update(
     let at = left.aliases.iter().position(|alias| alias.id == ask.id);
     let Some(at) = at else {
         return Err(Failure::Internal(
-            "an alias is not where it is said to be".to_owned(),
+            "the alias index does not match the stored entity".to_owned(),
         ));
     };
     let old = left.aliases.remove(at);

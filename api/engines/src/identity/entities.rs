@@ -16,6 +16,7 @@ use crate::time;
 /// `{id}` of the path.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Id {
+    /// ID of the entity, group or alias.
     pub(crate) id: String,
 }
 
@@ -23,24 +24,26 @@ pub(crate) struct Id {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// Which one. Without it the name says which, and if there is none of that name it is made.
+    /// ID of the entity to update. If omitted, `name` selects the entity, which is created if it does not exist.
     id: String,
-    /// A new name, if there is an id. Without either an entity is made that gets a name.
+    /// Name of the entity. With `id`, renames the entity. Generated if omitted for a new entity.
     name: String,
-    /// For templates of policies: at most 64 pairs.
+    /// User-defined string pairs, available to policy templates: at most 64.
     metadata: Option<Texts>,
-    /// What its tokens may do, besides what they are given at login.
+    /// Policies that apply to the entity's tokens, in addition to their own.
     policies: Option<Vec<String>>,
-    /// Its tokens cannot be used, until this is false again.
+    /// Disables the entity. Its tokens are rejected, but not revoked, until it is enabled again.
     disabled: Option<bool>,
 }
 
 /// An entity that was made.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Made {
+    /// ID of the entity.
     id: String,
+    /// Name of the entity.
     name: String,
-    /// None yet.
+    /// Always `null`: a new entity has no aliases.
     aliases: Option<Vec<String>>,
 }
 
@@ -96,24 +99,31 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Ma
 /// An entity.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct EntityView {
+    /// ID of the entity.
     id: String,
+    /// Name of the entity.
     name: String,
+    /// User-defined metadata of the entity.
     metadata: Option<Texts>,
+    /// Policies that apply to the entity's tokens, in addition to their own.
     policies: Vec<String>,
-    /// Its tokens cannot be used.
+    /// Whether the entity is disabled, so that its tokens are rejected.
     disabled: bool,
-    /// What auth methods call it.
+    /// Aliases of the entity, at most one for each auth mount.
     aliases: Vec<AliasView>,
-    /// Groups that it is in itself.
+    /// IDs of the groups of which the entity is a direct member.
     direct_group_ids: Vec<String>,
-    /// Groups that those are in.
+    /// IDs of the groups to which the entity belongs through other groups.
     inherited_group_ids: Vec<String>,
-    /// Both.
+    /// IDs of all groups of the entity, direct and inherited.
     group_ids: Vec<String>,
-    /// Entities that have become part of it.
+    /// IDs of the entities that were merged into this one.
     merged_entity_ids: Option<Vec<String>>,
+    /// Creation time, in RFC 3339 format.
     creation_time: String,
+    /// Time of the last update, in RFC 3339 format.
     last_update_time: String,
+    /// ID of the namespace.
     namespace_id: String,
 }
 
@@ -176,7 +186,7 @@ pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), 
 /// Entities to remove.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Batch {
-    /// Their ids.
+    /// IDs of the entities to delete.
     #[serde(default)]
     entity_ids: Vec<String>,
 }
@@ -205,7 +215,9 @@ pub(crate) async fn remove_many(cx: Cx<'_>, ask: Batch) -> Result<(), Failure> {
 /// An entity in a list.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Info {
+    /// Name of the entity.
     name: String,
+    /// Aliases of the entity, at most one for each auth mount.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     aliases: Vec<AliasName>,
 }

@@ -15,14 +15,14 @@ use super::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// Which one. Without it one is made.
+    /// ID of the group alias to update. If omitted, an alias is created.
     id: Option<String>,
-    /// What the auth method calls the group.
+    /// Name of the group as the auth method reports it, such as an LDAP group name.
     name: String,
-    /// Accessor of the auth method's mount.
+    /// Accessor of the auth mount that the alias belongs to.
     mount_accessor: String,
-    /// The external group that it belongs to, or is to belong to: another alias of that is gone then. A new alias without it gets a group of
-    /// its own.
+    /// ID of the external group that the alias belongs to. Replaces any other alias of that group. If omitted for a new alias, a group is
+    /// created.
     canonical_id: String,
 }
 

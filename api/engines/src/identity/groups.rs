@@ -19,26 +19,30 @@ use crate::time;
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// Which one. Without it the name says which, and if there is none of that name it is made.
+    /// ID of the group to update. If omitted, `name` selects the group, which is created if it does not exist.
     id: Option<String>,
-    /// A new name, if there is an id. Without either a group is made that gets a name.
+    /// Name of the group. With `id`, renames the group. Generated if omitted for a new group.
     name: Option<String>,
-    /// `internal`: its members are said here; `external`: auth methods say at login who is in it. Cannot be changed.
+    /// Type of the group. An `internal` group has the members set here. An `external` group gets its members at login, through its group
+    /// alias. Cannot be changed later.
+    #[schemars(extend("enum" = ["internal", "external"], "default" = "internal"))]
     r#type: Option<String>,
-    /// For templates of policies: at most 64 pairs.
+    /// User-defined string pairs, available to policy templates: at most 64.
     metadata: Option<Texts>,
-    /// What tokens of its members may do, besides what else they may.
+    /// Policies that apply to the tokens of the group's members, in addition to their own.
     policies: Option<Vec<String>>,
-    /// All entities that are in it.
+    /// IDs of the member entities. Replaces the current members. For internal groups only.
     member_entity_ids: Option<Vec<String>>,
-    /// All groups that are in it: who is in one of them is in this one.
+    /// IDs of the member groups, whose members inherit this group's policies. Replaces the current member groups. For internal groups only.
     member_group_ids: Option<Vec<String>>,
 }
 
 /// A group that was made.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Made {
+    /// ID of the group.
     id: String,
+    /// Name of the group.
     name: String,
 }
 
@@ -225,21 +229,31 @@ async fn is_inside(store: &Transaction<'_>, id: &str, group: &Group) -> Result<b
 /// A group.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct GroupView {
+    /// ID of the group.
     id: String,
+    /// Name of the group.
     name: String,
-    /// `internal` or `external`.
+    /// Type of the group: `internal` or `external`.
     r#type: &'static str,
+    /// User-defined metadata of the group.
     metadata: Option<Texts>,
+    /// Policies that apply to the tokens of the group's members, in addition to their own.
     policies: Option<Vec<String>>,
-    /// What an auth method calls it; empty if it has none.
+    /// Alias of an external group. An empty object if there is none.
     alias: Perhaps,
+    /// IDs of the entities that are direct members.
     member_entity_ids: Option<BTreeSet<String>>,
+    /// IDs of the groups that are direct members.
     member_group_ids: Option<BTreeSet<String>>,
+    /// IDs of the groups of which this group is a direct member.
     parent_group_ids: Option<BTreeSet<String>>,
+    /// Creation time, in RFC 3339 format.
     creation_time: String,
+    /// Time of the last update, in RFC 3339 format.
     last_update_time: String,
-    /// Counts the changes.
+    /// Counter that each update of the group increments.
     modify_index: u64,
+    /// ID of the namespace.
     namespace_id: String,
 }
 
@@ -331,9 +345,13 @@ async fn take_out(cx: Cx<'_>, group: Option<Group>) -> Result<(), Failure> {
 /// A group in a list.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Info {
+    /// Name of the group.
     name: String,
+    /// Number of entities that are direct members.
     num_member_entities: usize,
+    /// Number of groups of which this group is a direct member.
     num_parent_groups: usize,
+    /// Alias of an external group. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     alias: Option<AliasName>,
 }

@@ -14,15 +14,15 @@ use super::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Query {
-    /// The id.
+    /// ID of the entity or group to look up.
     id: Option<String>,
-    /// The name.
+    /// Name of the entity or group to look up.
     name: Option<String>,
-    /// Id of an alias.
+    /// ID of an alias of the entity or group.
     alias_id: Option<String>,
-    /// What an auth method says; with `alias_mount_accessor`.
+    /// Name of an alias of the entity or group. Requires `alias_mount_accessor`.
     alias_name: Option<String>,
-    /// Accessor of that auth method's mount.
+    /// Accessor of the auth mount of the alias. Requires `alias_name`.
     alias_mount_accessor: Option<String>,
 }
 

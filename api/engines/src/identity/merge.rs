@@ -12,13 +12,14 @@ use super::records::{Entity, by_id, save};
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// The entity that stays. Its name, metadata and policies are not changed.
+    /// ID of the entity to merge into. Its name, metadata and policies do not change.
     to_entity_id: String,
-    /// Entities that become part of it. Their aliases, groups and tokens are then its own; their policies are gone.
+    /// IDs of the entities to merge and delete. Their aliases, group memberships and tokens move to the target entity. Their policies and
+    /// metadata are discarded.
     from_entity_ids: Vec<String>,
-    /// An entity has one alias for each mount: of two, which stays. Takes one entity at a time.
+    /// IDs of the aliases to keep where both entities have an alias on the same auth mount. With conflicts, merge one entity at a time.
     conflicting_alias_ids_to_keep: Vec<String>,
-    /// Not needed.
+    /// Accepted for compatibility with Vault. Has no effect.
     force: bool,
 }
 

@@ -46,7 +46,7 @@ pub const ENTITIES: &str = Entity::FOLDER;
 /// The table.
 #[must_use]
 pub fn endpoints() -> Endpoints {
-    let about = "Entities, their aliases and groups: who there is, whatever way they log in";
+    let about = "Manages entities, aliases, groups, login MFA, identity tokens and OIDC providers";
     let rows = entity_rows().into_iter().chain(alias_rows());
     Endpoints::new(
         "identity",
@@ -74,18 +74,18 @@ const PERSONA: &[Unsupported] = &[Unsupported::refused(
 #[rustfmt::skip]
 fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write ("entity",                 entities::change,       "Makes or changes an entity").changes_rights().unsupported(ENTITY),
-        list  ("entity/id",              entities::ids,          "Ids of all entities"),
-        read  ("entity/id/{id}",         entities::show,         "An entity"),
-        write ("entity/id/{id}",         entities::change,       "Changes an entity").changes_rights().unsupported(ENTITY),
-        delete("entity/id/{id}",         entities::remove,       "Removes an entity and its aliases").changes_rights(),
-        list  ("entity/name/{*name}",    entities::names,        "Names of all entities"),
-        read  ("entity/name/{*name}",    entities::show_named,   "An entity"),
-        write ("entity/name/{*name}",    entities::change,       "Makes or changes an entity").changes_rights().unsupported(ENTITY),
-        delete("entity/name/{*name}",    entities::remove_named, "Removes an entity and its aliases").changes_rights(),
-        write ("entity/batch-delete",    entities::remove_many,  "Removes many entities").changes_rights().with_effects(),
-        write ("entity/merge",           merge::merge,           "Makes entities part of another").changes_rights(),
-        write ("lookup/entity",          lookup::entity,         "Finds an entity"),
+        write ("entity",                 entities::change,       "Creates or updates an entity").changes_rights().unsupported(ENTITY),
+        list  ("entity/id",              entities::ids,          "Lists entities by ID"),
+        read  ("entity/id/{id}",         entities::show,         "Reads an entity by ID"),
+        write ("entity/id/{id}",         entities::change,       "Updates an entity by ID").changes_rights().unsupported(ENTITY),
+        delete("entity/id/{id}",         entities::remove,       "Deletes an entity and its aliases by ID").changes_rights(),
+        list  ("entity/name/{*name}",    entities::names,        "Lists entities by name"),
+        read  ("entity/name/{*name}",    entities::show_named,   "Reads an entity by name"),
+        write ("entity/name/{*name}",    entities::change,       "Creates or updates an entity by name").changes_rights().unsupported(ENTITY),
+        delete("entity/name/{*name}",    entities::remove_named, "Deletes an entity and its aliases by name").changes_rights(),
+        write ("entity/batch-delete",    entities::remove_many,  "Deletes several entities by ID").changes_rights().with_effects(),
+        write ("entity/merge",           merge::merge,           "Merges entities into another entity").changes_rights(),
+        write ("lookup/entity",          lookup::entity,         "Looks up an entity by ID, name or alias"),
     ]
 }
 
@@ -93,17 +93,17 @@ fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
 fn alias_rows() -> impl IntoIterator<Item = Endpoint> {
     macro_rules! rows {
         ($($name:literal)*) => {[$(
-            write($name, aliases::change, "Makes or changes an alias")
+            write($name, aliases::change, "Creates or updates an entity alias")
                 .changes_rights()
                 .unsupported(if $name == "persona" { PERSONA } else { &[] })
                 .also(&[("entity_id", "canonical_id")]),
-            list(concat!($name, "/id"), aliases::ids::<Entity>, "Ids of all aliases"),
-            read(concat!($name, "/id/{id}"), aliases::show::<Entity>, "An alias"),
-            write(concat!($name, "/id/{id}"), aliases::change, "Changes an alias")
+            list(concat!($name, "/id"), aliases::ids::<Entity>, "Lists entity aliases by ID"),
+            read(concat!($name, "/id/{id}"), aliases::show::<Entity>, "Reads an entity alias"),
+            write(concat!($name, "/id/{id}"), aliases::change, "Updates an entity alias")
                 .changes_rights()
                 .unsupported(if $name == "persona" { PERSONA } else { &[] })
                 .also(&[("entity_id", "canonical_id")]),
-            delete(concat!($name, "/id/{id}"), aliases::remove, "Removes an alias")
+            delete(concat!($name, "/id/{id}"), aliases::remove, "Deletes an entity alias")
                 .changes_rights(),
         )*]};
     }
@@ -113,20 +113,20 @@ fn alias_rows() -> impl IntoIterator<Item = Endpoint> {
 #[rustfmt::skip]
 fn group_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write ("group",                  groups::change,         "Makes or changes a group").changes_rights().with_effects().unsupported(&[SCIM]),
-        list  ("group/id",               groups::ids,            "Ids of all groups"),
-        read  ("group/id/{id}",          groups::show,           "A group"),
-        write ("group/id/{id}",          groups::change,         "Changes a group").changes_rights().with_effects().unsupported(&[SCIM]),
-        delete("group/id/{id}",          groups::remove,         "Removes a group").changes_rights(),
-        list  ("group/name/{*name}",     groups::names,          "Names of all groups"),
-        read  ("group/name/{*name}",     groups::show_named,     "A group"),
-        write ("group/name/{*name}",     groups::change,         "Makes or changes a group").changes_rights().with_effects().unsupported(&[SCIM]),
-        delete("group/name/{*name}",     groups::remove_named,   "Removes a group").changes_rights(),
-        write ("group-alias",            group_aliases::change,  "Makes an alias, or changes one").changes_rights(),
-        list  ("group-alias/id",         aliases::ids::<Group>,  "Ids of all aliases of groups"),
-        read  ("group-alias/id/{id}",    aliases::show::<Group>, "An alias of a group"),
-        write ("group-alias/id/{id}",    group_aliases::change,  "Changes an alias of a group").changes_rights(),
-        delete("group-alias/id/{id}",    group_aliases::remove,  "Removes an alias of a group").changes_rights(),
-        write ("lookup/group",           lookup::group,          "Finds a group"),
+        write ("group",                  groups::change,         "Creates or updates a group").changes_rights().with_effects().unsupported(&[SCIM]),
+        list  ("group/id",               groups::ids,            "Lists groups by ID"),
+        read  ("group/id/{id}",          groups::show,           "Reads a group by ID"),
+        write ("group/id/{id}",          groups::change,         "Updates a group by ID").changes_rights().with_effects().unsupported(&[SCIM]),
+        delete("group/id/{id}",          groups::remove,         "Deletes a group by ID").changes_rights(),
+        list  ("group/name/{*name}",     groups::names,          "Lists groups by name"),
+        read  ("group/name/{*name}",     groups::show_named,     "Reads a group by name"),
+        write ("group/name/{*name}",     groups::change,         "Creates or updates a group by name").changes_rights().with_effects().unsupported(&[SCIM]),
+        delete("group/name/{*name}",     groups::remove_named,   "Deletes a group by name").changes_rights(),
+        write ("group-alias",            group_aliases::change,  "Creates or updates a group alias").changes_rights(),
+        list  ("group-alias/id",         aliases::ids::<Group>,  "Lists group aliases by ID"),
+        read  ("group-alias/id/{id}",    aliases::show::<Group>, "Reads a group alias"),
+        write ("group-alias/id/{id}",    group_aliases::change,  "Updates a group alias").changes_rights(),
+        delete("group-alias/id/{id}",    group_aliases::remove,  "Deletes a group alias").changes_rights(),
+        write ("lookup/group",           lookup::group,          "Looks up a group by ID, name or alias"),
     ]
 }

@@ -320,7 +320,9 @@ pub(crate) async fn free_name<R: Record>(store: &Transaction<'_>) -> Result<Stri
             return Ok(name);
         }
     }
-    Err(Failure::Internal("found no name that is free".to_owned()))
+    Err(Failure::Internal(
+        "failed to generate a unique name".to_owned(),
+    ))
 }
 
 impl Entity {

@@ -20,8 +20,9 @@ pub(crate) fn filled<T: Default + PartialEq + Clone>(value: &T) -> Option<T> {
 /// Names, and what they stand for.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Listed<T> {
+    /// IDs or names of the listed items.
     keys: Vec<String>,
-    /// By key. Left out when there are more than 10,000.
+    /// Details of each item, by its entry in `keys`. Omitted if there are more than 10,000.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     key_info: BTreeMap<String, T>,
 }
@@ -38,12 +39,12 @@ impl<T> Listed<T> {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct MountView {
-    /// Names the auth method that the alias belongs to.
+    /// Accessor of the auth mount that the alias belongs to.
     mount_accessor: String,
-    /// Where it is mounted; not there when it is no more.
+    /// Path of the alias's auth mount. Omitted if the mount was disabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     mount_path: Option<String>,
-    /// Its type.
+    /// Type of the alias's auth method. Omitted if the mount was disabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     mount_type: Option<String>,
 }
@@ -63,7 +64,9 @@ impl MountView {
 /// An alias in a list of entities or groups.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct AliasName {
+    /// ID of the alias.
     id: String,
+    /// Name by which the auth method identifies the user or group.
     name: String,
     #[serde(flatten)]
     mount: MountView,
@@ -82,14 +85,15 @@ impl AliasName {
 /// An alias in a list of aliases.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct AliasInfo {
+    /// Name by which the auth method identifies the user or group.
     name: String,
-    /// The entity or group that it belongs to.
+    /// ID of the entity or group that the alias belongs to.
     canonical_id: String,
-    /// What the auth method says of who logs in.
+    /// Metadata that the auth method sets at login.
     metadata: Option<Texts>,
-    /// What operators say.
+    /// User-defined metadata of the alias.
     custom_metadata: Option<Texts>,
-    /// Whether it stays on one cluster; always false.
+    /// Always false: aliases are never local to a cluster.
     local: bool,
     #[serde(flatten)]
     mount: MountView,
@@ -111,6 +115,7 @@ impl AliasInfo {
 /// An alias.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct AliasView {
+    /// ID of the alias.
     id: String,
     #[serde(flatten)]
     info: AliasInfo,
@@ -120,10 +125,13 @@ pub(crate) struct AliasView {
     /// The identity provider that issued `external_id`.
     #[serde(skip_serializing_if = "String::is_empty")]
     issuer: String,
-    /// Entities that it belonged to before they were merged.
+    /// IDs of the entities that the alias belonged to before they were merged.
     merged_from_canonical_ids: Option<Vec<String>>,
+    /// Creation time, in RFC 3339 format.
     creation_time: String,
+    /// Time of the last update, in RFC 3339 format.
     last_update_time: String,
+    /// ID of the namespace.
     namespace_id: String,
 }
 
@@ -145,8 +153,8 @@ impl AliasView {
 /// What making or changing an alias answers.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct AliasMade {
-    /// The alias.
+    /// ID of the alias.
     pub(crate) id: String,
-    /// The entity or group that it belongs to.
+    /// ID of the entity or group that the alias belongs to.
     pub(crate) canonical_id: String,
 }

@@ -21,14 +21,15 @@ const DEFAULT: &str = "default";
 /// An issuer without its private key. By its id.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Issuer {
+    /// ID of the issuer.
     #[serde(rename = "issuer_id")]
     id: String,
-    /// Can be empty.
+    /// Name of the issuer. Empty if it has none.
     #[serde(rename = "issuer_name")]
     name: String,
-    /// As in `authorized_keys`.
+    /// Public key of the CA, in OpenSSH `authorized_keys` format.
     public_key: String,
-    /// If its key stays in an HSM.
+    /// ID of the managed key, if the private key is in an HSM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) managed_key_id: Option<String>,
 }
@@ -41,7 +42,7 @@ impl Kept for Issuer {
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// Its id.
+    /// ID or name of the default issuer. Responses contain the ID.
     default: String,
 }
 
@@ -117,23 +118,28 @@ async fn check_name(store: &Transaction<'_>, name: &str, own_id: &str) -> Result
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewIssuer {
-    /// By which roles can name it.
+    /// Name for the issuer. Must be unique in the mount, and cannot be `default`.
     issuer_name: String,
-    /// Whether a key is made, rather than taken in. What is usual follows from whether there is one in the request.
+    /// Generates the CA key instead of importing it. Defaults to true unless `private_key` or `public_key` is set.
     generate_signing_key: Option<bool>,
-    /// `ssh-rsa` (the default), `ssh-ed25519`, `ec`, or a curve's name in SSH.
+    /// Type of the key to generate: `ssh-rsa` (or `rsa`), `ssh-ed25519` (or `ed25519`), `ec` with `key_bits`, or an ECDSA algorithm name.
+    #[schemars(extend(
+        "enum" = ["ssh-rsa", "rsa", "ssh-ed25519", "ed25519", "ec", "ecdsa-sha2-nistp256", "ecdsa-sha2-nistp384",
+            "ecdsa-sha2-nistp521"],
+        "default" = "ssh-rsa"
+    ))]
     key_type: String,
-    /// Of RSA keys (4096 if nothing is said), or of the curve.
+    /// Key size in bits: 2048, 3072, 4096 or 8192 for RSA; 256, 384 or 521 for `ec`. 0 selects 4096 or 256.
     key_bits: u32,
-    /// A key to take in: as `ssh-keygen` makes it, without a passphrase.
+    /// Unencrypted private key to import, in OpenSSH or PEM format. Requires `public_key`.
     private_key: Option<Secret>,
-    /// The same key's public half.
+    /// Public key that matches `private_key`, in OpenSSH format.
     public_key: Option<String>,
-    /// Instead of all that: name of a key in an HSM.
+    /// Name of a managed key to sign with, instead of generating or importing a key.
     managed_key_name: String,
-    /// The same by its id.
+    /// ID of a managed key to sign with. An alternative to `managed_key_name`.
     managed_key_id: String,
-    /// Whether it signs from now on if a role does not say who.
+    /// Makes this the default issuer. The first issuer, and one written to `config/ca`, always becomes the default.
     set_default: bool,
 }
 
@@ -170,9 +176,7 @@ async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
     let key = Private::parse(private.reveal())
         .ok_or_else(|| Failure::bad("could not parse private_key provided value"))?;
     if key.public()?.key_data() != parsed.key_data() {
-        return Err(Failure::bad(
-            "public_key and private_key do not belong together",
-        ));
+        return Err(Failure::bad("public_key does not match private_key"));
     }
     // It reads back as it was written, unless sshd could not read that.
     if PublicKey::from_openssh(public.trim()).is_ok() {
@@ -184,7 +188,8 @@ async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
 /// A public key as a line for `authorized_keys`.
 pub(super) fn line(key: &PublicKey) -> Result<String, Failure> {
     let text = key.to_openssh();
-    let text = text.map_err(|_| Failure::Internal("a public key cannot be written".to_owned()))?;
+    let text =
+        text.map_err(|_| Failure::Internal("failed to encode an SSH public key".to_owned()))?;
     Ok(format!("{}\n", text.trim_end()))
 }
 
@@ -198,7 +203,9 @@ pub(super) async fn make(cx: Cx<'_>, ask: NewIssuer) -> Result<Answer, Failure> 
                     .as_ref()
                     .is_some_and(|key| !key.reveal().is_empty()) =>
             {
-                return Err(Failure::bad("private_key does not go with a managed key"));
+                return Err(Failure::bad(
+                    "private_key cannot be combined with a managed key",
+                ));
             }
             Some(reference) => {
                 let key = cx.request.managed_keys.find(reference).await?;
@@ -261,8 +268,7 @@ pub(super) async fn make_default(cx: Cx<'_>, mut ask: NewIssuer) -> Result<Answe
     let current = default_id(cx.store).await?;
     if let Some(previous) = previous.filter(|previous| Some(previous) != current.as_ref()) {
         warnings.push(format!(
-            "A CA was already configured, and this request has replaced it: hosts that trust only the previous key will reject new \
-             certificates. Vault refuses such a request. To undo it, write default={previous} to config/issuers."
+            "A CA was already configured, and this request has replaced it: hosts that trust only the previous key will reject new certificates. Vault rejects such a request. To undo it, write default={previous} to config/issuers."
         ));
     }
     Ok(warnings.into_iter().fold(answer, Answer::warn))
@@ -272,7 +278,7 @@ pub(super) async fn make_default(cx: Cx<'_>, mut ask: NewIssuer) -> Result<Answe
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Reference {
-    /// An id, a name, or `default`.
+    /// ID or name of the issuer, or `default`.
     issuer_ref: String,
 }
 
@@ -293,9 +299,9 @@ pub(super) async fn show_default(cx: Cx<'_>, (): ()) -> Result<Data<Issuer>, Fai
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewName {
-    /// An id, a name, or `default`.
+    /// ID or name of the issuer, or `default`.
     issuer_ref: String,
-    /// Its name from now on; can be empty.
+    /// New name of the issuer. Empty removes the name.
     issuer_name: String,
 }
 
@@ -375,14 +381,19 @@ pub(super) async fn remove_all(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
 /// Ids, and what is known of each.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Listing {
+    /// IDs of the issuers.
     keys: Vec<String>,
+    /// Details of each issuer, by ID.
     key_info: BTreeMap<String, Listed>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Listed {
+    /// Whether this is the default issuer.
     is_default: bool,
+    /// Name of the issuer. Empty if it has none.
     issuer_name: String,
+    /// Public key of the CA, in OpenSSH `authorized_keys` format.
     public_key: String,
 }
 

@@ -33,7 +33,7 @@ pub(super) enum Kind {
 }
 
 pub(super) fn failed<E>(_: E) -> Failure {
-    Failure::Internal("an SSH key cannot be made or used".to_owned())
+    Failure::Internal("a cryptographic operation on an SSH key failed".to_owned())
 }
 
 /// What an issuer signs with: a seed for Ed25519, else PKCS#8; in base64.
@@ -83,7 +83,9 @@ impl Wanted {
                 KeySize::Rsa2048
             }
             (Kind::Rsa, _) => {
-                return Err(Failure::bad("RSA keys have 2048, 3072, 4096 or 8192 bits"));
+                return Err(Failure::bad(
+                    "key_bits must be 2048, 3072, 4096 or 8192 for RSA keys",
+                ));
             }
         };
         Ok(Self { kind, size })

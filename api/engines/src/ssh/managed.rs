@@ -56,7 +56,7 @@ impl Presigned {
         let (algorithm, hash) = match (key.key_type, algorithm) {
             (KeyType::Rsa(_), "ssh-rsa") => {
                 return Err(Failure::bad(
-                    "a managed key does not sign by SHA-1; change the role's algorithm_signer",
+                    "a managed key cannot sign with SHA-1; change the role's algorithm_signer",
                 ));
             }
             (KeyType::Rsa(_), "rsa-sha2-512") => (rsa(HashAlg::Sha512), &digest::SHA512),

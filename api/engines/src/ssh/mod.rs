@@ -29,7 +29,7 @@ use crate::{READ_SNAPSHOT, RECOVER_SNAPSHOT};
 
 /// The table.
 pub(super) fn endpoints() -> Endpoints {
-    let about = "Certificates and one-time passwords for SSH";
+    let about = "Signs SSH certificates and issues one-time passwords (OTPs) for SSH";
     let rows = issuer_rows().into_iter().chain(role_rows());
     Endpoints::new("ssh", about, rows)
 }
@@ -37,43 +37,44 @@ pub(super) fn endpoints() -> Endpoints {
 #[rustfmt::skip]
 fn issuer_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        read  ("config/ca",                    issuers::show_default,    "The default issuer's public key").unsupported(READ_SNAPSHOT),
-        write ("config/ca",                    issuers::make_default,    "Makes a key, or takes one in, and signs with it unless a role says otherwise").unsupported(RECOVER_SNAPSHOT),
-        delete("config/ca",                    issuers::remove_all,      "Removes all issuers"),
-        read  ("config/issuers",               issuers::settings,        "Which issuer signs if a role does not say"),
-        write ("config/issuers",               issuers::set_default,     "Changes that"),
-        list  ("issuers",                      issuers::names,           "Ids of all issuers"),
-        write ("issuers/import",               issuers::make,            "Makes a key, or takes one in, to sign with"),
-        write ("issuers/import/{issuer_name}", issuers::make,            "The same, under a name"),
-        read  ("issuer/{issuer_ref}",          issuers::show,            "An issuer, by its id or name, or `default`"),
-        write ("issuer/{issuer_ref}",          issuers::rename,          "Gives an issuer another name"),
-        delete("issuer/{issuer_ref}",          issuers::remove,          "Removes an issuer"),
-        read  ("issuer/{issuer_ref}/public_key", issuers::public_key,    "An issuer's public key alone, as servers take it").for_anybody(),
-        read  ("public_key",                   issuers::public_key,      "The default issuer's public key alone, as servers take it").for_anybody(),
+        read  ("config/ca",                    issuers::show_default,    "Reads the default issuer and its public key").unsupported(READ_SNAPSHOT),
+        write ("config/ca",                    issuers::make_default,    "Generates or imports a CA key, and makes it the default issuer").unsupported(RECOVER_SNAPSHOT),
+        delete("config/ca",                    issuers::remove_all,      "Permanently deletes all issuers and their keys"),
+        read  ("config/issuers",               issuers::settings,        "Reads the ID of the default issuer"),
+        write ("config/issuers",               issuers::set_default,     "Sets the default issuer"),
+        list  ("issuers",                      issuers::names,           "Lists issuers"),
+        write ("issuers/import",               issuers::make,            "Creates an issuer by generating or importing a CA key"),
+        write ("issuers/import/{issuer_name}", issuers::make,            "Creates a named issuer by generating or importing a CA key"),
+        read  ("issuer/{issuer_ref}",          issuers::show,            "Reads an issuer and its public key"),
+        write ("issuer/{issuer_ref}",          issuers::rename,          "Renames an issuer"),
+        delete("issuer/{issuer_ref}",          issuers::remove,          "Permanently deletes an issuer and its key"),
+        read  ("issuer/{issuer_ref}/public_key", issuers::public_key,    "Returns an issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").for_anybody(),
+        read  ("public_key",                   issuers::public_key,      "Returns the default issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").for_anybody(),
     ]
 }
 
 #[rustfmt::skip]
 fn role_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        list  ("roles",              roles::names,        "Names of all roles"),
-        read  ("roles/{+role}",      roles::show,         "A role"),
-        write ("roles/{+role}",      roles::set,          "Makes a role, or puts another in its place"),
-        delete("roles/{+role}",      roles::remove,       "Removes a role"),
-        write ("sign/{+role}",       sign::sign,          "Signs a public key").only_reads(),
-        write ("issue/{+role}",      sign::issue,         "Makes a key, and signs it").only_reads(),
-        write ("creds/{+role}",      otp::make,           "A password that is good for one login to one host"),
-        write ("verify",             otp::verify,         "Asked by a host that somebody logs in to: whose password is this? It is used up then").for_anybody(),
-        write ("lookup",             otp::lookup,         "Roles that give passwords for a host").only_reads(),
-        read  ("config/zeroaddress", otp::zero_address,   "Roles that give passwords for any host").sudo(),
-        write ("config/zeroaddress", otp::set_zero_address, "Changes that").sudo(),
-        delete("config/zeroaddress", remove::<otp::ZeroAddress>, "Has no role do so").sudo(),
-        delete("tidy/dynamic-keys",  tidy_dynamic_keys,   "Removes the host keys of dynamic roles, of which there are never any"),
+        list  ("roles",              roles::names,        "Lists roles"),
+        read  ("roles/{+role}",      roles::show,         "Reads a role"),
+        write ("roles/{+role}",      roles::set,          "Creates or replaces a role; omitted fields are reset to their defaults"),
+        delete("roles/{+role}",      roles::remove,       "Deletes a role"),
+        write ("sign/{+role}",       sign::sign,          "Signs an SSH public key and returns the certificate").only_reads(),
+        write ("issue/{+role}",      sign::issue,         "Generates an SSH key pair and a certificate for it").only_reads(),
+        write ("creds/{+role}",      otp::make,           "Generates a one-time password (OTP) for one login to one host"),
+        write ("verify",             otp::verify,         "Verifies and consumes an OTP; called by the helper on the target host").for_anybody(),
+        write ("lookup",             otp::lookup,         "Lists the OTP roles that cover an IP address").only_reads(),
+        read  ("config/zeroaddress", otp::zero_address,   "Reads the roles that issue OTPs for any IP address").sudo(),
+        write ("config/zeroaddress", otp::set_zero_address, "Sets the roles that issue OTPs for any IP address").sudo(),
+        delete("config/zeroaddress", remove::<otp::ZeroAddress>, "Clears the list of roles that issue OTPs for any IP address").sudo(),
+        delete("tidy/dynamic-keys",  tidy_dynamic_keys,   "Has no effect, because dynamic key roles are not supported; exists for compatibility with Vault"),
     ]
 }
 
 #[derive(Serialize, JsonSchema)]
 struct TidyResponse {
+    /// Result of the operation. Always reports that no keys were removed.
     message: &'static str,
 }
 

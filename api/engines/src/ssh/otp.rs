@@ -52,20 +52,25 @@ async fn tidy(cx: Cx<'_>) -> Result<(), Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Wanted {
-    /// The role's name.
+    /// Name of the role.
     role: String,
-    /// The host's address.
+    /// IP address of the target host.
     ip: String,
-    /// Instead of the role's.
+    /// User to log in as on the host. Empty uses the role's `default_user`.
     username: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Made {
+    /// IP address of the target host.
     ip: String,
+    /// The one-time password.
     key: Secret,
+    /// Type of credential. Always `otp`.
     key_type: &'static str,
+    /// SSH port of the host, from the role.
     port: u16,
+    /// User that the OTP is valid for.
     username: String,
 }
 
@@ -135,7 +140,7 @@ pub(super) async fn make(cx: Cx<'_>, ask: Wanted) -> Result<Answer, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Used {
-    /// The password.
+    /// One-time password to verify.
     otp: Secret,
 }
 
@@ -144,13 +149,17 @@ const ECHO: (&str, &str) = ("verify-echo-request", "verify-echo-response");
 
 #[derive(Serialize, JsonSchema)]
 struct Echo {
+    /// `verify-echo-response`, the reply to the connectivity check `verify-echo-request`.
     message: &'static str,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Verified {
+    /// IP address of the target host.
     ip: String,
+    /// Name of the role that issued the OTP.
     role_name: String,
+    /// User that the OTP is valid for.
     username: String,
 }
 
@@ -182,14 +191,14 @@ pub(super) async fn verify(cx: Cx<'_>, ask: Used) -> Result<Answer, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Host {
-    /// Its address.
+    /// IP address of the target host.
     ip: String,
 }
 
 /// Names of roles.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Roles {
-    /// `null` if there are none.
+    /// Names of the roles that issue OTPs for the address. `null` if there are none.
     roles: Option<Vec<String>>,
 }
 
@@ -213,7 +222,7 @@ pub(super) async fn lookup(cx: Cx<'_>, ask: Host) -> Result<Data<Roles>, Failure
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ZeroAddress {
-    /// Their names.
+    /// Names of the roles that issue OTPs for any IP address, regardless of their CIDR lists.
     roles: Vec<String>,
 }
 

@@ -16,65 +16,71 @@ use crate::check_name_with_at as check_name;
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Role {
-    /// `ca`: certificates; `otp`: one-time passwords.
+    /// Type of the role: `ca` signs certificates, and `otp` issues one-time passwords. Required.
+    #[schemars(extend("enum" = ["ca", "otp"]))]
     pub(super) key_type: String,
-    /// `ca`: how RSA keys sign, `default` (by SHA-256), `rsa-sha2-256`, `rsa-sha2-512`, or `ssh-rsa` for very old servers.
+    /// CA roles: signature algorithm if the issuer has an RSA key. `default` is `rsa-sha2-256`. `ssh-rsa` uses SHA-1, and is only for
+    /// legacy servers.
+    #[schemars(extend("enum" = ["default", "rsa-sha2-256", "rsa-sha2-512", "ssh-rsa"]))]
     pub(super) algorithm_signer: String,
-    /// `ca`: whether hosts may have the names in `allowed_domains` themselves.
+    /// CA roles: allows host certificates for the domains in `allowed_domains` themselves.
     pub(super) allow_bare_domains: bool,
-    /// `ca`: whether the value of an identity template may be a comma-separated list. If omitted, only metadata that operators write may be.
+    /// CA roles: allows an identity template to expand to a comma-separated list. If omitted, only metadata that operators write can expand
+    /// to a list.
     pub(super) allow_commas_in_identity_templates: bool,
-    /// `ca`: whether there may be certificates for everybody.
+    /// CA roles: allows certificates without principals, which can be valid for any user or host.
     pub(super) allow_empty_principals: bool,
-    /// `ca`: whether hosts get certificates.
+    /// CA roles: allows host certificates.
     pub(super) allow_host_certificates: bool,
-    /// `ca`: whether hosts may have names below those in `allowed_domains`.
+    /// CA roles: allows host certificates for subdomains of `allowed_domains`.
     pub(super) allow_subdomains: bool,
-    /// `ca`: whether people get certificates.
+    /// CA roles: allows user certificates.
     pub(super) allow_user_certificates: bool,
-    /// `ca`: whether who asks may choose the key id, which servers log.
+    /// CA roles: allows requests to set `key_id`, which SSH servers log.
     pub(super) allow_user_key_ids: bool,
-    /// `ca`: whether what is known of an entity may be `*`, and so allow every name.
+    /// CA roles: allows an identity template to expand to `*`, which permits every principal.
     pub(super) allow_wildcards_in_identity_templates: bool,
-    /// `ca`: names of critical options that may be asked for, with commas; empty: all.
+    /// CA roles: comma-separated critical options that requests may set. Empty allows all.
     pub(super) allowed_critical_options: String,
-    /// `ca`: names of hosts, with commas; `*`: all.
+    /// CA roles: comma-separated domains for host certificates. Takes effect with `allow_bare_domains` or `allow_subdomains`. `*` allows
+    /// all.
     pub(super) allowed_domains: String,
-    /// `ca`: whether there are places such as `{{identity.entity.name}}` in it.
+    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in `allowed_domains`.
     pub(super) allowed_domains_template: bool,
-    /// `ca`: names of extensions that may be asked for, with commas; `*`: all.
+    /// CA roles: comma-separated extensions that requests may set. `*` allows all, and empty allows none.
     pub(super) allowed_extensions: String,
-    /// `ca`: types of keys, and bits that each may have; none: all.
+    /// CA roles: allowed key types, each with its allowed sizes in bits, such as `{"rsa": [3072, 4096]}`. Empty allows all.
     pub(super) allowed_user_key_lengths: BTreeMap<String, Vec<u32>>,
-    /// Names of users, with commas; `*`: all.
+    /// Comma-separated users for which certificates or OTPs may be issued. `*` allows all.
     pub(super) allowed_users: String,
-    /// `ca`: whether there are places such as `{{identity.entity.name}}` in it.
+    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in `allowed_users`.
     pub(super) allowed_users_template: bool,
-    /// `ca`: critical options, if a request has none.
+    /// CA roles: critical options of a certificate whose request has none.
     pub(super) default_critical_options: Texts,
-    /// `ca`: extensions, if a request has none.
+    /// CA roles: extensions of a certificate whose request has none, such as `{"permit-pty": ""}`.
     pub(super) default_extensions: Texts,
-    /// `ca`: whether there are places such as `{{identity.entity.name}}` in them.
+    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in the values of `default_extensions`.
     pub(super) default_extensions_template: bool,
-    /// The user, if a request names none.
+    /// User for requests that name none. Required for OTP roles.
     pub(super) default_user: String,
-    /// `ca`: whether there are places such as `{{identity.entity.name}}` in it.
+    /// CA roles: expands identity templates, such as `{{identity.entity.name}}`, in `default_user`.
     pub(super) default_user_template: bool,
-    /// `ca`: id or name of who signs, or `default`.
+    /// CA roles: ID or name of the issuer that signs the role's certificates, or `default`.
     pub(super) issuer_ref: String,
-    /// `ca`: what servers log, with `{{token_display_name}}`, `{{role_name}}` and `{{public_key_hash}}`.
+    /// CA roles: template for the key ID of certificates, with `{{token_display_name}}`, `{{role_name}}` and `{{public_key_hash}}`. Empty
+    /// uses `vault-{{token_display_name}}-{{public_key_hash}}`.
     pub(super) key_id_format: String,
-    /// `ca`: the longest that certificates are valid; 0: the mount's.
+    /// CA roles: maximum TTL of certificates. 0 uses the mount's maximum lease TTL.
     pub(super) max_ttl: Seconds,
-    /// `ca`: certificates are valid from so long ago, because clocks differ.
+    /// CA roles: how far the start of the validity period is backdated, to allow for clock skew.
     pub(super) not_before_duration: Seconds,
-    /// `ca`: for how long certificates are valid if a request does not say; 0: the mount's default.
+    /// CA roles: default TTL of certificates. 0 uses the mount's default lease TTL.
     pub(super) ttl: Seconds,
-    /// `otp`: networks of hosts, with commas.
+    /// OTP roles: comma-separated CIDR ranges of the hosts for which OTPs are issued.
     pub(super) cidr_list: String,
-    /// `otp`: networks that are left out, with commas.
+    /// OTP roles: comma-separated CIDR ranges to exclude from `cidr_list`.
     pub(super) exclude_cidr_list: String,
-    /// `otp`: where the hosts listen for SSH. Only told.
+    /// OTP roles: SSH port of the hosts. It is only returned to the client with each OTP.
     pub(super) port: u16,
     /// The role was written without `allow_commas_in_identity_templates`, and has a template that [`is_metadata_template`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -244,7 +250,7 @@ pub(super) fn split(list: &str) -> Vec<String> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Named {
-    /// The role's name.
+    /// Name of the role.
     pub(super) role: String,
 }
 
@@ -310,14 +316,17 @@ pub(super) async fn remove(cx: Cx<'_>, Named { role }: Named) -> Result<(), Fail
 /// Names, and what is known of each.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Listing {
+    /// Names of the roles.
     keys: Vec<String>,
+    /// Details of each role, by name.
     key_info: BTreeMap<String, Listed>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Listed {
+    /// Type of the role: `ca` or `otp`.
     key_type: String,
-    /// Who signs.
+    /// ID or name of the signing issuer. Returned only for CA roles.
     #[serde(skip_serializing_if = "Option::is_none")]
     issuer_ref: Option<String>,
 }

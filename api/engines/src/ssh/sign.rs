@@ -25,22 +25,24 @@ use super::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Sign {
-    /// The role's name.
+    /// Name of the role.
     role: String,
-    /// As `ssh-keygen` has written it.
+    /// Public key to sign, in OpenSSH format.
     public_key: String,
-    /// `user` (the default) or `host`.
+    /// Type of the certificate.
+    #[schemars(extend("enum" = ["user", "host"], "default" = "user"))]
     cert_type: String,
-    /// Names of users or hosts, with commas.
+    /// Comma-separated usernames or host names for which the certificate is valid. For user certificates, defaults to the role's
+    /// `default_user`.
     valid_principals: Option<String>,
-    /// For how long it is valid.
+    /// Validity period of the certificate, at most the role's `max_ttl`. Defaults to the role's `ttl`.
     ttl: Option<Seconds>,
-    /// What servers log.
+    /// Key ID of the certificate, which SSH servers log. Requires `allow_user_key_ids`. Empty uses the role's `key_id_format`.
     key_id: String,
-    /// Such as `force-command` and `source-address`.
+    /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses the role's `default_critical_options`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     critical_options: Texts,
-    /// Such as `permit-pty`.
+    /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's `default_extensions`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     extensions: Texts,
 }
@@ -49,36 +51,43 @@ pub(super) struct Sign {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Issue {
-    /// The role's name.
+    /// Name of the role.
     role: String,
-    /// `rsa` (the default), `ec` or `ed25519`.
+    /// Type of the key to generate.
+    #[schemars(extend("enum" = ["rsa", "ec", "ed25519"], "default" = "rsa"))]
     key_type: String,
-    /// Of RSA keys, or of the curve.
+    /// Key size in bits: 2048, 3072, 4096 or 8192 for RSA; 256, 384 or 521 for `ec`. 0 selects 4096 or 256.
     key_bits: u32,
-    /// `user` (the default) or `host`.
+    /// Type of the certificate.
+    #[schemars(extend("enum" = ["user", "host"], "default" = "user"))]
     cert_type: String,
-    /// Names of users or hosts, with commas.
+    /// Comma-separated usernames or host names for which the certificate is valid. For user certificates, defaults to the role's
+    /// `default_user`.
     valid_principals: Option<String>,
-    /// For how long it is valid.
+    /// Validity period of the certificate, at most the role's `max_ttl`. Defaults to the role's `ttl`.
     ttl: Option<Seconds>,
-    /// What servers log.
+    /// Key ID of the certificate, which SSH servers log. Requires `allow_user_key_ids`. Empty uses the role's `key_id_format`.
     key_id: String,
-    /// Such as `force-command` and `source-address`.
+    /// Critical options of the certificate, such as `force-command` or `source-address`. Empty uses the role's `default_critical_options`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     critical_options: Texts,
-    /// Such as `permit-pty`.
+    /// Extensions of the certificate, such as `permit-pty`. Empty uses the role's `default_extensions`.
     #[serde(deserialize_with = "strongroom_kit::fields::comma_pairs")]
     extensions: Texts,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Signed {
+    /// ID of the issuer that signed the certificate.
     issuer_id: String,
+    /// Serial number of the certificate, in hexadecimal.
     serial_number: String,
+    /// The certificate, in OpenSSH format.
     signed_key: String,
-    /// Of a key that was made.
+    /// Generated private key. Returned only by `issue`, and not stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key: Option<Secret>,
+    /// Type of the generated private key. Returned only by `issue`.
     #[serde(skip_serializing_if = "Option::is_none")]
     private_key_type: Option<String>,
 }
@@ -97,7 +106,9 @@ pub(super) async fn sign(cx: Cx<'_>, ask: Sign) -> Result<Answer, Failure> {
         return Err(Failure::bad("missing public_key"));
     }
     let key = parse_public(&ask.public_key).ok_or_else(|| {
-        Failure::bad("failed to parse public_key as SSH key: it is none as ssh-keygen writes them")
+        Failure::bad(
+            "failed to parse public_key as SSH key: expected a public key in OpenSSH format",
+        )
     })?;
     let (called, bits) = measure(key.key_data());
     check_length(&role, called, bits).map_err(|why| {
@@ -395,7 +406,7 @@ fn ttl(cx: Cx<'_>, role: &Role, wanted: Option<Seconds>) -> Result<u64, Failure>
 }
 
 fn malformed() -> Failure {
-    Failure::Internal("an SSH certificate cannot be made".to_owned())
+    Failure::Internal("failed to build an SSH certificate".to_owned())
 }
 
 /// Makes and signs a certificate for `key`.
@@ -455,7 +466,7 @@ async fn certify(
     };
     let impossible = |_: ssh_key::Error| {
         Failure::bad(
-            "such a certificate cannot be made: its key, or so many principals, are not possible",
+            "failed to build the certificate: its key is not supported, or it has too many principals",
         )
     };
     let (builder, algorithm) = (draft().map_err(impossible)?, &role.algorithm_signer);

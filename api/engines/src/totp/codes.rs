@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 /// What codes are made by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) enum Algorithm {
-    /// What every app knows.
+    /// Supported by all authenticator apps.
     #[default]
     #[serde(rename = "SHA1")]
     Sha1,
@@ -143,8 +143,9 @@ const MARGIN: usize = 4;
 
 /// `text` as a QR code: a PNG of so many pixels in base64.
 pub(crate) fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
-    let failed = |_| Failure::Internal("a QR code cannot be made".to_owned());
-    let code = QrCode::new(text).map_err(|_| Failure::bad("this is too long for a QR code"))?;
+    let failed = |_| Failure::Internal("failed to generate a QR code".to_owned());
+    let code =
+        QrCode::new(text).map_err(|_| Failure::bad("the otpauth URL is too long for a QR code"))?;
     let modules = code.width();
     let pixels = usize::try_from(size).unwrap_or_default();
     let scale = match pixels / (modules + 2 * MARGIN) {

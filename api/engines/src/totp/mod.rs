@@ -29,13 +29,13 @@ const VALIDATE: &[Unsupported] = &[
 /// The table.
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Endpoints {
-    Endpoints::new("totp", "One-time codes, for logins here and elsewhere", [
-        list  ("keys",         names::<Key>, "Names of all keys"),
-        read  ("keys/{+name}", show,         "A key, without its secret"),
-        write ("keys/{+name}", make,         "Makes a key, or takes one in; in the place of one of this name"),
-        delete("keys/{+name}", remove,       "Removes a key"),
-        read  ("code/{+name}", code,         "The code of now"),
-        write ("code/{+name}", validate,     "Whether a code is right; it is used up then").unsupported(VALIDATE),
+    Endpoints::new("totp", "Generates and validates time-based one-time passwords (TOTP)", [
+        list  ("keys",         names::<Key>, "Lists keys"),
+        read  ("keys/{+name}", show,         "Reads the settings of a key, without its secret"),
+        write ("keys/{+name}", make,         "Generates or imports a key, replacing any key with the same name"),
+        delete("keys/{+name}", remove,       "Deletes a key"),
+        read  ("code/{+name}", code,         "Generates the current code of a key"),
+        write ("code/{+name}", validate,     "Validates a code; each code can be used only once").unsupported(VALIDATE),
     ] as [Endpoint; 6])
 }
 
@@ -66,17 +66,22 @@ impl Kept for Used {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Named {
-    /// The key's name.
+    /// Name of the key.
     name: String,
 }
 
 /// A key, as everybody may see it.
 #[derive(Serialize, JsonSchema)]
 struct View {
+    /// Name of the account that the key belongs to.
     account_name: String,
+    /// Hash algorithm of the codes.
     algorithm: Algorithm,
+    /// Number of digits in a code: 6 or 8.
     digits: u32,
+    /// Name of the service that issued the key.
     issuer: String,
+    /// Time step of the codes, in seconds.
     period: u64,
 }
 
@@ -109,31 +114,32 @@ async fn remove(cx: Cx<'_>, Named { name }: Named) -> Result<(), Failure> {
 #[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewKey {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// Whether it is made here. Else it comes in `key` or `url`.
+    /// Generates the key. If false, the key is imported from `key` or `url`.
     generate: bool,
-    /// Whether a key that is made is shown, as `url` and `barcode`: this once.
+    /// Returns a generated key once, as `url` and `barcode`.
     exported: bool,
-    /// Bytes of a key that is made.
+    /// Size of a generated key, in bytes, up to 1024.
     key_size: i64,
-    /// A key from elsewhere, in base32.
+    /// Base32-encoded key to import.
     key: Secret,
-    /// The same with all about it, as `otpauth://totp/…`.
+    /// `otpauth://totp/` URL to import the key from. Its values override the corresponding fields.
     url: Secret,
-    /// Who lets people in by the code.
+    /// Name of the service that issues the key, shown in authenticator apps. Required if `generate` is true.
     issuer: String,
-    /// Who they are there.
+    /// Name of the account that the key belongs to. Required if `generate` is true.
     account_name: String,
-    /// How long a code is shown.
+    /// Time step: how often a new code is generated.
     period: Seconds,
-    /// `SHA1`, `SHA256` or `SHA512`; few apps know more than the first.
+    /// Hash algorithm of the codes. Some authenticator apps support only `SHA1`.
+    #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA512"]))]
     algorithm: String,
-    /// 6 or 8.
+    /// Number of digits in a code: 6 or 8.
     digits: i64,
-    /// Whether the code before and the one after are right too: 0 or 1.
+    /// Number of time steps before and after the current one whose codes are also accepted: 0 or 1.
     skew: i64,
-    /// Pixels of a side of the QR code; 0: none.
+    /// Width and height of the QR code in pixels, up to 2048. 0 returns no QR code.
     qr_size: i64,
 }
 
@@ -225,9 +231,10 @@ impl NewKey {
 /// What an app is set up with.
 #[derive(Serialize, JsonSchema)]
 struct Made {
-    /// A PNG in base64.
+    /// QR code of `url`, as a base64-encoded PNG image.
     #[serde(skip_serializing_if = "Option::is_none")]
     barcode: Option<Secret>,
+    /// `otpauth://totp/` URL that contains the secret key, for authenticator apps.
     url: Secret,
 }
 
@@ -258,7 +265,7 @@ async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure
     }
     if ask.qr_size > MAX_SIZE || ask.key_size > MAX_KEY {
         return Err(Failure::BadRequest(format!(
-            "qr_size can be {MAX_SIZE} at most, and key_size {MAX_KEY}"
+            "qr_size must be at most {MAX_SIZE}, and key_size at most {MAX_KEY}"
         )));
     }
     let mut shown = None;
@@ -301,16 +308,19 @@ async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure
 }
 
 fn malformed() -> Failure {
-    Failure::Internal("a stored key for one-time codes is malformed".to_owned())
+    Failure::Internal("a stored TOTP key is malformed".to_owned())
 }
 
 /// The code of now.
 #[derive(Serialize, JsonSchema)]
 struct Code {
+    /// The current code.
     code: Secret,
-    /// When there is another, seconds since the Unix epoch.
+    /// End of the code's time step, in seconds since the Unix epoch.
     expire_time: u64,
+    /// Time at which the code was generated, in seconds since the Unix epoch.
     generated: u64,
+    /// Time step of the codes, such as `30s`.
     period: String,
 }
 
@@ -331,14 +341,15 @@ async fn code(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Code>, Failure> 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Shown {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// What their app shows.
+    /// Code to validate.
     code: Secret,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Verdict {
+    /// Whether the code is valid.
     valid: bool,
 }
 

@@ -80,14 +80,23 @@ pub(crate) async fn user_of(
 /// An enforcement, as operators see it.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
+    /// Accessors of the auth mounts whose logins require MFA.
     auth_method_accessors: Vec<String>,
+    /// Types of auth methods, such as `userpass` or `ldap`, whose logins require MFA.
     auth_method_types: Vec<String>,
+    /// ID of the login enforcement.
     id: String,
+    /// IDs of the entities whose logins require MFA.
     identity_entity_ids: Vec<String>,
+    /// IDs of the groups whose members require MFA to log in.
     identity_group_ids: Vec<String>,
+    /// IDs of the MFA methods that satisfy the enforcement. Any one of them is sufficient.
     mfa_method_ids: Vec<String>,
+    /// Name of the login enforcement.
     name: String,
+    /// ID of the namespace.
     namespace_id: String,
+    /// Path of the namespace.
     namespace_path: String,
 }
 
@@ -124,17 +133,17 @@ pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Fail
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// Its name.
+    /// Name of the login enforcement.
     name: String,
-    /// One of these methods has to say yes.
+    /// IDs of the MFA methods that satisfy the enforcement. Any one of them is sufficient.
     mfa_method_ids: Option<Vec<String>>,
-    /// Logins through these auth methods need it.
+    /// Accessors of the auth mounts whose logins require MFA.
     auth_method_accessors: Option<Vec<String>>,
-    /// Logins through auth methods of these types need it.
+    /// Types of auth methods, such as `userpass` or `ldap`, whose logins require MFA.
     auth_method_types: Option<Vec<String>>,
-    /// Logins of members of these groups need it.
+    /// IDs of the groups whose members require MFA to log in.
     identity_group_ids: Option<Vec<String>>,
-    /// Logins of these entities need it.
+    /// IDs of the entities whose logins require MFA.
     identity_entity_ids: Option<Vec<String>>,
 }
 

@@ -156,7 +156,8 @@ async fn check_one(
         return wrong("MFA secret for this method is not set up for the entity");
     };
     let key = codes::decode(key.key.reveal());
-    let key = key.ok_or_else(|| Failure::Internal("a stored key is malformed".to_owned()))?;
+    let key =
+        key.ok_or_else(|| Failure::Internal("a stored MFA secret is malformed".to_owned()))?;
     let manner = method.manner;
     let mut uses = store.get::<Uses>(&place).await?.unwrap_or_default();
     let wait = manner.period.saturating_mul(2 + manner.skew);

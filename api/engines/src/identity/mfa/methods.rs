@@ -56,18 +56,31 @@ pub(crate) fn place(method: &str, entity_id: &str) -> String {
 /// A method, as operators see it.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
+    /// Hash algorithm of the codes.
     algorithm: Algorithm,
+    /// Number of digits in a code: 6 or 8.
     digits: u32,
+    /// ID of the MFA method.
     id: String,
+    /// Name of the service, shown in authenticator apps.
     issuer: String,
+    /// Size of generated secrets, in bytes, up to 1024.
     key_size: i64,
+    /// Number of consecutive invalid codes after which the entity is locked out of this method for `2 + skew` time steps.
     max_validation_attempts: u32,
+    /// Name of the MFA method. Empty if it has none.
     name: String,
+    /// ID of the namespace.
     namespace_id: String,
+    /// Path of the namespace.
     namespace_path: String,
+    /// Time step of the codes, in seconds.
     period: u64,
+    /// Width and height of the QR code in pixels, up to 2048. 0 returns no QR code.
     qr_size: i64,
+    /// Number of time steps before and after the current one whose codes are also accepted: 0 or 1.
     skew: u64,
+    /// Type of the MFA method. Always `totp`.
     r#type: &'static str,
 }
 
@@ -95,7 +108,7 @@ impl View {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Named {
-    /// Its id.
+    /// ID of the MFA method.
     method_id: String,
 }
 
@@ -137,25 +150,26 @@ pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Fail
 #[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// Of one that there is.
+    /// ID of the MFA method to update. Used only in the path.
     method_id: String,
-    /// For people, and for who shows a code at once.
+    /// Unique name of the MFA method, which clients can use instead of its ID when they send a code.
     method_name: String,
-    /// What apps show as the name of this server.
+    /// Name of the service, shown in authenticator apps. Required.
     issuer: String,
-    /// How long a code is shown.
+    /// Time step: how often a new code is generated.
     period: Seconds,
-    /// Bytes of new keys.
+    /// Size of generated secrets, in bytes, up to 1024.
     key_size: i64,
-    /// Pixels of a side of the QR code; 0: none.
+    /// Width and height of the QR code in pixels, up to 2048. 0 returns no QR code.
     qr_size: i64,
-    /// `SHA1`, `SHA256` or `SHA512`; few apps know more than the first.
+    /// Hash algorithm of the codes. Some authenticator apps support only `SHA1`.
+    #[schemars(extend("enum" = ["SHA1", "SHA256", "SHA512"]))]
     algorithm: String,
-    /// 6 or 8.
+    /// Number of digits in a code: 6 or 8.
     digits: i64,
-    /// Whether the code before and the one after are right too: 0 or 1.
+    /// Number of time steps before and after the current one whose codes are also accepted: 0 or 1.
     skew: i64,
-    /// Wrong codes after which somebody has to wait.
+    /// Number of consecutive invalid codes after which the entity is locked out of this method for `2 + skew` time steps.
     max_validation_attempts: i64,
 }
 
@@ -227,6 +241,7 @@ impl Wanted {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Made {
+    /// ID of the MFA method.
     method_id: String,
 }
 
@@ -254,7 +269,9 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<(), Failure> {
     let mut methods = all(cx.store).await?.into_iter();
     let is_other = |method: &Method| method.id != old.id && method.name == ask.method_name;
     if !ask.method_name.is_empty() && methods.any(|method| is_other(&method)) {
-        return Err(Failure::bad("another method has this name"));
+        return Err(Failure::bad(
+            "method_name is already used by another MFA method",
+        ));
     }
     let method = ask.method(old.id)?;
     cx.store.put(&method.id, &method)
@@ -287,18 +304,19 @@ fn forget(store: &Transaction<'_>, method: &str, entity_id: &str) {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct App {
-    /// The method's id.
+    /// ID of the MFA method.
     method_id: String,
-    /// Whose it is.
+    /// ID of the entity that the TOTP secret belongs to.
     entity_id: String,
 }
 
 /// What an app is set up with.
 #[derive(Serialize, JsonSchema)]
 struct Setup {
-    /// A PNG in base64.
+    /// QR code of `url`, as a base64-encoded PNG image.
     #[serde(skip_serializing_if = "Option::is_none")]
     barcode: Option<Secret>,
+    /// `otpauth://totp/` URL that contains the secret key, for authenticator apps.
     url: Secret,
 }
 
@@ -376,6 +394,6 @@ pub(crate) async fn admin_destroy(cx: Cx<'_>, ask: App) -> Result<(), Failure> {
 /// Nobody shall think that there is a second factor.
 pub(crate) async fn refuse(_: Cx<'_>, _: strongroom_kit::Any) -> Result<(), Failure> {
     Err(Failure::bad(
-        "Duo, Okta and PingID are not available as a second factor: use identity/mfa/method/totp",
+        "the MFA methods Duo, Okta and PingID are not supported: use identity/mfa/method/totp",
     ))
 }

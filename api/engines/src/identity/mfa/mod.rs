@@ -30,20 +30,20 @@ const TOTP: &[Unsupported] = &[Unsupported::refused(
 #[rustfmt::skip]
 pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
     [
-        list  ("mfa/method",                       methods::names,          "Ids of all methods"),
-        read  ("mfa/method/{method_id}",           methods::show,           "A method"),
-        list  ("mfa/method/totp",                  methods::names,          "The same: all methods are of this type"),
-        write ("mfa/method/totp",                  methods::make,           "Makes a method, or changes the one of this name").unsupported(TOTP),
-        read  ("mfa/method/totp/{method_id}",      methods::show,           "A method"),
-        write ("mfa/method/totp/{method_id}",      methods::change,         "Changes a method").unsupported(TOTP),
-        delete("mfa/method/totp/{method_id}",      methods::remove,         "Removes a method, with the keys of all apps"),
-        write ("mfa/method/totp/generate",         methods::generate,       "Makes the key for the caller's app; it is shown this once"),
-        write ("mfa/method/totp/admin-generate",   methods::admin_generate, "The same for somebody else"),
-        write ("mfa/method/totp/admin-destroy",    methods::admin_destroy,  "Removes the key of somebody's app"),
-        list  ("mfa/login-enforcement",            enforcements::names,     "Names of all enforcements: which logins need a second factor"),
-        read  ("mfa/login-enforcement/{name}",     enforcements::show,      "An enforcement"),
-        write ("mfa/login-enforcement/{name}",     enforcements::change,    "Makes or changes an enforcement"),
-        delete("mfa/login-enforcement/{name}",     enforcements::remove,    "Removes an enforcement"),
+        list  ("mfa/method",                       methods::names,          "Lists MFA methods"),
+        read  ("mfa/method/{method_id}",           methods::show,           "Reads an MFA method"),
+        list  ("mfa/method/totp",                  methods::names,          "Lists TOTP MFA methods"),
+        write ("mfa/method/totp",                  methods::make,           "Creates a TOTP MFA method, or replaces the one with the same name").unsupported(TOTP),
+        read  ("mfa/method/totp/{method_id}",      methods::show,           "Reads a TOTP MFA method"),
+        write ("mfa/method/totp/{method_id}",      methods::change,         "Replaces the settings of a TOTP MFA method; omitted fields other than the name are reset to their defaults").unsupported(TOTP),
+        delete("mfa/method/totp/{method_id}",      methods::remove,         "Deletes a TOTP MFA method and the secrets of all its entities"),
+        write ("mfa/method/totp/generate",         methods::generate,       "Generates a TOTP secret for the caller's entity, and returns it once"),
+        write ("mfa/method/totp/admin-generate",   methods::admin_generate, "Generates a TOTP secret for the given entity, and returns it once"),
+        write ("mfa/method/totp/admin-destroy",    methods::admin_destroy,  "Deletes the TOTP secret of an entity"),
+        list  ("mfa/login-enforcement",            enforcements::names,     "Lists MFA login enforcements"),
+        read  ("mfa/login-enforcement/{name}",     enforcements::show,      "Reads an MFA login enforcement"),
+        write ("mfa/login-enforcement/{name}",     enforcements::change,    "Creates or updates an MFA login enforcement, which selects the logins that require MFA"),
+        delete("mfa/login-enforcement/{name}",     enforcements::remove,    "Deletes an MFA login enforcement"),
     ]
     .into_iter()
     .chain(services())
@@ -53,8 +53,8 @@ pub(crate) fn rows() -> impl Iterator<Item = Endpoint> {
 fn services() -> impl Iterator<Item = Endpoint> {
     macro_rules! rows {
         ($($name:literal)*) => {[$(
-            write(concat!("mfa/method/", $name), methods::refuse, "Is not available").unlisted(),
-            write(concat!("mfa/method/", $name, "/{method_id}"), methods::refuse, "Is not available").unlisted(),
+            write(concat!("mfa/method/", $name), methods::refuse, "Returns an error, because this MFA method is not supported").unlisted(),
+            write(concat!("mfa/method/", $name, "/{method_id}"), methods::refuse, "Returns an error, because this MFA method is not supported").unlisted(),
         )*]};
     }
     rows!("duo" "okta" "pingid").into_iter()

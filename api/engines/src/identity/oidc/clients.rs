@@ -79,15 +79,22 @@ const SECRET: usize = 64;
 /// A client, as operators see it.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
+    /// TTL of the client's access tokens, in seconds.
     access_token_ttl: Seconds,
+    /// Names of the assignments whose entities and groups may log in to the client.
     assignments: Vec<String>,
+    /// Generated OAuth 2.0 client ID.
     client_id: String,
-    /// Of confidential clients, when one is looked at by itself.
+    /// Client secret of a confidential client. Not included in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     client_secret: Option<Secret>,
+    /// Type of the client: `confidential` or `public`.
     client_type: &'static str,
+    /// TTL of the client's ID tokens, in seconds.
     id_token_ttl: Seconds,
+    /// Name of the key that signs the client's tokens.
     key: String,
+    /// Redirect URIs that authorization requests may use. They must match exactly, except for the port of an `http` loopback URI.
     redirect_uris: Vec<String>,
 }
 
@@ -113,19 +120,24 @@ impl From<Client> for View {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// The client's name.
+    /// Name of the client.
     name: String,
-    /// Where it may have people sent back to.
+    /// Redirect URIs that authorization requests may use. They must match exactly, except for the port of an `http` loopback URI.
     redirect_uris: Option<Vec<String>>,
-    /// Who may log in there: names of assignments. `allow_all`: everybody.
+    /// Names of the assignments whose entities and groups may log in to the client. `allow_all` allows every entity, and empty allows none.
     assignments: Option<Vec<String>>,
-    /// The named key that signs its tokens, for good; `default` if nothing is said.
+    /// Name of the key that signs the client's tokens. Cannot be changed later.
+    #[schemars(extend("default" = "default"))]
     key: Option<String>,
-    /// How long it can believe who somebody is: a day if nothing is said.
+    /// TTL of the client's ID tokens. Cannot exceed the key's `verification_ttl`.
+    #[schemars(extend("default" = 86400))]
     id_token_ttl: Option<Seconds>,
-    /// How long it can ask about somebody: a day if nothing is said.
+    /// TTL of the client's access tokens. Limited to the key's `verification_ttl`.
+    #[schemars(extend("default" = 86400))]
     access_token_ttl: Option<Seconds>,
-    /// `confidential` (the default): it can keep a secret; `public`: it cannot. For good.
+    /// Type of the client. A `confidential` client authenticates with a client secret. A `public` client has no secret and must use PKCE.
+    /// Cannot be changed later.
+    #[schemars(extend("enum" = ["confidential", "public"], "default" = "confidential"))]
     client_type: Option<String>,
 }
 
@@ -252,9 +264,9 @@ fn check_unused(what: &str, name: &str, users: &[String], of: &str) -> Result<()
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Assignment {
-    /// Ids of entities.
+    /// IDs of the entities that may log in to clients with this assignment. `*` allows all.
     entity_ids: Vec<String>,
-    /// Ids of groups.
+    /// IDs of the groups whose members may log in to clients with this assignment.
     group_ids: Vec<String>,
 }
 
@@ -331,9 +343,9 @@ pub(crate) async fn unassign(cx: Cx<'_>, Name { name }: Name) -> Result<(), Fail
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Scope {
-    /// For people.
+    /// Description of the scope.
     pub(crate) description: String,
-    /// What tokens say: a JSON object, as it is or in base64, with places such as `{{identity.entity.name}}`.
+    /// Claims that the scope adds: a JSON object, optionally base64-encoded, with identity templates such as `{{identity.entity.name}}`.
     pub(crate) template: String,
 }
 

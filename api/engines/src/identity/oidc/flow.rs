@@ -132,25 +132,27 @@ fn finish(outcome: Result<impl Serialize, Stop>, state: Option<&str>) -> Result<
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Authorize {
-    /// The provider's name.
+    /// Name of the OIDC provider.
     name: String,
-    /// The program.
+    /// Client ID of the application.
     client_id: String,
-    /// Scopes with spaces between them; `openid` is one of them.
+    /// Space-separated scopes to request. Must include `openid`.
     scope: String,
-    /// Where they are sent back to.
+    /// URI to which the user is redirected. Must be one of the client's `redirect_uris`.
     redirect_uri: String,
-    /// `code`.
+    /// OAuth 2.0 response type. Only the authorization code flow is supported.
+    #[schemars(extend("enum" = ["code"]))]
     response_type: String,
-    /// Comes back with the answer.
+    /// Opaque value that is returned unchanged in the response.
     state: String,
-    /// Comes back in the token.
+    /// Value that is returned in the `nonce` claim of the ID token.
     nonce: String,
-    /// Seconds since they have logged in, at most.
+    /// Maximum time since the user logged in, in seconds.
     max_age: Option<i64>,
-    /// The hash of what the program shows when it fetches the token.
+    /// PKCE code challenge, of 43 to 128 characters. Required for public clients.
     code_challenge: String,
-    /// `S256` or `plain`, which is usual.
+    /// Method by which the PKCE code challenge was derived.
+    #[schemars(extend("enum" = ["S256", "plain"], "default" = "plain"))]
     code_challenge_method: String,
 }
 
@@ -302,19 +304,20 @@ async fn forget_old(store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Exchange {
-    /// The provider's name.
+    /// Name of the OIDC provider.
     name: String,
-    /// `authorization_code`.
+    /// OAuth 2.0 grant type.
+    #[schemars(extend("enum" = ["authorization_code"]))]
     grant_type: String,
-    /// The code.
+    /// Authorization code from the `authorize` endpoint. Valid once, for five minutes.
     code: Secret,
-    /// Where the code came to.
+    /// Redirect URI of the authorization request.
     redirect_uri: String,
-    /// What the hash was made of.
+    /// PKCE code verifier. Required if the authorization request had a code challenge.
     code_verifier: Secret,
-    /// The program, unless it says who it is in the header `Authorization`.
+    /// Client ID, unless the client uses HTTP Basic authentication.
     client_id: String,
-    /// Its secret, if it has one.
+    /// Client secret of a confidential client, unless it uses HTTP Basic authentication.
     client_secret: Secret,
 }
 
@@ -463,7 +466,7 @@ async fn more(
         };
         for (name, value) in template::fill(&scope.template, who, cx.now())? {
             if more.insert(name, value).is_some() {
-                let why = "scopes that were asked for say different things about the same claim";
+                let why = "the requested scopes define the same claim more than once";
                 return Err(mistake("invalid_scope", why).into());
             }
         }
@@ -557,7 +560,7 @@ async fn tokens(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Named {
-    /// Its name.
+    /// Name of the OIDC provider.
     name: String,
 }
 
@@ -582,7 +585,7 @@ async fn known(cx: Cx<'_>, name: &str) -> Result<Known, Stop> {
     let bearer = header.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
     let (_, token) =
         bearer.ok_or_else(|| refused("access token must be sent as a Bearer token"))?;
-    let wrong = || refused("access token is malformed, expired or not from here");
+    let wrong = || refused("access token is malformed, expired or not issued by this provider");
     let token = Unchecked::parse(token.trim()).ok_or_else(wrong)?;
     let key = known_key(cx, &token.key).await?.ok_or_else(wrong)?;
     let access: Access = token.claims(&key).ok_or_else(wrong)?;

@@ -148,15 +148,18 @@ fn after(now: u64, time: Seconds) -> u64 {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// `RS256` (the default), `RS384`, `RS512`, `ES256`, `ES384`, `ES512` or `EdDSA`.
+    /// Signing algorithm. Changing it rotates the key.
+    #[schemars(extend("enum" = ["RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "EdDSA"], "default" = "RS256"))]
     algorithm: Option<String>,
-    /// How long a signing key is used: at least a minute; a day if nothing is said.
+    /// Interval after which the signing key is rotated on its next use: at least one minute.
+    #[schemars(extend("default" = 86400))]
     rotation_period: Option<Seconds>,
-    /// How long a signing key is known after that, and the longest that a token is valid; a day if nothing is said.
+    /// How long a public key remains published after rotation, and the maximum TTL of tokens. At most 10 times `rotation_period`.
+    #[schemars(extend("default" = 86400))]
     verification_ttl: Option<Seconds>,
-    /// Client ids of the roles that may use it; `*`: all.
+    /// Client IDs of the roles and clients that may use the key. `*` allows all.
     allowed_client_ids: Option<Vec<String>>,
 }
 
@@ -217,9 +220,9 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
 /// How it is rotated.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Rotation {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// How long who signed until now is known, this time.
+    /// How long the replaced public key remains published. Defaults to the key's `verification_ttl`.
     #[serde(default)]
     verification_ttl: Option<Seconds>,
 }
@@ -240,9 +243,13 @@ pub(crate) async fn rotate(cx: Cx<'_>, ask: Rotation) -> Result<(), Failure> {
 /// A named key, without its keys.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
+    /// Signing algorithm.
     algorithm: Algorithm,
+    /// Interval between rotations of the signing key, in seconds.
     rotation_period: Seconds,
+    /// How long a public key remains published after rotation, in seconds.
     verification_ttl: Seconds,
+    /// Client IDs of the roles and clients that may use the key. `*` allows all.
     allowed_client_ids: Vec<String>,
 }
 

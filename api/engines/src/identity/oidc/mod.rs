@@ -49,50 +49,50 @@ const TOKEN: &[Unsupported] = &[Unsupported::ignored(
 #[rustfmt::skip]
 fn provider_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        list  ("oidc/provider",                           provider::names,        "Names of all providers"),
-        read  ("oidc/provider/{name}",                    provider::show,         "Settings of a provider"),
-        write ("oidc/provider/{name}",                    provider::change,       "Makes or changes a provider").creates_unless(exists::<Provider>),
-        delete("oidc/provider/{name}",                    provider::remove,       "Removes a provider"),
-        read  ("oidc/provider/{name}/.well-known/openid-configuration", provider::discovery, "Tells programs what there is").for_anybody(),
-        read  ("oidc/provider/{name}/.well-known/keys",   provider::public_keys,  "Tells programs what tokens are checked with").for_anybody(),
-        read  ("oidc/provider/{name}/authorize",          flow::authorize,        "Gives a code by which a program learns who the caller is"),
-        write ("oidc/provider/{name}/authorize",          flow::authorize,        "The same"),
-        write ("oidc/provider/{name}/token",              flow::token,            "Gives a program tokens for a code").for_anybody().unsupported(TOKEN),
-        read  ("oidc/provider/{name}/userinfo",           flow::user_info,        "Tells a program who somebody is, by its access token").for_anybody(),
-        write ("oidc/provider/{name}/userinfo",           flow::user_info,        "The same").for_anybody().only_reads(),
-        list  ("oidc/client",                             clients::names,         "Names of all clients: programs that people log in to"),
-        read  ("oidc/client/{name}",                      clients::show,          "A client, with its secret"),
-        write ("oidc/client/{name}",                      clients::change,        "Makes or changes a client").creates_unless(exists::<Client>).unsupported(CLIENT),
-        delete("oidc/client/{name}",                      clients::remove,        "Removes a client"),
-        list  ("oidc/assignment",                         clients::assignments,   "Names of all assignments: who may log in"),
-        read  ("oidc/assignment/{name}",                  clients::assigned,      "An assignment"),
-        write ("oidc/assignment/{name}",                  clients::assign,        "Makes or changes an assignment").creates_unless(exists::<Assignment>),
-        delete("oidc/assignment/{name}",                  clients::unassign,      "Removes an assignment"),
-        list  ("oidc/scope",                              names::<Scope>,         "Names of all scopes: what programs can ask about people"),
-        read  ("oidc/scope/{name}",                       show::<Scope>,          "A scope"),
-        write ("oidc/scope/{name}",                       clients::change_scope,  "Makes or changes a scope").creates_unless(exists::<Scope>),
-        delete("oidc/scope/{name}",                       clients::remove_scope,  "Removes a scope"),
+        list  ("oidc/provider",                           provider::names,        "Lists OIDC providers"),
+        read  ("oidc/provider/{name}",                    provider::show,         "Reads an OIDC provider"),
+        write ("oidc/provider/{name}",                    provider::change,       "Creates or updates an OIDC provider").creates_unless(exists::<Provider>),
+        delete("oidc/provider/{name}",                    provider::remove,       "Deletes an OIDC provider"),
+        read  ("oidc/provider/{name}/.well-known/openid-configuration", provider::discovery, "Returns the OpenID Connect discovery document of a provider").for_anybody(),
+        read  ("oidc/provider/{name}/.well-known/keys",   provider::public_keys,  "Returns the public keys (JWKS) that verify a provider's tokens").for_anybody(),
+        read  ("oidc/provider/{name}/authorize",          flow::authorize,        "Issues an authorization code for the caller's entity"),
+        write ("oidc/provider/{name}/authorize",          flow::authorize,        "Issues an authorization code for the caller's entity"),
+        write ("oidc/provider/{name}/token",              flow::token,            "Exchanges an authorization code for an ID token and an access token").for_anybody().unsupported(TOKEN),
+        read  ("oidc/provider/{name}/userinfo",           flow::user_info,        "Returns the claims of the entity that an access token was issued for").for_anybody(),
+        write ("oidc/provider/{name}/userinfo",           flow::user_info,        "Returns the claims of the entity that an access token was issued for").for_anybody().only_reads(),
+        list  ("oidc/client",                             clients::names,         "Lists OIDC clients"),
+        read  ("oidc/client/{name}",                      clients::show,          "Reads an OIDC client, including its client secret"),
+        write ("oidc/client/{name}",                      clients::change,        "Creates or updates an OIDC client").creates_unless(exists::<Client>).unsupported(CLIENT),
+        delete("oidc/client/{name}",                      clients::remove,        "Deletes an OIDC client"),
+        list  ("oidc/assignment",                         clients::assignments,   "Lists OIDC assignments"),
+        read  ("oidc/assignment/{name}",                  clients::assigned,      "Reads an OIDC assignment"),
+        write ("oidc/assignment/{name}",                  clients::assign,        "Creates or updates an OIDC assignment: the entities and groups that may log in to a client").creates_unless(exists::<Assignment>),
+        delete("oidc/assignment/{name}",                  clients::unassign,      "Deletes an OIDC assignment"),
+        list  ("oidc/scope",                              names::<Scope>,         "Lists OIDC scopes"),
+        read  ("oidc/scope/{name}",                       show::<Scope>,          "Reads an OIDC scope"),
+        write ("oidc/scope/{name}",                       clients::change_scope,  "Creates or updates an OIDC scope and its claims template").creates_unless(exists::<Scope>),
+        delete("oidc/scope/{name}",                       clients::remove_scope,  "Deletes an OIDC scope"),
     ]
 }
 
 #[rustfmt::skip]
 fn token_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        read  ("oidc/config",                             show_config,    "Who tokens say they are from"),
-        write ("oidc/config",                             change_config,  "Changes who tokens say they are from"),
-        list  ("oidc/key",                                keys::names,    "Names of all keys"),
-        read  ("oidc/key/{name}",                         keys::show,     "Settings of a key"),
-        write ("oidc/key/{name}",                         keys::change,   "Makes or changes a key").creates_unless(keys::exists),
-        delete("oidc/key/{name}",                         keys::remove,   "Removes a key"),
-        write ("oidc/key/{name}/rotate",                  keys::rotate,   "Signs with the next key from now on"),
-        list  ("oidc/role",                               names::<Role>,  "Names of all roles"),
-        read  ("oidc/role/{name}",                        show::<Role>,   "Settings of a role"),
-        write ("oidc/role/{name}",                        roles::change,  "Makes or changes a role").creates_unless(exists::<Role>),
-        delete("oidc/role/{name}",                        remove::<Role>, "Removes a role"),
-        read  ("oidc/token/{name}",                       token,          "Gives a token that says who the caller is"),
-        write ("oidc/introspect",                         introspect,     "Says whether a token is valid and its entity may do something"),
-        read  ("oidc/.well-known/openid-configuration",   discovery,      "Tells others what there is").for_anybody(),
-        read  ("oidc/.well-known/keys",                   public_keys,    "Tells others what tokens are checked with").for_anybody(),
+        read  ("oidc/config",                             show_config,    "Reads the issuer URL of identity tokens"),
+        write ("oidc/config",                             change_config,  "Sets the issuer URL of identity tokens"),
+        list  ("oidc/key",                                keys::names,    "Lists named signing keys"),
+        read  ("oidc/key/{name}",                         keys::show,     "Reads the settings of a named signing key"),
+        write ("oidc/key/{name}",                         keys::change,   "Creates or updates a named signing key").creates_unless(keys::exists),
+        delete("oidc/key/{name}",                         keys::remove,   "Deletes a named signing key; its tokens can no longer be verified"),
+        write ("oidc/key/{name}/rotate",                  keys::rotate,   "Rotates a named signing key immediately"),
+        list  ("oidc/role",                               names::<Role>,  "Lists identity token roles"),
+        read  ("oidc/role/{name}",                        show::<Role>,   "Reads an identity token role"),
+        write ("oidc/role/{name}",                        roles::change,  "Creates or updates an identity token role").creates_unless(exists::<Role>),
+        delete("oidc/role/{name}",                        remove::<Role>, "Deletes an identity token role"),
+        read  ("oidc/token/{name}",                       token,          "Generates a signed identity token for the caller's entity"),
+        write ("oidc/introspect",                         introspect,     "Verifies an identity token, and that its entity exists and is enabled"),
+        read  ("oidc/.well-known/openid-configuration",   discovery,      "Returns the OpenID Connect discovery document for identity tokens").for_anybody(),
+        read  ("oidc/.well-known/keys",                   public_keys,    "Returns the public keys (JWKS) that verify identity tokens").for_anybody(),
     ]
 }
 
@@ -100,7 +100,7 @@ fn token_rows() -> impl IntoIterator<Item = Endpoint> {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Config {
-    /// Where others reach this cluster, as `https://vault.example.org:8200`.
+    /// Scheme, host and optional port for the `iss` claim, such as `https://vault.example.com:8200`. If empty, the claim is only a path.
     issuer: String,
 }
 
@@ -130,7 +130,7 @@ async fn change_config(cx: Cx<'_>, Config { issuer }: Config) -> Result<Answer, 
     Ok(answer.warn(OTHER_ISSUER))
 }
 
-const OTHER_ISSUER: &str = "All tokens must be validated against this issuer from now on, also those that were given out before.";
+const OTHER_ISSUER: &str = "All tokens must be validated against this issuer, including those that were issued before the change.";
 
 /// Scheme, host and port, and nothing else.
 fn check_issuer(issuer: &str) -> Result<(), Failure> {
@@ -154,10 +154,15 @@ async fn issuer(cx: Cx<'_>) -> Result<String, Failure> {
 /// What OpenID Connect Discovery 1.0 wants to know.
 #[derive(Serialize, JsonSchema)]
 struct Discovery {
+    /// Issuer identifier: the `iss` claim of tokens.
     issuer: String,
+    /// URL of the public keys (JWKS).
     jwks_uri: String,
+    /// Supported OAuth 2.0 response types.
     response_types_supported: [&'static str; 1],
+    /// Supported subject identifier types.
     subject_types_supported: [&'static str; 1],
+    /// Supported signing algorithms for ID tokens.
     id_token_signing_alg_values_supported: [Algorithm; 7],
 }
 
@@ -175,6 +180,7 @@ async fn discovery(cx: Cx<'_>, (): ()) -> Result<Plain<Discovery>, Failure> {
 /// RFC 7517.
 #[derive(Serialize, JsonSchema)]
 struct PublicKeys {
+    /// Public keys, as JSON Web Keys (RFC 7517).
     keys: Vec<BTreeMap<String, String>>,
 }
 
@@ -212,11 +218,11 @@ struct Claims {
 /// A token.
 #[derive(Serialize, JsonSchema)]
 struct Token {
-    /// Whom it is for.
+    /// Client ID of the role: the token's `aud` claim.
     client_id: String,
-    /// In the compact form of RFC 7515.
+    /// The identity token, a signed JWT.
     token: Secret,
-    /// Seconds for which it is valid.
+    /// TTL of the token, in seconds.
     ttl: u64,
 }
 
@@ -272,17 +278,18 @@ async fn standing_of(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Question {
-    /// The token.
+    /// Identity token to verify.
     token: Secret,
-    /// Whom it must be for.
+    /// Client ID that the token's `aud` claim must equal. Empty skips this check.
     client_id: String,
 }
 
 /// Whether a token is valid.
 #[derive(Serialize, JsonSchema)]
 struct Verdict {
+    /// Whether the token is valid, and its entity exists and is enabled.
     active: bool,
-    /// Why it is not.
+    /// Reason why the token is not active.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'static str>,
 }

@@ -19,11 +19,12 @@ use crate::identity::views::Listed;
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Provider {
-    /// Ids of programs that may use it; `*`: all.
+    /// Client IDs that may use the provider. `*` allows all.
     allowed_client_ids: Vec<String>,
-    /// Where others reach this cluster, as `https://vault.example.org:8200`; that of `oidc/config` if nothing is said.
+    /// Scheme, host and optional port for the `iss` claim, such as `https://vault.example.com:8200`. Empty uses the `issuer` of
+    /// `oidc/config`. Responses contain the complete issuer URL.
     issuer: String,
-    /// Names of scopes that programs may ask for.
+    /// Names of the scopes that clients may request, in addition to `openid`.
     pub(crate) scopes_supported: Vec<String>,
 }
 
@@ -101,7 +102,7 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Provide
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Filter {
-    /// Only those that this program may use.
+    /// Lists only the providers that allow this client ID.
     allowed_client_id: String,
 }
 
@@ -139,21 +140,35 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
 /// What programs set themselves up with.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Discovery {
+    /// Issuer identifier: the `iss` claim of tokens.
     issuer: String,
+    /// URL of the public keys (JWKS).
     jwks_uri: String,
-    /// A page for people, not for programs.
+    /// URL of the browser page at which users authorize a client.
     authorization_endpoint: String,
+    /// URL of the token endpoint.
     token_endpoint: String,
+    /// URL of the UserInfo endpoint.
     userinfo_endpoint: String,
+    /// Always false: the `request` parameter is not supported.
     request_parameter_supported: bool,
+    /// Always false: the `request_uri` parameter is not supported.
     request_uri_parameter_supported: bool,
+    /// Supported signing algorithms for ID tokens.
     id_token_signing_alg_values_supported: [Algorithm; 7],
+    /// Supported OAuth 2.0 response types.
     response_types_supported: [&'static str; 1],
+    /// Scopes that clients may request.
     scopes_supported: Vec<String>,
+    /// Always empty: scope templates define the claims.
     claims_supported: [&'static str; 0],
+    /// Supported subject identifier types.
     subject_types_supported: [&'static str; 1],
+    /// Supported OAuth 2.0 grant types.
     grant_types_supported: [&'static str; 1],
+    /// Supported methods of client authentication.
     token_endpoint_auth_methods_supported: [&'static str; 3],
+    /// Supported PKCE code challenge methods.
     code_challenge_methods_supported: [&'static str; 2],
 }
 

@@ -13,13 +13,13 @@ use super::{
 /// A role.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Role {
-    /// The audience of its tokens.
+    /// Client ID of the role: the `aud` claim of its tokens.
     pub(crate) client_id: String,
-    /// The named key that signs them.
+    /// Name of the key that signs the role's tokens.
     pub(crate) key: String,
-    /// More of what they say: JSON with places such as `{{identity.entity.name}}`.
+    /// Additional claims: a JSON object with identity templates such as `{{identity.entity.name}}`.
     pub(crate) template: String,
-    /// How long they are valid.
+    /// TTL of the role's tokens, in seconds.
     pub(crate) ttl: Seconds,
 }
 
@@ -47,16 +47,17 @@ pub(crate) async fn roles_with(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// The role's name.
+    /// Name of the role.
     name: String,
-    /// The named key that signs tokens.
+    /// Name of the key that signs the role's tokens. Required for a new role.
     key: Option<String>,
-    /// More of what tokens say: a JSON object, as it is or in base64, with places such as `{{identity.entity.name}}`.
+    /// Additional claims: a JSON object, optionally base64-encoded, with identity templates such as `{{identity.entity.name}}`.
     #[serde(deserialize_with = "strongroom_kit::fields::null_as_empty")]
     template: Option<String>,
-    /// How long tokens are valid: a day if nothing is said, and no longer than the key is known.
+    /// TTL of the role's tokens. Cannot exceed the key's `verification_ttl`.
+    #[schemars(extend("default" = 86400))]
     ttl: Option<Seconds>,
-    /// The audience of tokens; generated if none is given.
+    /// Client ID of the role: the `aud` claim of its tokens. Generated if omitted for a new role.
     client_id: Option<String>,
 }
 

@@ -118,7 +118,9 @@ impl Kept for PublicKey {
 }
 
 fn failed<E>(_: E) -> Failure {
-    Failure::Internal("a key for identity tokens cannot be made or used".to_owned())
+    Failure::Internal(
+        "a cryptographic operation on an identity token signing key failed".to_owned(),
+    )
 }
 
 fn encode(bytes: impl AsRef<[u8]>) -> String {

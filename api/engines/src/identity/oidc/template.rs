@@ -73,8 +73,9 @@ fn render(template: &str, who: &Standing, now: u64) -> Result<Map<String, Value>
         json.push_str(&value.to_string());
         json.push_str(rest);
     }
-    serde_json::from_str(&json)
-        .map_err(|_| Failure::bad("error parsing template JSON: it is no JSON object"))
+    serde_json::from_str(&json).map_err(|_| {
+        Failure::bad("error parsing template JSON: the template must be a JSON object")
+    })
 }
 
 fn value(place: &str, who: &Standing, now: u64) -> Option<Value> {
