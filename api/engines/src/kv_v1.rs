@@ -22,7 +22,7 @@ pub(crate) fn endpoints() -> Endpoints {
     ])
 }
 
-/// Where a secret is.
+/// Selects a secret or a folder.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Place {
     /// Path of the secret, or of the folder to list.

@@ -38,7 +38,7 @@ static TOTP: LazyLock<Endpoints> = LazyLock::new(totp::endpoints);
 static TRANSIT: LazyLock<Endpoints> = LazyLock::new(transit::endpoints);
 static PKI: LazyLock<Endpoints> = LazyLock::new(strongroom_pki::endpoints);
 
-const NO_SNAPSHOTS: &str = "recovery from a loaded snapshot is not supported";
+const NO_SNAPSHOTS: &str = "reading or recovering from a loaded snapshot is not supported";
 const READ_SNAPSHOT: &[Unsupported] = &[Unsupported::refused("read_snapshot_id", NO_SNAPSHOTS)];
 const RECOVER_SNAPSHOT: &[Unsupported] =
     &[Unsupported::refused("recover_snapshot_id", NO_SNAPSHOTS)];

@@ -39,7 +39,7 @@ pub(super) fn endpoints() -> Endpoints {
     .renews_leases_by(lease_of)
 }
 
-/// How the broker is reached.
+/// Configuration of the connection to RabbitMQ.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Broker {
@@ -182,7 +182,7 @@ async fn connect(cx: Cx<'_>, broker: Broker) -> Result<(), Failure> {
     cx.store.put("", &broker)
 }
 
-/// How long users live.
+/// TTLs of generated credentials.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Times {
@@ -230,7 +230,7 @@ struct TopicRights {
     read: String,
 }
 
-/// What users may do.
+/// Tags and permissions of generated users.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewRole {
@@ -298,7 +298,7 @@ async fn give_out(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Failure> {
     if status != NOT_FOUND {
         succeeded("look up the user", status)?;
         return Err(Failure::bad(
-            "the user already exists; username_template must generate a unique name each time",
+            "the user exists already; username_template must generate a unique name each time",
         ));
     }
     let user = Credentials {

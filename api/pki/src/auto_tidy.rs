@@ -20,7 +20,7 @@ const MIN_BACKOFF: u64 = 300;
 const MAX_BACKOFF: u64 = 900;
 const QUEUE_BUFFER: u64 = 172_800;
 
-/// When it shall happen by itself.
+/// Automatic tidy configuration.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Auto {

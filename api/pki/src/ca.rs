@@ -143,7 +143,7 @@ macro_rules! with_ca_extensions {
 const CA_USAGE: u16 = 0x0600;
 
 with_ca_extensions! {
-    /// `root/generate`.
+    /// A root CA to generate.
     Root {
         /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
         /// `existing` uses `key_ref`, and `kms` uses a managed key.
@@ -169,7 +169,7 @@ with_ca_extensions! {
 }
 
 with_subject! {
-    /// `intermediate/generate`.
+    /// The CSR to generate for an intermediate CA.
     Intermediate {
         /// Source of the private key: `internal` generates one and never returns it, `exported` generates one and returns it once,
         /// `existing` uses `key_ref`, and `kms` uses a managed key.
@@ -197,7 +197,7 @@ with_subject! {
 }
 
 with_ca_extensions! {
-    /// `root/sign-intermediate`.
+    /// The CSR of an intermediate CA to sign.
     SignIntermediate {
         /// CSR of the intermediate CA, in PEM format.
         csr: String,
@@ -250,7 +250,7 @@ fn path_length(said: Option<i64>) -> Option<u32> {
     said.and_then(|length| u32::try_from(length).ok())
 }
 
-/// A root that was made.
+/// The generated root CA.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct RootMade {
     /// Root certificate in the requested format (PEM by default).
@@ -384,7 +384,7 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
     Ok(answer)
 }
 
-/// A request for an intermediate's certificate.
+/// The CSR of an intermediate CA.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Requested {
     /// CSR in the requested format (PEM by default).
@@ -447,7 +447,7 @@ async fn request(
     }))
 }
 
-/// A certificate for somebody else's authority.
+/// The signed certificate of an intermediate CA.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Intermediated {
     /// The signed certificate, followed by the CA chain of its issuer.
@@ -581,7 +581,7 @@ fn allowed_length(
     }
 }
 
-/// `root/sign-self-issued`.
+/// A self-issued CA certificate to cross-sign.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct SelfIssued {
@@ -594,7 +594,7 @@ pub(crate) struct SelfIssued {
     require_matching_certificate_algorithms: bool,
 }
 
-/// A root's certificate, signed by another.
+/// The cross-signed CA certificate.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct CrossSigned {
     /// Cross-signed certificate, in PEM format.

@@ -54,7 +54,7 @@ pub(crate) fn normal(serial: &str) -> String {
     serial.trim().replace('-', ":").to_lowercase()
 }
 
-/// A certificate that is looked at.
+/// A certificate, CA chain or CRL.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Shown {
     /// Authority key identifier of the certificate, in colon-separated hexadecimal.
@@ -74,7 +74,7 @@ pub(crate) struct Shown {
     revocation_time_rfc3339: String,
 }
 
-/// `{serial}` of a path.
+/// Selects a certificate.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Serial {
     /// Serial number of the certificate, in hexadecimal with colons or hyphens.

@@ -10,7 +10,7 @@ use crate::{
     revocation,
 };
 
-/// Addresses that certificates name.
+/// AIA, CRL and OCSP URLs for issued certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Urls {
@@ -122,7 +122,7 @@ async fn renew_crls_with_urls(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where this mount is reached from outside.
+/// External URLs of this mount.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Cluster {
@@ -159,7 +159,7 @@ pub(crate) async fn set_cluster(
     Ok(Data(cluster))
 }
 
-/// How the mount tells of revoked certificates.
+/// CRL and OCSP configuration.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct CrlSettings {
@@ -327,7 +327,7 @@ pub(crate) async fn set_crl(cx: Cx<'_>, change: Change<CrlSettings>) -> Result<A
     })
 }
 
-/// The issuer that signs if nothing else is said.
+/// Default issuer configuration.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Issuers {
@@ -384,7 +384,7 @@ async fn choose(cx: Cx<'_>, register: &mut Register, reference: &str) -> Result<
     Ok(())
 }
 
-/// `root/replace`.
+/// Selects the new default issuer.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Replacement {
     /// ID or name of the issuer that becomes the default issuer.
@@ -404,7 +404,7 @@ pub(crate) async fn replace(cx: Cx<'_>, with: Replacement) -> Result<Data<Issuer
     Ok(Data(issuers_of(&register)))
 }
 
-/// The key that is used if nothing else is said.
+/// Default key configuration.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Keys {
     /// ID or name of the default key. Responses contain the ID.

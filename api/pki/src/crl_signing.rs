@@ -48,7 +48,7 @@ macro_rules! crl_request {
 }
 
 crl_request! {
-    /// `issuer/{issuer_ref}/resign-crls`.
+    /// CRLs to combine and sign.
     ResignRequest {
         /// CRLs to combine, one in each item, in PEM format. This issuer must have signed them.
         crls: Vec<String>,
@@ -56,7 +56,7 @@ crl_request! {
 }
 
 crl_request! {
-    /// `issuer/{issuer_ref}/sign-revocation-list`.
+    /// The contents of a CRL to sign.
     SignRequest {
         /// Entries of the CRL: objects with `serial_number`, `revocation_time` and optionally `extensions`.
         revoked_certs: Vec<RequestedEntry>,

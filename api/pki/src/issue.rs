@@ -175,7 +175,7 @@ impl Form {
     }
 }
 
-/// A certificate that was made.
+/// The issued certificate.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Issued {
     /// Authority key identifier of the certificate, in colon-separated hexadecimal.
@@ -202,7 +202,7 @@ pub(crate) struct Issued {
 }
 
 with_names! {
-    /// `issue`.
+    /// A private key and certificate to generate.
     Issue {
         /// Name of the role.
         role: String,
@@ -219,7 +219,7 @@ with_names! {
 }
 
 with_names! {
-    /// `sign`.
+    /// A CSR to sign according to a role.
     Sign {
         /// Name of the role.
         role: String,
@@ -233,7 +233,7 @@ with_names! {
 }
 
 with_names! {
-    /// `sign-verbatim`.
+    /// A CSR to sign verbatim.
     Verbatim {
         /// Name of a role that provides the issuer, the TTLs, `not_before_duration`, `no_store` and `generate_lease`. Its name restrictions
         /// do not apply.

@@ -12,14 +12,14 @@ use crate::{
     page::Page,
 };
 
-/// `{key_ref}` of a path.
+/// Selects an issuer key.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct WhichKey {
     /// ID or name of the key, or `default`.
     key_ref: String,
 }
 
-/// A key as it is shown.
+/// An issuer key.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct ShownKey {
     /// ID of the managed key, if the private key is in an HSM.
@@ -79,7 +79,7 @@ pub(crate) async fn keys(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> {
     Answer::of(&json!({ "keys": keys, "key_info": info }))
 }
 
-/// `key/{key_ref}`.
+/// A new name for an issuer key.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Rename {
     /// ID or name of the key, or `default`.
@@ -132,7 +132,7 @@ pub(crate) async fn remove_key(cx: Cx<'_>, which: WhichKey) -> Result<Answer, Fa
     })
 }
 
-/// `keys/generate`.
+/// An issuer key to generate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct MakeKey {
@@ -176,7 +176,7 @@ pub(crate) async fn make_key(cx: Cx<'_>, ask: MakeKey) -> Result<Data<ShownKey>,
     }))
 }
 
-/// `keys/import`.
+/// An issuer key to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct ImportKey {

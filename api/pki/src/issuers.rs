@@ -21,14 +21,14 @@ use crate::{
     renewal, revocation, time, x509,
 };
 
-/// `{issuer_ref}` of a path.
+/// Selects an issuer.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Which {
     /// ID or name of the issuer, or `default`.
     issuer_ref: String,
 }
 
-/// An issuer as it is shown.
+/// An issuer and its settings.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Shown {
@@ -148,7 +148,7 @@ pub(crate) async fn show(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> {
     }
 }
 
-/// What everybody may know of an issuer.
+/// The certificate and CA chain of an issuer.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Public {
     /// Certificate of the issuer followed by its parent CAs, in PEM format.
@@ -402,7 +402,7 @@ pub(crate) async fn revoke(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> 
     Ok(answer)
 }
 
-/// `issuers/import`, `config/ca`, `intermediate/set-signed`.
+/// CA certificates and keys to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Import {
@@ -412,7 +412,7 @@ pub(crate) struct Import {
     certificate: Secret,
 }
 
-/// What has come of it.
+/// Result of an import.
 #[derive(Default, Serialize, JsonSchema)]
 pub(crate) struct Imported {
     /// IDs of the issuers in the request that already existed.

@@ -163,7 +163,7 @@ impl Asked {
     }
 }
 
-/// `ocsp/{request}`.
+/// An OCSP request in the path.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct InPath {
     /// Base64-encoded DER OCSP request.

@@ -102,7 +102,7 @@ pub(crate) async fn renew_all(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What [`rotate`] says.
+/// Result of rebuilding the CRLs.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Rotated {
     /// Always true.
@@ -285,7 +285,7 @@ fn has_expired(cx: Cx<'_>, der: &[u8]) -> Result<bool, Failure> {
     Ok(x509::not_after(der)? < time::seconds(cx.request.now_ms) + 2)
 }
 
-/// `revoke`.
+/// A certificate to revoke.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Revoke {
@@ -295,7 +295,7 @@ pub(crate) struct Revoke {
     certificate: String,
 }
 
-/// `revoke-with-key`.
+/// A certificate to revoke, and its private key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct RevokeWithKey {
@@ -307,7 +307,7 @@ pub(crate) struct RevokeWithKey {
     private_key: strongroom_kit::Secret,
 }
 
-/// What became of it.
+/// Result of a revocation.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Outcome {
     /// Revocation time, in seconds since the Unix epoch.

@@ -12,7 +12,7 @@ use crate::{
     page::Page,
 };
 
-/// A role. Names and defaults are Vault's.
+/// A PKI role: the names, key types and validity periods that certificates may have.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Role {

@@ -22,7 +22,7 @@ const MAX_BACKFILL: usize = 20_000;
 /// Certificates that one command removes: a revoked one takes about a kilobyte of it.
 const STEP: u64 = 100;
 
-/// What shall be cleared away.
+/// Options of a tidy operation.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Tidy {
@@ -93,7 +93,7 @@ impl Tidy {
 
 pub(crate) const NOTHING: &str = "no tidy operations were requested. Enable at least one tidy operation to be run (tidy_cert_store / tidy_revoked_certs / tidy_invalid_certs / tidy_expired_issuers / tidy_move_legacy_ca_bundle / tidy_acme).";
 
-/// What came of the last time.
+/// Result of the last tidy operation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Status {

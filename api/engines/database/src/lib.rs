@@ -61,7 +61,7 @@ const ROUND: Duration = Duration::from_secs(5);
 const NO_ROOT_ROTATION: &str = "root credentials are not rotated automatically; use rotate-root";
 const ALWAYS_ROTATED: &str = "a static role's password is rotated when the role is created";
 const NO_CLOUD_LOGIN: &str = "cloud IAM authentication is not available";
-const NO_SNAPSHOTS: &str = "recovery from a loaded snapshot is not supported";
+const NO_SNAPSHOTS: &str = "reading or recovering from a loaded snapshot is not supported";
 
 #[rustfmt::skip]
 const CONNECTION_FIELDS: &[Unsupported] = &[

@@ -13,7 +13,7 @@ use super::{
     views::{AliasInfo, AliasMade, AliasView, Listed, MOST_DETAILS},
 };
 
-/// What is to be changed.
+/// Settings of an entity alias.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {

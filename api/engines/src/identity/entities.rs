@@ -13,14 +13,14 @@ use super::{
 };
 use crate::time;
 
-/// `{id}` of the path.
+/// Selects an entity, group or alias by ID.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Id {
     /// ID of the entity, group or alias.
     pub(crate) id: String,
 }
 
-/// What is to be changed; what is not sent stays.
+/// Settings of an entity. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
@@ -36,7 +36,7 @@ pub(crate) struct Wanted {
     disabled: Option<bool>,
 }
 
-/// An entity that was made.
+/// The created entity.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Made {
     /// ID of the entity.
@@ -183,7 +183,7 @@ pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), 
     save(cx.store, entity.as_slice(), &[])
 }
 
-/// Entities to remove.
+/// Entities to delete.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Batch {
     /// IDs of the entities to delete.

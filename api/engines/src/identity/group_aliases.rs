@@ -11,7 +11,7 @@ use super::{
     views::AliasMade,
 };
 
-/// What is to be changed.
+/// Settings of a group alias.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::time;
 
-/// What is to be changed; what is not sent stays.
+/// Settings of a group. Omitted fields keep their values.
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
@@ -37,7 +37,7 @@ pub(crate) struct Wanted {
     member_group_ids: Option<Vec<String>>,
 }
 
-/// A group that was made.
+/// The created group.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Made {
     /// ID of the group.
@@ -257,7 +257,7 @@ pub(crate) struct GroupView {
     namespace_id: String,
 }
 
-/// `{}` without an alias.
+/// An alias, or an empty object if there is none.
 #[derive(Serialize, JsonSchema)]
 struct Perhaps {
     #[serde(flatten)]

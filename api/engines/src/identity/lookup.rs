@@ -10,7 +10,7 @@ use super::{
     records::{Record, by_alias, by_alias_id, by_id, by_name},
 };
 
-/// One of these; of an alias also name and mount together.
+/// Exactly one of `id`, `name`, `alias_id`, or `alias_name` with `alias_mount_accessor`.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Query {

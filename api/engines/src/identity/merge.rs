@@ -8,7 +8,7 @@ use strongroom_kit::{Cx, Failure};
 
 use super::records::{Entity, by_id, save};
 
-/// What becomes of whom.
+/// Entities to merge.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {

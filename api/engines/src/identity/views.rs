@@ -17,7 +17,7 @@ pub(crate) fn filled<T: Default + PartialEq + Clone>(value: &T) -> Option<T> {
     (*value != T::default()).then(|| value.clone())
 }
 
-/// Names, and what they stand for.
+/// A list, with details of each item.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Listed<T> {
     /// IDs or names of the listed items.
@@ -150,7 +150,7 @@ impl AliasView {
     }
 }
 
-/// What making or changing an alias answers.
+/// The created or updated alias.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct AliasMade {
     /// ID of the alias.

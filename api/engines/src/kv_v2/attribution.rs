@@ -17,7 +17,7 @@ const MAX_ATTRIBUTED: usize = 500;
 /// Characters of a display name that are kept.
 const MAX_ACTOR: usize = 128;
 
-/// Who made a change.
+/// The caller that made a change.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Attribution {
     /// Display name of the token that made the change.

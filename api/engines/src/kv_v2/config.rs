@@ -40,7 +40,7 @@ impl Config {
     }
 }
 
-/// Settings for all secrets.
+/// Configuration of the mount.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Shown {
     /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.
@@ -74,7 +74,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
     }))
 }
 
-/// New settings; what is not sent stays.
+/// Configuration of the mount. Omitted fields keep their values.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Changes {
     /// Requires the check-and-set parameter `options.cas` on every write to a secret in this mount.

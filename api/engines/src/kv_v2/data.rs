@@ -18,7 +18,7 @@ use super::{
 
 type Object = Map<String, Value>;
 
-/// A version.
+/// A version of a secret.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: see `with_metadata`")]
 pub(super) struct Secret {
@@ -28,7 +28,7 @@ pub(super) struct Secret {
     metadata: VersionInfo,
 }
 
-/// A version without its values.
+/// The keys of a version of a secret, without their values.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: see `with_metadata`")]
 pub(super) struct Outline {
@@ -57,7 +57,7 @@ fn with_metadata(name: &str, data: Option<&Text>, info: &VersionInfo) -> Result<
     })
 }
 
-/// Which version to show.
+/// Selects a version of a secret.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Wanted {
     /// Path of the secret.
@@ -73,7 +73,7 @@ pub(super) async fn show(cx: Cx<'_>, wanted: Wanted) -> Result<Answer, Failure> 
     with_metadata("data", data.as_ref(), &info)
 }
 
-/// Which version to show, and how much of it.
+/// Selects a version of a secret, and the depth of the returned keys.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct WantedOutline {
     /// Path of the secret.
@@ -107,7 +107,7 @@ fn names(data: &Object, depth: u32) -> Value {
     names.collect()
 }
 
-/// What a write takes.
+/// A new version of a secret.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: the data are taken as they come")]
 pub(super) struct Sent {
@@ -119,7 +119,7 @@ pub(super) struct Sent {
     version: Option<u64>,
 }
 
-/// How to write.
+/// Write options.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation")]
 struct Options {

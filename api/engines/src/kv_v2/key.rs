@@ -349,7 +349,7 @@ impl Settings {
     }
 }
 
-/// What is known of a version.
+/// Metadata of a version.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct VersionInfo {
     /// Creation time of the version, in RFC 3339 format.

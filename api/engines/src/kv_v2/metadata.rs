@@ -20,7 +20,7 @@ use crate::time;
 /// Secrets that a detailed listing shows at once: each takes a read.
 const MAX_DETAILED: usize = 10_000;
 
-/// What is known of a secret.
+/// Metadata of a secret.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Metadata {
     /// Whether writes to this secret require the check-and-set parameter `options.cas`.
@@ -51,7 +51,7 @@ pub(super) struct Metadata {
     versions: BTreeMap<u64, Times>,
 }
 
-/// What is known of a version.
+/// Metadata of a version.
 #[derive(Serialize, JsonSchema)]
 struct Times {
     /// Caller that wrote the version, or `null` if unknown. Returned only if the mount has `record_attribution` set.
@@ -123,7 +123,7 @@ pub(super) async fn remove(cx: Cx<'_>, Place { path }: Place) -> Result<(), Fail
     Ok(())
 }
 
-/// Which names to show.
+/// Selects the keys to list.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Folder {
     /// Path of the folder to list.
@@ -181,7 +181,7 @@ pub(super) async fn names(cx: Cx<'_>, folder: Folder) -> Result<Data<Keys>, Fail
     Keys::of(folder.names(cx).await?)
 }
 
-/// Names, and what is known of them.
+/// Secrets and folders, with their metadata.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Detailed {
     /// Metadata of each secret, by name. A folder has an empty object.
@@ -190,11 +190,11 @@ pub(super) struct Detailed {
     keys: Vec<String>,
 }
 
-/// What a name stands for.
+/// The metadata of a secret, or an empty object for a folder.
 #[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum Entry {
-    /// More names.
+    /// A folder.
     Folder {},
     /// Metadata of a secret.
     Secret(Box<Metadata>),
@@ -219,7 +219,7 @@ pub(super) async fn detailed(cx: Cx<'_>, folder: Folder) -> Result<Data<Detailed
     Ok(Data(Detailed { key_info, keys }))
 }
 
-/// New settings of a secret; what is not sent stays.
+/// Metadata of a secret. Omitted fields keep their values.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Changes {
     /// Path of the secret.

@@ -102,7 +102,7 @@ async fn nowhere(cx: Cx<'_>, _: Any) -> Result<Answer, Failure> {
     )))
 }
 
-/// The versions that a request is about.
+/// Selects versions of a secret.
 #[derive(Deserialize, JsonSchema)]
 struct Chosen {
     /// Path of the secret.

@@ -18,7 +18,7 @@ use super::{
 
 const DEFAULT: &str = "default";
 
-/// An issuer without its private key. By its id.
+/// An SSH issuer, without its private key.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Issuer {
     /// ID of the issuer.
@@ -38,7 +38,7 @@ impl Kept for Issuer {
     const FOLDER: &str = "issuer";
 }
 
-/// Which issuer signs if a role does not say.
+/// The default issuer.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
@@ -114,7 +114,7 @@ async fn check_name(store: &Transaction<'_>, name: &str, own_id: &str) -> Result
     Ok(())
 }
 
-/// A key to sign with.
+/// A CA key to generate or import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewIssuer {
@@ -274,7 +274,7 @@ pub(super) async fn make_default(cx: Cx<'_>, mut ask: NewIssuer) -> Result<Answe
     Ok(warnings.into_iter().fold(answer, Answer::warn))
 }
 
-/// `{issuer_ref}` of the path.
+/// Selects an issuer.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Reference {
@@ -295,7 +295,7 @@ pub(super) async fn show_default(cx: Cx<'_>, (): ()) -> Result<Data<Issuer>, Fai
     cx.store.need(&id).await.map(Data)
 }
 
-/// What it is to be called.
+/// A new name for an issuer.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewName {
@@ -378,7 +378,7 @@ pub(super) async fn remove_all(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     })
 }
 
-/// Ids, and what is known of each.
+/// Issuers, with details of each.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Listing {
     /// IDs of the issuers.

@@ -48,7 +48,7 @@ async fn tidy(cx: Cx<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// For whom and where.
+/// The host and user of a one-time password.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Wanted {
@@ -136,7 +136,7 @@ pub(super) async fn make(cx: Cx<'_>, ask: Wanted) -> Result<Answer, Failure> {
     })
 }
 
-/// A password that somebody has logged in with.
+/// A one-time password to verify.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Used {
@@ -187,7 +187,7 @@ pub(super) async fn verify(cx: Cx<'_>, ask: Used) -> Result<Answer, Failure> {
     Err(Failure::bad("OTP not found"))
 }
 
-/// Which host.
+/// Selects a host.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Host {
@@ -218,7 +218,7 @@ pub(super) async fn lookup(cx: Cx<'_>, ask: Host) -> Result<Data<Roles>, Failure
     Ok(Data(Roles { roles }))
 }
 
-/// Roles that give passwords for any host.
+/// Roles that issue OTPs for any IP address.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ZeroAddress {

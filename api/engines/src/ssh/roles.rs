@@ -12,7 +12,7 @@ use strongroom_kit::{
 
 use crate::check_name_with_at as check_name;
 
-/// A role. What is marked `ca` or `otp` is for roles of that type.
+/// An SSH role, for certificates or for one-time passwords.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Role {
@@ -246,7 +246,7 @@ pub(super) fn split(list: &str) -> Vec<String> {
     items.map(str::to_owned).collect()
 }
 
-/// Which role.
+/// Selects a role.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Named {
@@ -313,7 +313,7 @@ pub(super) async fn remove(cx: Cx<'_>, Named { role }: Named) -> Result<(), Fail
     Ok(())
 }
 
-/// Names, and what is known of each.
+/// Roles, with details of each.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Listing {
     /// Names of the roles.

@@ -21,7 +21,7 @@ use super::{
     roles::{self, Role},
 };
 
-/// What a certificate is to say.
+/// A public key to sign, and the contents of its certificate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Sign {
@@ -47,7 +47,7 @@ pub(super) struct Sign {
     extensions: Texts,
 }
 
-/// The same, for a key that is made.
+/// A key pair to generate, and the contents of its certificate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Issue {

@@ -344,7 +344,7 @@ fn issuers_answer_as_the_real_server() {
         (
             "config/ca",
             json!({"private_key": a["private"], "public_key": b["public"]}),
-            "public_key and private_key do not belong together",
+            "public_key does not match private_key",
         ),
         (
             "config/ca",

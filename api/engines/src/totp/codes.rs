@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Secret, encoding};
 use zeroize::Zeroizing;
 
-/// What codes are made by.
+/// Hash algorithm of TOTP codes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) enum Algorithm {
     /// Supported by all authenticator apps.

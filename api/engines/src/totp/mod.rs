@@ -62,7 +62,7 @@ impl Kept for Used {
     const FOLDER: &str = "used";
 }
 
-/// `{+name}` of the path.
+/// Selects a key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Named {
@@ -70,7 +70,7 @@ struct Named {
     name: String,
 }
 
-/// A key, as everybody may see it.
+/// Settings of a TOTP key.
 #[derive(Serialize, JsonSchema)]
 struct View {
     /// Name of the account that the key belongs to.
@@ -110,7 +110,7 @@ async fn remove(cx: Cx<'_>, Named { name }: Named) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How a key is to be.
+/// A TOTP key to generate or import.
 #[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewKey {
@@ -228,7 +228,7 @@ impl NewKey {
     }
 }
 
-/// What an app is set up with.
+/// The generated key, for an authenticator app.
 #[derive(Serialize, JsonSchema)]
 struct Made {
     /// QR code of `url`, as a base64-encoded PNG image.
@@ -311,7 +311,7 @@ fn malformed() -> Failure {
     Failure::Internal("a stored TOTP key is malformed".to_owned())
 }
 
-/// The code of now.
+/// The current TOTP code.
 #[derive(Serialize, JsonSchema)]
 struct Code {
     /// The current code.
@@ -337,7 +337,7 @@ async fn code(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Code>, Failure> 
     }))
 }
 
-/// A code that somebody has.
+/// A TOTP code to validate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Shown {

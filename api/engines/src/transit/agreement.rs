@@ -10,7 +10,7 @@ use super::{
     ring::{Key, Ring, encoded},
 };
 
-/// What another key is made from.
+/// Inputs of an ECDH key agreement.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Agreement {

@@ -358,7 +358,7 @@ impl RsaKey {
     }
 }
 
-/// A key as a text.
+/// A backup of a key.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Backup {
     /// Base64-encoded backup of the key, with all versions and settings. The key material in it is not encrypted.
@@ -432,7 +432,7 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
     }))
 }
 
-/// What to bring back.
+/// A backup to restore.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Restore {

@@ -129,7 +129,7 @@ async fn ring(cx: Cx<'_>, name: &str) -> Result<Ring, Failure> {
     Ok(ring)
 }
 
-/// For whom a certificate is wanted.
+/// Options for generating a CSR.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Ask {
@@ -141,7 +141,7 @@ pub(super) struct Ask {
     csr: String,
 }
 
-/// A certificate signing request in PEM.
+/// A CSR for a key.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Request {
     /// Name of the key.
@@ -176,7 +176,7 @@ pub(super) async fn csr(cx: Cx<'_>, ask: Ask) -> Result<Data<Request>, Failure> 
     }))
 }
 
-/// Certificates for a key.
+/// A certificate chain to store with a key version.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Chain {
@@ -188,7 +188,7 @@ pub(super) struct Chain {
     certificate_chain: String,
 }
 
-/// Certificates of a key.
+/// The stored certificate chain.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Kept {
     /// Name of the key.

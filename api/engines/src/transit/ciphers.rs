@@ -18,7 +18,7 @@ const PADDING_OF_BATCH: &str =
 const PADDING_OF_OTHER_ENDPOINT: &str = "a padding scheme is ignored: decrypt takes padding_scheme, and rewrap takes decrypt_padding_scheme";
 const PADDING_AT_LEVEL_1: &str = "the ciphertext has OAEP padding: pkcs1v15 needs feature level 2; upgrade every node, then run `strongroom operator upgrade finalize`";
 
-/// Something to encrypt.
+/// A batch item to encrypt.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Plain {
@@ -40,7 +40,7 @@ pub(super) struct Plain {
     reference: String,
 }
 
-/// Something to encrypt, or much.
+/// A plaintext, or a batch of them, to encrypt.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Encrypt {
@@ -282,7 +282,7 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
     Ok(with_warnings(answer, [ignored, limited]))
 }
 
-/// Something to decrypt.
+/// A batch item to decrypt or rewrap.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Sealed {
@@ -309,7 +309,7 @@ pub(super) struct Sealed {
     reference: String,
 }
 
-/// Something to decrypt, or much.
+/// A ciphertext, or a batch of them, to decrypt or rewrap.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Decrypt {
@@ -500,7 +500,7 @@ pub(super) async fn rewrap(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failu
     Ok(with_warnings(answer, [ignored, limited]))
 }
 
-/// A key for use elsewhere.
+/// Options for generating a data key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewDataKey {

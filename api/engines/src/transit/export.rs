@@ -8,7 +8,7 @@ use strongroom_kit::{Cx, Data, Failure, Secret};
 
 use super::ring::{Key, Ring, encoded};
 
-/// Which secrets.
+/// Selects the key material to export.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Wanted {
@@ -22,7 +22,7 @@ pub(super) struct Wanted {
     version: String,
 }
 
-/// Secrets by version.
+/// Exported key material.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Exported {
     /// Name of the key.

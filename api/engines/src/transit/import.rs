@@ -39,7 +39,7 @@ impl Kept for WrappingKey {
     const WRAPPED: bool = true;
 }
 
-/// A public key in PEM.
+/// The public wrapping key.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct PublicKey {
     /// Public part of the RSA-4096 wrapping key, in PEM format.
@@ -260,7 +260,7 @@ async fn brought(
     Ok((Secret::default(), BASE64_STANDARD.encode(public)))
 }
 
-/// A key from elsewhere.
+/// A key to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Import {
@@ -347,7 +347,7 @@ pub(super) async fn import(cx: Cx<'_>, ask: Import) -> Result<(), Failure> {
     key.add(cx, &ask.name, secret, public)
 }
 
-/// A version from elsewhere.
+/// A key version to import.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct ImportVersion {
@@ -414,7 +414,7 @@ pub(super) async fn import_version(cx: Cx<'_>, ask: ImportVersion) -> Result<(),
     key.add(cx, &ask.name, secret, public)
 }
 
-/// Which key for whom.
+/// Selects a key to export, and the key that wraps it.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Transfer {
@@ -429,7 +429,7 @@ pub(super) struct Transfer {
     hash: String,
 }
 
-/// Ciphertexts for `import` by version.
+/// Wrapped key material for `import`.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Transferred {
     /// Name of the key.

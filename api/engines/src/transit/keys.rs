@@ -18,7 +18,7 @@ use crate::time;
 
 const HOUR: Seconds = Seconds(3600);
 
-/// A key, as everybody may see it.
+/// Settings, versions and public keys of a key.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct View {
     /// Name of the key.
@@ -149,7 +149,7 @@ impl View {
     }
 }
 
-/// Which one, and for whom.
+/// Selects a key.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Wanted {
     /// Name of the key.
@@ -166,7 +166,7 @@ pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<View>, Failure>
     View::of(cx, &ask.name, key, &context).await.map(Data)
 }
 
-/// How a new key is to be.
+/// Settings of a new key.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct NewKey {
@@ -292,7 +292,7 @@ async fn create(cx: Cx<'_>, ask: NewKey) -> Result<View, Failure> {
     View::of(cx, &ask.name, key, &[]).await
 }
 
-/// Which key gets a new version.
+/// Selects the key to rotate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Rotate {
@@ -322,7 +322,7 @@ pub(super) async fn rotate(cx: Cx<'_>, ask: Rotate) -> Result<Data<View>, Failur
     View::of(cx, &name, key, &[]).await.map(Data)
 }
 
-/// What is to be changed; what is not sent stays.
+/// Settings of a key. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Change {
@@ -403,7 +403,7 @@ pub(super) async fn configure(cx: Cx<'_>, ask: Change) -> Result<Answer, Failure
     })
 }
 
-/// Which versions go.
+/// Selects the key versions to delete.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Trim {
     /// Name of the key.

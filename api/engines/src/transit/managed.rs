@@ -39,7 +39,7 @@ impl Key {
     pub(super) fn refuse_managed(&self) -> Result<(), Failure> {
         if self.is_managed() {
             return Err(Failure::bad(
-                "a key of type managed_key supports only signing (key pairs) or encryption (AES keys)",
+                "a key of type managed_key only signs (with a key pair) or encrypts (with an AES key)",
             ));
         }
         Ok(())

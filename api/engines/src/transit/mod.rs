@@ -169,7 +169,7 @@ fn first<'t>(texts: &[&'t str], otherwise: &'t str) -> &'t str {
 /// The status of a batch with an item that cannot be encrypted or decrypted, unless the request names another.
 const BAD_REQUEST: u16 = 400;
 
-/// What came of the items of a batch, or of the one that a request without a batch is.
+/// Results of a batch.
 #[derive(Serialize, JsonSchema)]
 struct Results<T> {
     /// Results of the batch items, in the order of `batch_input`.
@@ -184,7 +184,7 @@ trait ItemResult: Serialize + Sized {
     }
 }
 
-/// One item of a batch.
+/// Result of one batch item.
 #[derive(Serialize, JsonSchema)]
 struct Outcome<T> {
     #[serde(flatten)]
@@ -296,7 +296,7 @@ impl<I> Items<I> {
     }
 }
 
-/// `{name}` of the path, and nothing else.
+/// Selects a key.
 #[derive(Deserialize, JsonSchema)]
 struct Named {
     /// Name of the key.

@@ -21,7 +21,7 @@ use super::{
     rsa_encryption::Padding,
 };
 
-/// Of a whole mount.
+/// Configuration of the mount.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
@@ -33,7 +33,7 @@ impl Kept for Settings {
     const FOLDER: &str = "config/keys";
 }
 
-/// What Vault's cache of keys is to be. Here keys are cached with everything else that is stored.
+/// Key cache configuration, which is stored for compatibility with Vault and has no effect.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Cache {

@@ -24,7 +24,7 @@ use super::{
 /// Longest salt: of a key with 4096 bits.
 const LONGEST_SALT: usize = 478;
 
-/// Something to sign, or to verify.
+/// A batch item to sign, verify or generate an HMAC for.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Item {
@@ -42,7 +42,7 @@ pub(super) struct Item {
     reference: String,
 }
 
-/// Something to sign or to verify, or much, and how.
+/// Data, or a batch of it, to sign, verify or generate an HMAC for.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Ask {

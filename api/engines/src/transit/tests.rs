@@ -571,7 +571,7 @@ fn versions_come_and_go_and_say_so() {
             Operation::Write,
             "restore",
             json!({"backup": HELLO}),
-            "this is no backup of a key",
+            "the backup is malformed or does not contain a valid key",
         ),
         (
             Operation::Delete,

@@ -14,7 +14,7 @@ use x509_parser::{prelude::FromDer as _, public_key::RSAPublicKey, x509::Subject
 
 use super::request::{Kind, Problem};
 
-/// A signed request, or anything signed inside of one.
+/// A JSON Web Signature (JWS) in flattened JSON serialization.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Jws {

@@ -10,14 +10,14 @@ use super::{
 };
 use crate::time;
 
-/// Names an account.
+/// Selects an ACME account.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct ReadRequest {
     /// Key ID of the ACME account: the last segment of its URL.
     keyid: String,
 }
 
-/// A new status for an account.
+/// A new status for an ACME account.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct UpdateRequest {
     /// Key ID of the ACME account: the last segment of its URL.
@@ -28,7 +28,7 @@ pub(super) struct UpdateRequest {
     status: String,
 }
 
-/// An account. Times are in RFC 3339, or empty.
+/// An ACME account.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct AccountResponse {
     /// Contact URLs of the account.

@@ -12,7 +12,7 @@ use crate::{authorities::Register, config::Cluster, role::Role, time};
 
 const DEFAULT_MAX_TTL: Seconds = Seconds(90 * 24 * 3600);
 
-/// Settings of ACME. Names and defaults are Vault's.
+/// ACME configuration of the mount.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Settings {
@@ -191,7 +191,7 @@ impl Kept for Binding {
     const WRAPPED: bool = true;
 }
 
-/// A new one.
+/// A new external account binding (EAB) key.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct NewBinding {
     /// ACME directory in which the binding key is valid.

@@ -431,7 +431,7 @@ fn no_exclusion_is_without_effect() {
         ("excluded_dns_domains", "*.example.com"), ("excluded_email_addresses", "*@example.com"), ("excluded_uri_domains", "spiffe://example.com"),
     ] {
         let root = json!({ "common_name": "The Root", "key_type": "ec", field: value });
-        assert_has(&refusal(&mount, "root/generate/internal", root), &[field, "no wildcard"]);
+        assert_has(&refusal(&mount, "root/generate/internal", root), &[field, "contain a wildcard"]);
     }
     write(&mount, "root/generate/internal", json!({
         "common_name": "The Root", "key_type": "ec", "ttl": "700h", "excluded_dns_domains": "example.com", "excluded_email_addresses": "ceo@example.org",

@@ -11,7 +11,7 @@ use super::kind::Kind;
 /// What user names can be made of.
 pub(crate) const NAME_FIELDS: [&str; 2] = ["DisplayName", "RoleName"];
 
-/// A database, as an operator has configured it. What nobody has said is `None`.
+/// Configuration of a database connection.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Connection {

@@ -6,7 +6,7 @@ use strongroom_kit::{Failure, Kept, Seconds, Secret, fields::Texts};
 
 use crate::schedule::Schedule;
 
-/// A user whose password is changed.
+/// A static role: an existing database user whose password is rotated.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct StaticRole {

@@ -77,7 +77,7 @@ pub(crate) async fn user_of(
     Ok(enforcements.find(uses).map(|(_, its)| its.id))
 }
 
-/// An enforcement, as operators see it.
+/// An MFA login enforcement.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
     /// Accessors of the auth mounts whose logins require MFA.
@@ -129,7 +129,7 @@ pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Fail
     Listed::new(views.keys().cloned().collect(), views).map(Data)
 }
 
-/// What is to be changed; what is not sent stays.
+/// Settings of an MFA login enforcement. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {

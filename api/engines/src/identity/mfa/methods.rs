@@ -53,7 +53,7 @@ pub(crate) fn place(method: &str, entity_id: &str) -> String {
     [method, "/", entity_id].concat()
 }
 
-/// A method, as operators see it.
+/// An MFA method.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
     /// Hash algorithm of the codes.
@@ -104,7 +104,7 @@ impl View {
     }
 }
 
-/// Which method.
+/// Selects an MFA method.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Named {
@@ -146,7 +146,7 @@ pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Fail
     Listed::new(views.keys().cloned().collect(), views).map(Data)
 }
 
-/// How a method is to be.
+/// Settings of a TOTP MFA method.
 #[derive(Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
@@ -300,7 +300,7 @@ fn forget(store: &Transaction<'_>, method: &str, entity_id: &str) {
     store.remove::<super::logins::Uses>(&place);
 }
 
-/// For whose app.
+/// Selects an entity's TOTP secret.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct App {
@@ -310,7 +310,7 @@ pub(crate) struct App {
     entity_id: String,
 }
 
-/// What an app is set up with.
+/// A TOTP secret, for an authenticator app.
 #[derive(Serialize, JsonSchema)]
 struct Setup {
     /// QR code of `url`, as a base64-encoded PNG image.

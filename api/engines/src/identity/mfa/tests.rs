@@ -267,7 +267,7 @@ fn methods_and_enforcements_answer_as_the_real_server() {
         let refused = lab
             .mount
             .ask(Operation::Write, &format!("mfa/method/{service}"), "{}");
-        assert!(refused.unwrap_err().to_string().contains("not available"));
+        assert!(refused.unwrap_err().to_string().contains("not supported"));
     }
     let shown = lab
         .mount

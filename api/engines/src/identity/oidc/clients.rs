@@ -76,7 +76,7 @@ const ID: usize = 32;
 /// Of a client's secret, without what it begins with.
 const SECRET: usize = 64;
 
-/// A client, as operators see it.
+/// An OIDC client.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
     /// TTL of the client's access tokens, in seconds.
@@ -116,7 +116,7 @@ impl From<Client> for View {
     }
 }
 
-/// What is to be changed; what is not sent stays.
+/// Settings of an OIDC client. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
@@ -260,7 +260,7 @@ fn check_unused(what: &str, name: &str, users: &[String], of: &str) -> Result<()
     )))
 }
 
-/// Some people and groups.
+/// Entities and groups that may log in to an OIDC client.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Assignment {
@@ -339,7 +339,7 @@ pub(crate) async fn unassign(cx: Cx<'_>, Name { name }: Name) -> Result<(), Fail
     Ok(())
 }
 
-/// What programs may ask about somebody.
+/// An OIDC scope and its claims.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Scope {

@@ -128,7 +128,7 @@ fn finish(outcome: Result<impl Serialize, Stop>, state: Option<&str>) -> Result<
     })
 }
 
-/// What a program wants to know about somebody.
+/// An OIDC authorization request.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Authorize {
@@ -300,7 +300,7 @@ async fn forget_old(store: &Transaction<'_>, now: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What a program shows.
+/// An OIDC token request.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Exchange {
@@ -556,7 +556,7 @@ async fn tokens(
     })
 }
 
-/// Which provider.
+/// Selects an OIDC provider.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Named {

@@ -144,7 +144,7 @@ fn after(now: u64, time: Seconds) -> u64 {
     now.saturating_add(time.0.saturating_mul(1000))
 }
 
-/// What is to be changed; what is not sent stays.
+/// Settings of a named signing key. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
@@ -217,7 +217,7 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
     store.put(&ask.name, &key)
 }
 
-/// How it is rotated.
+/// Options for rotating a named signing key.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Rotation {
     /// Name of the key.
@@ -240,7 +240,7 @@ pub(crate) async fn rotate(cx: Cx<'_>, ask: Rotation) -> Result<(), Failure> {
     cx.store.put(&ask.name, &key)
 }
 
-/// A named key, without its keys.
+/// Settings of a named signing key.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
     /// Signing algorithm.

@@ -96,7 +96,7 @@ fn token_rows() -> impl IntoIterator<Item = Endpoint> {
     ]
 }
 
-/// What holds for all tokens.
+/// Configuration of identity tokens.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Config {
@@ -151,7 +151,7 @@ async fn issuer(cx: Cx<'_>) -> Result<String, Failure> {
     Ok([&config.issuer, "/v1/", cx.request.mount.path, "oidc"].concat())
 }
 
-/// What OpenID Connect Discovery 1.0 wants to know.
+/// The OpenID Connect discovery document for identity tokens.
 #[derive(Serialize, JsonSchema)]
 struct Discovery {
     /// Issuer identifier: the `iss` claim of tokens.
@@ -177,7 +177,7 @@ async fn discovery(cx: Cx<'_>, (): ()) -> Result<Plain<Discovery>, Failure> {
     }))
 }
 
-/// RFC 7517.
+/// A JSON Web Key Set (RFC 7517).
 #[derive(Serialize, JsonSchema)]
 struct PublicKeys {
     /// Public keys, as JSON Web Keys (RFC 7517).
@@ -215,7 +215,7 @@ struct Claims {
     more: Map<String, Value>,
 }
 
-/// A token.
+/// An identity token.
 #[derive(Serialize, JsonSchema)]
 struct Token {
     /// Client ID of the role: the token's `aud` claim.
@@ -274,7 +274,7 @@ async fn standing_of(
     standing(store, entity_id).await
 }
 
-/// A token to look into.
+/// An identity token to verify.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Question {
@@ -284,7 +284,7 @@ struct Question {
     client_id: String,
 }
 
-/// Whether a token is valid.
+/// Result of verifying an identity token.
 #[derive(Serialize, JsonSchema)]
 struct Verdict {
     /// Whether the token is valid, and its entity exists and is enabled.

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::identity::views::Listed;
 
-/// A provider.
+/// An OIDC provider.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Provider {
@@ -98,7 +98,7 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Provide
     provider.shown(cx, &name).await.map(Data)
 }
 
-/// Which ones.
+/// Filter for the list of OIDC providers.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Filter {
@@ -137,7 +137,7 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
     Ok(())
 }
 
-/// What programs set themselves up with.
+/// The OpenID Connect discovery document of a provider.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Discovery {
     /// Issuer identifier: the `iss` claim of tokens.

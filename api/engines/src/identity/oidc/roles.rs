@@ -10,7 +10,7 @@ use super::{
     template,
 };
 
-/// A role.
+/// An identity token role.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Role {
     /// Client ID of the role: the `aud` claim of its tokens.
@@ -43,7 +43,7 @@ pub(crate) async fn roles_with(
     Ok(roles)
 }
 
-/// What is to be changed; what is not sent stays.
+/// Settings of an identity token role. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {

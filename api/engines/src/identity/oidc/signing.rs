@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use strongroom_kit::{Failure, Kept, Secret, aside::aside, made};
 use zeroize::Zeroizing;
 
-/// How tokens are signed.
+/// Signing algorithm of tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) enum Algorithm {
     #[default]

@@ -201,7 +201,7 @@ mod tests {
             (r#"{"a":{{identity.nope}}}"#, none()),
             (r#"{"a":{{identity.entity.metadatax}}}"#, none()),
             (r#"{"a":{{identity.entity.name}"#, Err("unbalanced")),
-            ("[1]", Err("no JSON object")),
+            ("[1]", Err("must be a JSON object")),
         ] {
             match (fill(template, &who, 100), want) {
                 (Ok(got), Ok(want)) => assert_eq!(Value::Object(got), want, "{template}"),
