@@ -255,7 +255,7 @@ fn check_transit_versions(at: At<'_>) {
     at.refuses(
         "rsa-transit/keys/k/config",
         &json!({"auto_rotate_period": "1h"}),
-        "do not go",
+        "are not supported for the type managed_key",
     );
     at.refuses("rsa-transit/keys/k/rotate", &json!({}), "must be set");
     // A key that was there before.
