@@ -163,10 +163,10 @@ impl Asked {
     }
 }
 
-/// `ocsp/{request}`.
+/// An OCSP request in the path.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct InPath {
-    /// The request, in base64.
+    /// Base64-encoded DER OCSP request.
     #[serde(default)]
     request: String,
 }

@@ -3,13 +3,13 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-/// The part of a listing that is requested.
+/// Pagination of a list.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Page {
     /// Lists only the keys that sort after this one, which need not exist.
     pub(crate) after: String,
-    /// Lists at most this many keys; 0 or less lists all.
+    /// Maximum number of keys to list. 0 or less lists all.
     limit: i64,
 }
 

@@ -17,18 +17,18 @@ const MAX_ATTRIBUTED: usize = 500;
 /// Characters of a display name that are kept.
 const MAX_ACTOR: usize = 128;
 
-/// Who made a change.
+/// The caller that made a change.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Attribution {
-    /// The display name of the token.
+    /// Display name of the token that made the change.
     actor: String,
-    /// The entity ID, if the token has one.
+    /// Entity ID of the token that made the change. Omitted if it has no entity.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     client_id: String,
-    /// The entity ID, if the token has one.
+    /// Entity ID of the token that made the change. Omitted if it has no entity.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     entity_id: String,
-    /// `create`, `update`, `patch`, `delete` or `undelete`.
+    /// Type of change: `create`, `update`, `patch`, `delete` or `undelete`.
     operation: String,
 }
 

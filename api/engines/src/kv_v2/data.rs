@@ -18,23 +18,23 @@ use super::{
 
 type Object = Map<String, Value>;
 
-/// A version.
+/// A version of a secret.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: see `with_metadata`")]
 pub(super) struct Secret {
-    /// What was written; `null` if the version was deleted.
+    /// Key/value pairs of the secret. `null` if the version is deleted or destroyed.
     data: Option<Object>,
-    /// What is known of the version.
+    /// Metadata of the version.
     metadata: VersionInfo,
 }
 
-/// A version without its values.
+/// The keys of a version of a secret, without their values.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: see `with_metadata`")]
 pub(super) struct Outline {
-    /// What is known of the version.
+    /// Metadata of the version.
     metadata: VersionInfo,
-    /// Names, with the names inside or `null`; `null` if the version was deleted.
+    /// Keys of the secret, each with its nested keys, or with `null` in place of its value. `null` if the version is deleted or destroyed.
     subkeys: Option<Object>,
 }
 
@@ -57,13 +57,13 @@ fn with_metadata(name: &str, data: Option<&Text>, info: &VersionInfo) -> Result<
     })
 }
 
-/// Which version to show.
+/// Selects a version of a secret.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Wanted {
-    /// Location of the secret.
+    /// Path of the secret.
     #[serde(default)]
     path: String,
-    /// Number of the version; by default the latest.
+    /// Version to read. 0 reads the latest version.
     #[serde(default)]
     version: i64,
 }
@@ -73,16 +73,16 @@ pub(super) async fn show(cx: Cx<'_>, wanted: Wanted) -> Result<Answer, Failure> 
     with_metadata("data", data.as_ref(), &info)
 }
 
-/// Which version to show, and how much of it.
+/// Selects a version of a secret, and the depth of the returned keys.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct WantedOutline {
-    /// Location of the secret.
+    /// Path of the secret.
     #[serde(default)]
     path: String,
-    /// Number of the version; by default the latest.
+    /// Version to read. 0 reads the latest version.
     #[serde(default)]
     version: i64,
-    /// How many levels of names to show; 0: all.
+    /// Maximum nesting depth of the returned keys. 0 means no limit.
     #[serde(default)]
     depth: u32,
 }
@@ -107,23 +107,23 @@ fn names(data: &Object, depth: u32) -> Value {
     names.collect()
 }
 
-/// What a write takes.
+/// A new version of a secret.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation: the data are taken as they come")]
 pub(super) struct Sent {
-    /// The secret.
+    /// Key/value pairs of the secret.
     data: Object,
-    /// How to write it.
+    /// Write options, such as the check-and-set version `cas`.
     options: Option<Options>,
-    /// Ignored with a warning; `options.cas` names the version to replace.
+    /// Ignored with a warning. Use `options.cas` for check-and-set.
     version: Option<u64>,
 }
 
-/// How to write.
+/// Write options.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "documentation")]
 struct Options {
-    /// Number of the version that this one must follow; 0: there must be none.
+    /// Check-and-set: the write succeeds only if this is the current version. 0 requires that the secret has no version.
     cas: Option<u64>,
 }
 

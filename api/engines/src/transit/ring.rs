@@ -21,11 +21,11 @@ use super::{
     rsa_encryption::Padding,
 };
 
-/// Of a whole mount.
+/// Configuration of the mount.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// Whether encrypting by a key that is not there fails, instead of making it.
+    /// Makes encryption with a missing key fail, instead of creating the key.
     pub(super) disable_upsert: bool,
 }
 
@@ -33,11 +33,11 @@ impl Kept for Settings {
     const FOLDER: &str = "config/keys";
 }
 
-/// What Vault's cache of keys is to be. Here keys are cached with everything else that is stored.
+/// Key cache configuration, which is stored for compatibility with Vault and has no effect.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Cache {
-    /// Keys; 0: any number.
+    /// Number of keys to cache: 0, or at least 10. Stored for compatibility with Vault, and has no effect.
     pub(super) size: i64,
 }
 

@@ -144,19 +144,22 @@ fn after(now: u64, time: Seconds) -> u64 {
     now.saturating_add(time.0.saturating_mul(1000))
 }
 
-/// What is to be changed; what is not sent stays.
+/// Settings of a named signing key. Omitted fields keep their values.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// `RS256` (the default), `RS384`, `RS512`, `ES256`, `ES384`, `ES512` or `EdDSA`.
+    /// Signing algorithm. Changing it rotates the key.
+    #[schemars(extend("enum" = ["RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "EdDSA"], "default" = "RS256"))]
     algorithm: Option<String>,
-    /// How long a signing key is used: at least a minute; a day if nothing is said.
+    /// Interval after which the signing key is rotated on its next use: at least one minute.
+    #[schemars(extend("default" = 86400))]
     rotation_period: Option<Seconds>,
-    /// How long a signing key is known after that, and the longest that a token is valid; a day if nothing is said.
+    /// How long a public key remains published after rotation, and the maximum TTL of tokens. At most 10 times `rotation_period`.
+    #[schemars(extend("default" = 86400))]
     verification_ttl: Option<Seconds>,
-    /// Client ids of the roles that may use it; `*`: all.
+    /// Client IDs of the roles and clients that may use the key. `*` allows all.
     allowed_client_ids: Option<Vec<String>>,
 }
 
@@ -214,12 +217,12 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
     store.put(&ask.name, &key)
 }
 
-/// How it is rotated.
+/// Options for rotating a named signing key.
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Rotation {
-    /// The key's name.
+    /// Name of the key.
     name: String,
-    /// How long who signed until now is known, this time.
+    /// How long the replaced public key remains published. Defaults to the key's `verification_ttl`.
     #[serde(default)]
     verification_ttl: Option<Seconds>,
 }
@@ -237,12 +240,16 @@ pub(crate) async fn rotate(cx: Cx<'_>, ask: Rotation) -> Result<(), Failure> {
     cx.store.put(&ask.name, &key)
 }
 
-/// A named key, without its keys.
+/// Settings of a named signing key.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct View {
+    /// Signing algorithm.
     algorithm: Algorithm,
+    /// Interval between rotations of the signing key, in seconds.
     rotation_period: Seconds,
+    /// How long a public key remains published after rotation, in seconds.
     verification_ttl: Seconds,
+    /// Client IDs of the roles and clients that may use the key. `*` allows all.
     allowed_client_ids: Vec<String>,
 }
 

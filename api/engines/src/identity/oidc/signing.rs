@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use strongroom_kit::{Failure, Kept, Secret, aside::aside, made};
 use zeroize::Zeroizing;
 
-/// How tokens are signed.
+/// Signing algorithm of tokens.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) enum Algorithm {
     #[default]
@@ -118,7 +118,9 @@ impl Kept for PublicKey {
 }
 
 fn failed<E>(_: E) -> Failure {
-    Failure::Internal("a key for identity tokens cannot be made or used".to_owned())
+    Failure::Internal(
+        "a cryptographic operation on an identity token signing key failed".to_owned(),
+    )
 }
 
 fn encode(bytes: impl AsRef<[u8]>) -> String {
