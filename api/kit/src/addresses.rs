@@ -38,7 +38,7 @@ pub fn check(field: &str, blocks: &[String]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
-        "{field}: expected addresses, or blocks such as 10.0.0.0/8"
+        "{field}: expected IP addresses or CIDR blocks such as 10.0.0.0/8"
     )))
 }
 

@@ -116,7 +116,8 @@ pub fn object_text(fields: &Map<String, Value>) -> Result<Text, Failure> {
 
 fn written(write: impl FnOnce(&mut Growing) -> io::Result<()>) -> Result<Text, Failure> {
     let mut json = Growing(Zeroizing::new(Vec::with_capacity(Growing::SLACK)));
-    write(&mut json).map_err(|_| Failure::Internal("an answer is no JSON".to_owned()))?;
+    write(&mut json)
+        .map_err(|_| Failure::Internal("the response cannot be encoded as JSON".to_owned()))?;
     Ok(json.0)
 }
 
@@ -336,10 +337,10 @@ impl Reply for Raw {
     }
 }
 
-/// Names in a folder; there is at least one.
+/// A non-empty list of names.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct Keys {
-    /// A folder's name ends with a slash.
+    /// The names. A name that ends with a slash is a folder.
     pub keys: Vec<String>,
 }
 
@@ -353,31 +354,31 @@ impl Keys {
     }
 }
 
-/// Who logged in, as the auth method knows them: the same person or program has the same name at every login.
+/// The identity of a client within one auth method, which is the same at every login.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Alias {
-    /// Unique within the mount.
+    /// The alias name, unique within the mount.
     pub name: String,
-    /// For policies.
+    /// Alias metadata, which templated policies can use.
     #[serde(default)]
     pub metadata: BTreeMap<String, String>,
 }
 
-/// A login that succeeded. An auth method never sees the token that is made of it.
+/// A successful login, from which the server creates a token. The auth method never sees that token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Grant {
-    /// For people: added to the mount's name.
+    /// The token's display name, which is appended to the mount's name.
     pub display_name: String,
-    /// Who it is.
+    /// The entity alias of the client.
     pub alias: Option<Alias>,
-    /// Groups elsewhere that they are in.
+    /// The client's groups in the external system.
     pub group_aliases: Vec<String>,
-    /// Shown with the token.
+    /// The token's metadata.
     pub metadata: BTreeMap<String, String>,
-    /// How the token shall be.
+    /// Settings of the token.
     pub token: TokenSettings,
-    /// What the method wants to be told when the token is renewed; not secret.
+    /// Non-secret data that the auth method receives when the token is renewed.
     pub internal: BTreeMap<String, String>,
 }
 

@@ -7,5 +7,5 @@ pub async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
     let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|_| Failure::Internal("work on another thread has failed".to_owned()))
+    done.map_err(|_| Failure::Internal("a background task failed".to_owned()))
 }

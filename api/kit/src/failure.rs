@@ -7,9 +7,7 @@ pub enum Failure {
     #[error("Vault is sealed")]
     Sealed,
     /// The cluster has removed this node.
-    #[error(
-        "node was removed from the cluster; start it with an empty data directory to take it back"
-    )]
+    #[error("node was removed from the cluster; to rejoin, start it with an empty data directory")]
     Removed,
     /// The caller sent something wrong; the text says what.
     #[error("{0}")]
@@ -18,7 +16,7 @@ pub enum Failure {
     #[error("a query parameter is not valid")]
     BadParameter,
     /// A control character in the path; Vault answers with an empty body.
-    #[error("the path holds a control character")]
+    #[error("the path contains a control character")]
     BadPath,
     /// No token, a wrong one, or one that may not.
     #[error("permission denied")]

@@ -269,14 +269,14 @@ impl<T: Serialize + DeserializeOwned + Default> Change<T> {
 pub fn json(value: &impl Serialize) -> Result<Map<String, Value>, Failure> {
     match serde_json::to_value(value) {
         Ok(Value::Object(fields)) => Ok(fields),
-        Ok(_) | Err(_) => Err(Failure::Internal("a value is no object".to_owned())),
+        Ok(_) | Err(_) => Err(Failure::Internal("a value is not a JSON object".to_owned())),
     }
 }
 
 /// The struct that [`json`] gave these fields of.
 pub fn from_json<T: DeserializeOwned>(fields: Map<String, Value>) -> Result<T, Failure> {
     serde_json::from_value(Value::Object(fields))
-        .map_err(|_| Failure::Internal("fields do not fit their struct".to_owned()))
+        .map_err(|_| Failure::Internal("the fields do not match the expected type".to_owned()))
 }
 
 /// Path parameters as a `P`, and every field of the body as it was sent: for what is stored as it is, or checked in a way of its own.
@@ -310,7 +310,7 @@ pub struct Wrong(String);
 
 impl serde::de::Error for Wrong {
     fn custom<T: Display>(_: T) -> Self {
-        Self("a field cannot be used".to_owned())
+        Self("a field has an invalid value".to_owned())
     }
 
     fn missing_field(name: &'static str) -> Self {
@@ -597,7 +597,7 @@ impl<'de> Deserializer<'de> for Sent<'de> {
         let text = self.text(&visitor)?.into_owned();
         visitor
             .visit_enum(text.into_deserializer())
-            .map_err(|Wrong(_)| self.wrong(&"another word"))
+            .map_err(|Wrong(_)| self.wrong(&"one of the allowed values"))
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Wrong> {

@@ -113,7 +113,7 @@ impl Item {
             | Value::Number(_)
             | Value::Array(_)
             | Value::Object(_) => {
-                Err(self.error(format!("{:?} must be a list of texts", self.name)))
+                Err(self.error(format!("{:?} must be a list of strings", self.name)))
             }
         };
         self.list()?.into_iter().map(text).collect()

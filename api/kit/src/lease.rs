@@ -90,7 +90,7 @@ impl<E> Cx<'_, E> {
 pub async fn elsewhere<T>(
     work: impl Future<Output = Result<T, Failure>> + Send,
 ) -> Result<T, Failure> {
-    let too_slow = |_| Failure::Refused("the other system does not answer in time".to_owned());
+    let too_slow = |_| Failure::Refused("the request to the external system timed out".to_owned());
     tokio::time::timeout(ELSEWHERE, work)
         .await
         .map_err(too_slow)?

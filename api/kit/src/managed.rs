@@ -33,7 +33,7 @@ pub struct NoManagedKeys;
 #[async_trait]
 impl ManagedKeys for NoManagedKeys {
     async fn find(&self, _reference: Reference<'_>) -> Result<ManagedKey, Failure> {
-        Err(Failure::bad("there are no managed keys here"))
+        Err(Failure::bad("managed keys are not available on this mount"))
     }
 
     async fn find_cipher(
@@ -74,7 +74,7 @@ impl<'a> Reference<'a> {
                 "managed_key_name or managed_key_id must be set",
             )),
             Some(_) if !is_wanted => Err(Failure::bad(
-                "managed_key_name and managed_key_id go only with the type kms (PKI) or managed_key (transit)",
+                "managed_key_name and managed_key_id require the type kms (PKI) or managed_key (transit)",
             )),
             given => Ok(given),
         }

@@ -109,7 +109,7 @@ fn read(policy: &str) -> Result<Recipe, HclError> {
         for setting in settings {
             match (setting.name.as_str(), setting.node.json()) {
                 ("charset", Value::String(text)) => characters = text.chars().collect(),
-                ("charset", _) => return Err(setting.error("charset must be a text")),
+                ("charset", _) => return Err(setting.error("charset must be a string")),
                 ("min-chars", _) => least = number(setting)?,
                 _ => return Err(unknown(setting)),
             }
@@ -157,7 +157,7 @@ impl Recipe {
             }
         }
         Err(invalid(
-            "a random password hardly ever meets the rules; lower min-chars, or make the password longer",
+            "random passwords almost never satisfy the rules; lower min-chars or increase length",
         ))
     }
 }

@@ -46,10 +46,10 @@ const RETRY_WINDOW: Duration = Duration::from_secs(12);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The address cannot be used.
-    #[error("the address is no http:// or https:// URL")]
+    #[error("the address is not an http:// or https:// URL")]
     Address,
     /// The operator's certificate authorities cannot be used.
-    #[error("the CA certificates are no PEM certificates")]
+    #[error("the CA certificates are not valid PEM certificates")]
     Authorities,
     /// A name in `server_names` is none.
     #[error("an allowed server name is not valid")]
@@ -58,10 +58,10 @@ pub enum CallError {
     #[error("{0}")]
     Broken(String),
     /// Nothing came in time.
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Timeout,
     /// The answer is larger than it may be.
-    #[error("the answer is too large")]
+    #[error("the response is too large")]
     TooLarge,
 }
 

@@ -8,7 +8,7 @@ use super::{Failure, Seconds, Unsupported, addresses, fields::Texts};
 /// Token settings of OpenBao that are not implemented: for every row that writes [`with_token_settings`](crate::with_token_settings).
 pub const UNSUPPORTED: &[Unsupported] = &[Unsupported::refused(
     "token_strictly_bind_ip",
-    "bind tokens to addresses with token_bound_cidrs",
+    "use token_bound_cidrs to bind tokens to IP addresses",
 )];
 
 /// Converts policy names to lower case, sorts them and removes duplicates, as Vault does for fields named `policies`.
@@ -21,27 +21,27 @@ pub fn normalize_policies(policies: &mut Vec<String>) {
     policies.dedup();
 }
 
-/// How a token shall be. Names are Vault's without `token_`.
+/// Settings of a token: Vault's `token_*` fields without the prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct TokenSettings {
-    /// Policies, besides `default`.
+    /// Policies of the token, in addition to `default`.
     pub policies: Vec<String>,
-    /// Time for which it is valid unless it is renewed; 0: the mount's default.
+    /// Initial TTL of the token. 0 uses the mount's default TTL.
     pub ttl: Seconds,
-    /// The longest that renewing can make it; 0: the mount's.
+    /// Maximum lifetime of the token, including renewals. 0 uses the mount's maximum TTL.
     pub max_ttl: Seconds,
-    /// The same, whatever else is said, `period` too; 0: none.
+    /// Hard limit on the token's lifetime, which also applies to periodic tokens. 0 means no limit.
     pub explicit_max_ttl: Seconds,
-    /// Each renewal gives so much, without an end; 0: it is not periodic.
+    /// Makes the token periodic: each renewal resets its TTL to this value. 0 means not periodic.
     pub period: Seconds,
-    /// Requests it is good for; 0: any number.
+    /// Number of requests that the token can make. 0 means unlimited.
     pub num_uses: u64,
-    /// Leaves `default` out.
+    /// Omits the `default` policy from the token.
     pub no_default_policy: bool,
-    /// `service`, `batch`, `default-service`, `default-batch`; empty: the mount's.
+    /// Token type: `service`, `batch`, `default-service` or `default-batch`. Empty or `default` uses the mount's token type.
     pub r#type: String,
-    /// Addresses it may be used from; none: all.
+    /// IP addresses or CIDR blocks from which the token can be used. Empty allows any address.
     pub bound_cidrs: Vec<String>,
     /// The `custom_metadata` of the entity alias, if the login creates one.
     #[serde(skip_serializing_if = "Texts::is_empty")]
@@ -90,23 +90,24 @@ macro_rules! with_token_settings {
             /// The `custom_metadata` of an entity alias that a login creates. Existing aliases are not changed.
             #[serde(default, skip_serializing_if = "std::collections::BTreeMap::is_empty")]
             pub alias_metadata: $crate::fields::Texts,
-            /// Addresses that tokens may be used from; none: all.
+            /// IP addresses or CIDR blocks from which issued tokens can be used. Empty allows any address.
             pub token_bound_cidrs: Vec<String>,
-            /// The longest that a token can be valid, whatever else is said; 0: no such limit.
+            /// Hard limit on the lifetime of issued tokens, which also applies to periodic tokens. 0 means no limit.
             pub token_explicit_max_ttl: $crate::Seconds,
-            /// The longest that renewing can make a token; 0: the mount's.
+            /// Maximum lifetime of issued tokens, including renewals. 0 uses the mount's maximum TTL.
             pub token_max_ttl: $crate::Seconds,
-            /// Leaves the policy `default` out.
+            /// Omits the `default` policy from issued tokens.
             pub token_no_default_policy: bool,
-            /// Requests that a token is good for; 0: any number.
+            /// Number of requests that an issued token can make. 0 means unlimited.
             pub token_num_uses: u64,
-            /// Each renewal gives a token so much, without an end; 0: not periodic.
+            /// Makes issued tokens periodic: each renewal resets the TTL to this value, with no maximum TTL. 0 means not periodic.
             pub token_period: $crate::Seconds,
-            /// Policies of the tokens, besides `default`.
+            /// Policies of issued tokens, in addition to `default`.
             pub token_policies: Vec<String>,
-            /// Time for which a token is valid unless it is renewed; 0: the mount's default.
+            /// Initial TTL of issued tokens. 0 uses the mount's default TTL.
             pub token_ttl: $crate::Seconds,
-            /// `service`, `batch`, `default`, `default-service` or `default-batch`.
+            /// Type of issued tokens. `default` uses the mount's token type.
+            #[schemars(extend("enum" = ["default", "service", "batch", "default-service", "default-batch"], "default" = "default"))]
             pub token_type: String,
         }
 

@@ -91,7 +91,7 @@ pub trait Rows: Send + Sync {
     async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
         let _ = (gathered, lease);
         Err(Failure::Internal(
-            "nothing can be committed here before the end".to_owned(),
+            "this transaction cannot be committed before the request completes".to_owned(),
         ))
     }
 
@@ -399,10 +399,10 @@ pub fn nothing() -> Text {
 
 // Ready handlers for what is only kept: settings, roles, connections.
 
-/// `{name}` or `{*name}` of the path.
+/// The `{name}` parameter of a path.
 #[derive(Debug, Deserialize, JsonSchema)]
 pub struct Name {
-    /// The name.
+    /// Name of the role, key or other object that the path refers to.
     #[serde(default)]
     pub name: String,
 }

@@ -199,7 +199,7 @@ impl<'a> Renderer<'a> {
 
 fn check_length(length: usize) -> Result<(), Failure> {
     if length > MAX_MADE {
-        return Err(Failure::bad("a template makes a text that is too long"));
+        return Err(Failure::bad("the template's output is too long"));
     }
     Ok(())
 }

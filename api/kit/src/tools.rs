@@ -13,22 +13,26 @@ const USUAL: i64 = 32;
 /// Most bytes at a time.
 const MOST: i64 = 128 << 10;
 
-/// Which bytes.
+/// Parameters for generating random bytes.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Wanted {
-    /// How many; 32 if nobody says.
+    /// Number of bytes to generate, from 1 to 131072.
+    #[schemars(extend("default" = USUAL))]
     bytes: Option<i64>,
-    /// The same, in the path; or the source.
+    /// Number of bytes to generate, or the entropy source, given in the path. Overrides `bytes` or `source`.
     urlbytes: String,
-    /// `platform`, `seal` or `all`: all of them give the system's, mixed with the HSM's if there is entropy augmentation.
+    /// Entropy source. Every source returns the operating system's random bytes, mixed with the HSM's if entropy augmentation is enabled.
+    #[schemars(extend("enum" = ["platform", "seal", "all"], "default" = "platform"))]
     source: String,
-    /// `base64`, which is usual, or `hex`.
+    /// Encoding of the returned bytes.
+    #[schemars(extend("enum" = ["base64", "hex"], "default" = "base64"))]
     format: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Random {
+    /// The random bytes, in the requested encoding.
     random_bytes: Secret,
 }
 
@@ -49,7 +53,7 @@ pub async fn random(_: Cx<'_, impl Sync>, wanted: Wanted) -> Result<Answer, Fail
         "" => wanted.bytes.unwrap_or(USUAL),
         count => count
             .parse()
-            .map_err(|_| Failure::bad("error parsing url-set byte count: it is no number"))?,
+            .map_err(|_| Failure::bad("error parsing url-set byte count: not a number"))?,
     };
     if count < 1 {
         return Err(Failure::bad("'bytes' cannot be less than 1"));
@@ -81,23 +85,26 @@ fn encoded(bytes: &[u8], format: &str) -> Result<String, Failure> {
     }
 }
 
-/// What is to be hashed, and how.
+/// Parameters for hashing data.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ToHash {
-    /// The bytes, in base64.
+    /// The data to hash, base64-encoded.
     input: Secret,
-    /// `sha2-224` to `sha2-512`, `sha3-224` to `sha3-512`; `sha2-256` if nobody says.
+    /// Hash algorithm.
+    #[schemars(extend("enum" = ["sha2-224", "sha2-256", "sha2-384", "sha2-512", "sha3-224", "sha3-256", "sha3-384", "sha3-512"], "default" = "sha2-256"))]
     algorithm: String,
-    /// The same, in the path.
+    /// Hash algorithm, given in the path. Overrides `algorithm`.
     urlalgorithm: String,
-    /// `hex`, which is usual, or `base64`.
+    /// Encoding of the returned hash.
+    #[schemars(extend("enum" = ["hex", "base64"], "default" = "hex"))]
     format: String,
 }
 
-/// A hash.
+/// The hash of the input.
 #[derive(Serialize, JsonSchema)]
 pub struct Hash {
+    /// The hash, in the requested encoding.
     sum: String,
 }
 

@@ -26,7 +26,7 @@ use crate::{
 pub(crate) mod tests;
 
 const NO_ROTATION: &str = "the mount's credentials are not rotated automatically";
-pub(crate) const NO_FEDERATION: &str = "there is no plugin workload identity federation";
+pub(crate) const NO_FEDERATION: &str = "plugin workload identity federation is not implemented";
 /// Vault Enterprise's settings for the credentials of the mount itself.
 pub(crate) const ENTERPRISE_SETTINGS: &[Unsupported] = &[
     Unsupported::ignored("disable_automated_rotation", NO_ROTATION),
@@ -134,13 +134,13 @@ pub(crate) trait Bounds: Kept + Default {
     }
 }
 
-/// Who logs in with a signed token.
+/// Credentials for a login with a signed JWT.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Login {
-    /// The role.
+    /// Name of the role to log in with.
     pub(crate) role: String,
-    /// The signed token.
+    /// The signed JWT.
     pub(crate) jwt: Secret,
 }
 
@@ -196,7 +196,8 @@ pub(crate) struct Renewal {
 
 pub(crate) async fn renew<R: Bounds>(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Failure> {
     let role: R = role(cx, &kept.role).await?;
-    let unreadable = |_| Failure::Internal("what a login has kept cannot be read".to_owned());
+    let unreadable =
+        |_| Failure::Internal("the login data stored with the token cannot be read".to_owned());
     role.admit(&strongroom_kit::record::decode(kept.client.as_bytes()).map_err(unreadable)?)?;
     let token = role.token();
     require(

@@ -362,7 +362,7 @@ impl<'t> Reader<'t> {
     /// At `{`.
     fn block(&mut self, depth: usize) -> Result<Vec<Entry>, SyntaxError> {
         if depth >= MAX_DEPTH {
-            return Err(self.error("too many blocks in each other"));
+            return Err(self.error("blocks are nested too deeply"));
         }
         let at = self.at;
         self.token(1);
@@ -378,7 +378,7 @@ impl<'t> Reader<'t> {
     /// At `[`.
     fn list(&mut self, depth: usize) -> Result<Vec<Node>, SyntaxError> {
         if depth >= MAX_DEPTH {
-            return Err(self.error("too many lists in each other"));
+            return Err(self.error("lists are nested too deeply"));
         }
         self.token(1);
         let mut nodes = Vec::new();

@@ -86,7 +86,8 @@ impl Function {
     }
 
     pub(super) fn apply(self, arguments: &[Value], now_ms: u64) -> Result<Value, Failure> {
-        let wrong = || Failure::BadRequest(format!("wrong arguments of {} in a template", self.0));
+        let wrong =
+            || Failure::BadRequest(format!("invalid arguments for {} in a template", self.0));
         if let Some(value) = self.on_values(arguments) {
             return Ok(value);
         }

@@ -9,13 +9,13 @@ use strongroom_kit::{Alias, Cx, Failure, Grant, Secret, TokenSettings, addresses
 
 use super::{Role, find, place, secret_id::SecretId};
 
-/// Who logs in.
+/// Credentials for an AppRole login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Login {
-    /// Which role it is.
+    /// Role ID of the role to log in with.
     role_id: String,
-    /// Proves it, unless the role needs none.
+    /// A secret ID of the role. Required unless the role's `bind_secret_id` is false.
     secret_id: Secret,
 }
 

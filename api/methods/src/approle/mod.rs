@@ -30,48 +30,50 @@ mod tests;
 
 /// OpenBao declares them for every operation of the path.
 const PAGINATION: &[Unsupported] = &[
-    Unsupported::ignored("after", "it applies to lists only"),
-    Unsupported::ignored("limit", "it applies to lists only"),
+    Unsupported::ignored("after", "it applies only to list requests"),
+    Unsupported::ignored("limit", "it applies only to list requests"),
 ];
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     let bound = &[("bound_cidr_list", "secret_id_bound_cidrs")];
-    Endpoints::new("approle", "Programs log in with a role id and a secret id", [
-        write ("login",                                  login::login,                 "Gives a token").for_anybody(),
-        list  ("role",                                   names::<Place>,               "Names of all roles"),
-        read  ("role/{name}",                            show,                         "Settings of a role"),
-        write ("role/{name}",                            change,                       "Makes or changes a role").creates_unless(exists).also(bound).unsupported(UNSUPPORTED),
-        delete("role/{name}",                            remove,                       "Removes a role and its secret ids"),
-        read  ("role/{name}/role-id",                    show_role_id,                 "The role id, with which its programs log in"),
-        write ("role/{name}/role-id",                    change_role_id,               "Gives the role another role id"),
-        read  ("role/{name}/local-secret-ids",           show_setting,                 "Whether secret ids were asked to be local"),
-        read  ("role/{name}/{setting}",                  show_setting,                 "One setting of a role: `token-ttl` is its `token_ttl`"),
-        write ("role/{name}/{setting}",                  change_setting,               "Changes one setting of a role").also(bound).unsupported(UNSUPPORTED),
-        delete("role/{name}/{setting}",                  reset_setting,                "Gives one setting of a role its first value"),
-        list  ("role/{name}/secret-id",                  secret_id::accessors,         "Accessors of the role's secret ids"),
-        write ("role/{name}/secret-id",                  secret_id::make,              "Makes a secret id; it is shown this once").unsupported(PAGINATION),
-        write ("role/{name}/custom-secret-id",           secret_id::take,              "Takes a secret id of your choice"),
-        write ("role/{name}/secret-id/lookup",           secret_id::show,              "What a secret id may do"),
-        write ("role/{name}/secret-id/destroy",          secret_id::destroy,           "Makes a secret id worthless"),
-        delete("role/{name}/secret-id/destroy",          secret_id::destroy,           "Makes a secret id worthless"),
-        write ("role/{name}/secret-id-accessor/lookup",  secret_id::show_accessor,     "What the secret id of an accessor may do"),
-        write ("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Makes the secret id of an accessor worthless"),
-        delete("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Makes the secret id of an accessor worthless"),
-        write ("tidy/secret-id",                         expiry::tidy,                 "Clears away secret ids whose time has passed"),
+    Endpoints::new("approle", "Authenticates applications with a role ID and a secret ID", [
+        write ("login",                                  login::login,                 "Logs in with a role ID and a secret ID").for_anybody(),
+        list  ("role",                                   names::<Place>,               "Lists roles"),
+        read  ("role/{name}",                            show,                         "Reads a role"),
+        write ("role/{name}",                            change,                       "Creates or updates a role").creates_unless(exists).also(bound).unsupported(UNSUPPORTED),
+        delete("role/{name}",                            remove,                       "Deletes a role and its secret IDs"),
+        read  ("role/{name}/role-id",                    show_role_id,                 "Reads the role ID of a role"),
+        write ("role/{name}/role-id",                    change_role_id,               "Sets the role ID of a role"),
+        read  ("role/{name}/local-secret-ids",           show_setting,                 "Reads the `local_secret_ids` setting of a role"),
+        read  ("role/{name}/{setting}",                  show_setting,                 "Reads one setting of a role, such as `token-ttl` for `token_ttl`"),
+        write ("role/{name}/{setting}",                  change_setting,               "Updates one setting of a role").also(bound).unsupported(UNSUPPORTED),
+        delete("role/{name}/{setting}",                  reset_setting,                "Resets one setting of a role to its default"),
+        list  ("role/{name}/secret-id",                  secret_id::accessors,         "Lists the accessors of a role's secret IDs"),
+        write ("role/{name}/secret-id",                  secret_id::make,              "Generates a secret ID, which is returned only once").unsupported(PAGINATION),
+        write ("role/{name}/custom-secret-id",           secret_id::take,              "Registers a secret ID that the caller provides"),
+        write ("role/{name}/secret-id/lookup",           secret_id::show,              "Reads the properties of a secret ID"),
+        write ("role/{name}/secret-id/destroy",          secret_id::destroy,           "Destroys a secret ID"),
+        delete("role/{name}/secret-id/destroy",          secret_id::destroy,           "Destroys a secret ID"),
+        write ("role/{name}/secret-id-accessor/lookup",  secret_id::show_accessor,     "Reads the properties of a secret ID by its accessor"),
+        write ("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
+        delete("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
+        write ("tidy/secret-id",                         expiry::tidy,                 "Deletes expired secret IDs from storage"),
     ])
     .renews_by(login::renew)
     .tells_roles_by(login::role_name)
 }
 
 with_token_settings! {
-    /// Settings of a role.
+    /// Settings of an AppRole role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Settings {
-        /// Whether a login takes a secret id.
+        /// Requires a secret ID at login. If false, the role must set `secret_id_bound_cidrs` or `token_bound_cidrs`.
+        #[schemars(extend("default" = true))]
         bind_secret_id: bool,
-        /// Taken when the role is made, and shown. It changes nothing: secret ids are on all nodes of the cluster, and nowhere else.
+        /// Accepted for compatibility and has no effect: secret IDs are stored on every node of the cluster. Can be set only when the role
+        /// is created.
         local_secret_ids: bool,
         /// Older name of `token_period`.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,14 +81,14 @@ with_token_settings! {
         /// Older name of `token_policies`.
         #[serde(skip_serializing_if = "Option::is_none")]
         policies: Option<Vec<String>>,
-        /// The role id, if it is not to be generated. It is shown under `role-id` only.
+        /// A custom role ID. If omitted, one is generated when the role is created. Read it from `role/NAME/role-id`.
         #[serde(skip_serializing_if = "Option::is_none")]
         role_id: Option<String>,
-        /// Addresses that programs may log in from; none: all.
+        /// IP addresses or CIDR blocks from which clients can log in. Empty allows any address.
         secret_id_bound_cidrs: Vec<String>,
-        /// Logins that a secret id is good for, unless it is made for fewer; 0: any number.
+        /// Default and maximum number of logins per secret ID. 0 means unlimited.
         secret_id_num_uses: u64,
-        /// Time for which a secret id is valid, unless it is made for less; 0: without an end.
+        /// Default and maximum TTL of a secret ID, capped at the mount's maximum TTL. 0 means that secret IDs do not expire.
         secret_id_ttl: Seconds,
     }
 }
@@ -253,12 +255,13 @@ async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     expiry::clear_role(cx, &role.folder).await
 }
 
-/// A role id.
+/// The role ID of a role.
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct RoleId {
+    /// Name of the role.
     #[serde(default, skip_serializing)]
     name: String,
-    /// What programs log in with, besides a secret id.
+    /// The role ID, which identifies the role at login. Must be unique within the mount.
     #[serde(default)]
     role_id: String,
 }

@@ -89,31 +89,37 @@ pub(super) async fn accessors(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Ke
     Keys::of(cx.store.names::<SecretId>(&role.folder).await?)
 }
 
-/// A secret id that is wanted.
+/// Parameters of a new secret ID.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Wanted {
+    /// Name of the role.
     name: String,
-    /// The secret id, if it is to be one of your choice.
+    /// The secret ID to register. Required by `custom-secret-id` and ignored by `secret-id`.
     secret_id: Secret,
-    /// A JSON object of texts. It becomes metadata of the tokens.
+    /// Metadata for tokens issued with the secret ID: a JSON-encoded object of strings, or comma-separated `key=value` pairs.
     metadata: String,
-    /// Addresses that it may be used from.
+    /// IP addresses or CIDR blocks from which the secret ID can be used. Must be within the role's `secret_id_bound_cidrs`, if that is set.
     cidr_list: Vec<String>,
-    /// Addresses that its tokens may be used from.
+    /// IP addresses or CIDR blocks from which tokens issued with the secret ID can be used. Must be within the role's `token_bound_cidrs`,
+    /// which applies if this is empty.
     token_bound_cidrs: Vec<String>,
-    /// Logins that it is good for.
+    /// Number of logins that the secret ID allows. Defaults to the role's `secret_id_num_uses` and cannot exceed it.
     num_uses: Option<u64>,
-    /// Time for which it is valid.
+    /// TTL of the secret ID. Defaults to the role's `secret_id_ttl` and cannot exceed it.
     ttl: Option<Seconds>,
 }
 
-/// A new secret id.
+/// A new secret ID.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Made {
+    /// The secret ID. It cannot be read again.
     secret_id: Secret,
+    /// Accessor with which the secret ID can be looked up or destroyed.
     secret_id_accessor: String,
+    /// Number of logins that the secret ID allows. 0 means unlimited.
     secret_id_num_uses: u64,
+    /// TTL of the secret ID in seconds. 0 means that it does not expire.
     secret_id_ttl: Seconds,
 }
 
@@ -154,7 +160,7 @@ pub(super) async fn take(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Made>, Failu
         addresses::check(field, blocks)?;
         if !addresses::within(blocks, bound) {
             return Err(Failure::BadRequest(format!(
-                "{field} must lie within what the role is bound to"
+                "{field} must be a subset of the role's CIDR blocks"
             )));
         }
     }
@@ -216,15 +222,16 @@ fn parse_metadata(text: &str) -> Result<Texts, Failure> {
     });
     let metadata: Option<Texts> = pairs.collect();
     metadata
-        .ok_or_else(|| Failure::bad("failed to parse metadata: expected a JSON object of texts"))
+        .ok_or_else(|| Failure::bad("failed to parse metadata: expected a JSON object of strings"))
 }
 
-/// A secret id, in a body: it belongs in no path.
+/// Identifies a secret ID of a role.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Which {
+    /// Name of the role.
     name: String,
-    /// The secret id.
+    /// The secret ID to look up or destroy.
     secret_id: Secret,
 }
 
@@ -237,18 +244,26 @@ impl Which {
     }
 }
 
-/// What a secret id may do, as Vault shows it.
+/// Properties of a secret ID.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Shown {
+    /// IP addresses or CIDR blocks from which the secret ID can be used. Empty adds no restriction to the role's.
     cidr_list: Vec<String>,
+    /// When the secret ID was created, in RFC 3339 format.
     creation_time: String,
-    /// `0001-01-01T00:00:00Z`: never.
+    /// When the secret ID expires, in RFC 3339 format. `0001-01-01T00:00:00Z` means never.
     expiration_time: String,
+    /// When the secret ID was created or its use count last changed, in RFC 3339 format.
     last_updated_time: String,
+    /// Metadata for tokens issued with the secret ID.
     metadata: Texts,
+    /// Accessor with which the secret ID can be looked up or destroyed.
     secret_id_accessor: String,
+    /// Number of logins remaining. 0 means unlimited.
     secret_id_num_uses: u64,
+    /// TTL in seconds with which the secret ID was created. 0 means that it does not expire.
     secret_id_ttl: Seconds,
+    /// IP addresses or CIDR blocks from which tokens issued with the secret ID can be used. Empty uses the role's.
     token_bound_cidrs: Vec<String>,
 }
 
@@ -296,12 +311,13 @@ pub(super) async fn destroy(cx: Cx<'_>, which: Which) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The accessor of a secret id.
+/// Identifies a secret ID of a role by its accessor.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Accessor {
+    /// Name of the role.
     name: String,
-    /// The accessor.
+    /// Accessor of the secret ID to look up or destroy.
     secret_id_accessor: String,
 }
 

@@ -28,33 +28,35 @@ const EC2: Metadata = Metadata {
     others: &["ami_id", "instance_id", "region"],
 };
 
-/// How AWS is asked.
+/// Credentials and endpoints for calls to AWS.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Client {
-    /// A key that may `iam:GetUser` and `iam:GetRole`: for `resolve_aws_unique_ids`, and for wildcards in paths or names of roles.
-    /// Empty: the server's own AWS credentials, in the root namespace only.
+    /// AWS access key ID with the permissions `iam:GetUser` and `iam:GetRole`. Needed for `resolve_aws_unique_ids` and for wildcards in IAM
+    /// role paths or names. Empty uses the server's own AWS credentials, in the root namespace only.
     pub(super) access_key: String,
-    /// Headers that are sent on to STS besides the usual ones.
+    /// Additional headers of a login request that are forwarded to STS.
     pub(super) allowed_sts_header_values: Vec<String>,
-    /// The EC2 endpoint. Only stored: EC2 is not called.
+    /// URL of the EC2 API. Stored for compatibility and has no effect: EC2 is never called.
     #[serde(skip_serializing_if = "Option::is_none")]
     endpoint: Option<String>,
-    /// Instead of the partition's IAM endpoint.
+    /// URL of the IAM API. Empty uses the endpoint of the ARN's partition.
     pub(super) iam_endpoint: String,
-    /// What clients must have signed as `X-Vault-AWS-IAM-Server-ID`, so that a request made for another server is of no use here.
+    /// Value that clients must sign in the `X-Vault-AWS-IAM-Server-ID` header, which prevents replay of a request signed for another
+    /// server. Empty does not require the header.
     pub(super) iam_server_id_header_value: String,
-    /// Retries of a call to STS or IAM after an outage or throttling; -1, the default: 3.
+    /// Maximum number of retries of an STS or IAM call after an outage or throttling. -1 means 3 retries.
+    #[schemars(extend("default" = -1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_retries: Option<i64>,
-    /// The secret of `access_key`. It is never shown.
+    /// AWS secret access key for `access_key`. Never returned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) secret_key: Option<Secret>,
-    /// Instead of `https://sts.amazonaws.com`.
+    /// URL of the STS API. Empty uses `https://sts.amazonaws.com`.
     pub(super) sts_endpoint: String,
-    /// Only shown: the region of `sts_endpoint`, which clients sign for.
+    /// Region of `sts_endpoint`. Stored for compatibility and has no effect: the client's signature determines the region.
     sts_region: String,
-    /// Asks STS in the region that the client has signed for.
+    /// Sends each login request to the regional STS endpoint for which the client signed it.
     pub(super) use_sts_region_from_client: bool,
 }
 
@@ -114,24 +116,26 @@ pub(super) async fn change_client(cx: Cx<'_>, change: Change<Client>) -> Result<
         let is_url = Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
         require(
             endpoint.is_empty() || is_url,
-            "an endpoint is no http:// or https:// URL",
+            "iam_endpoint and sts_endpoint must be http:// or https:// URLs",
         )?;
     }
     cx.store.put("", &client)?;
     Ok(response)
 }
 
-/// What entities are recognised by.
+/// How logins map to entity aliases.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Identity {
-    /// Only shown: there are no logins of type `ec2`.
+    /// Alias source for `ec2` logins. Stored for compatibility and has no effect: `ec2` logins are not supported.
     ec2_alias: String,
-    /// Only shown.
+    /// Metadata fields for `ec2` logins. Stored for compatibility and has no effect: `ec2` logins are not supported.
     ec2_metadata: Vec<String>,
-    /// `role_id`, `unique_id`, `canonical_arn` or `full_arn`.
+    /// Source of the entity alias name for `iam` logins.
+    #[schemars(extend("enum" = ["role_id", "unique_id", "canonical_arn", "full_arn"]))]
     pub(super) iam_alias: String,
-    /// Metadata of tokens and aliases.
+    /// Metadata fields to add to tokens and entity aliases: any of `account_id`, `auth_type`, `canonical_arn`, `client_arn` and
+    /// `client_user_id`. `default` selects the first two.
     pub(super) iam_metadata: Vec<String>,
 }
 

@@ -114,7 +114,7 @@ pub(super) async fn look_up(
     let full = field("Arn")?;
     // IAM is asked by name, and answers for the account of our key.
     if Arn::parse(&full).as_ref() != Some(arn) {
-        let why = "the server's credentials are of another account";
+        let why = "the server's credentials belong to another AWS account";
         return Err(LookupError::Unknown(why.to_owned()));
     }
     Ok((full, field(&format!("{kind}Id"))?))
@@ -142,7 +142,7 @@ pub(super) async fn full_arn(
     let fetch = Box::pin(async {
         let found = look_up(cx, client, arn).await;
         let (full, found_id) = found.inspect_err(|error| {
-            tracing::warn!(%error, "the path of an IAM role cannot be looked up");
+            tracing::warn!(%error, "failed to look up the path of an IAM role");
         })?;
         if found_id != id {
             return Err(LookupError::Unknown(

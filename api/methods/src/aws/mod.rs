@@ -32,7 +32,7 @@ mod sts;
 mod tests;
 mod xml;
 
-const NO_EC2: &str = "EC2 instances are not verified, only IAM principals";
+const NO_EC2: &str = "only the iam auth type is supported, not ec2";
 const UNSUPPORTED_CLIENT: &[Unsupported] =
     &[Unsupported::ignored("role_arn", cloud::NO_FEDERATION)];
 const UNSUPPORTED_LOGIN: &[Unsupported] = &[
@@ -44,18 +44,18 @@ const UNSUPPORTED_LOGIN: &[Unsupported] = &[
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("aws", "IAM users and roles of AWS log in with a signed request", [
-        read  ("config/client",   config::show_client,         "How AWS is asked").gives::<Client>(),
-        write ("config/client",   config::change_client,       "Changes how AWS is asked").unsupported(UNSUPPORTED_CLIENT).unsupported(cloud::ENTERPRISE_SETTINGS),
-        delete("config/client",   remove::<Client>,            "Removes these settings"),
-        read  ("config/identity", show_or_default::<Identity>, "What entities are recognised by"),
-        write ("config/identity", config::change_identity,     "Changes what entities are recognised by"),
-        write ("login",           login,                       "Gives a token for a signed request").for_anybody().unsupported(UNSUPPORTED_LOGIN),
-        list  ("role",            names::<Role>,               "Names of all roles"),
-        list  ("roles",           names::<Role>,               "Names of all roles"),
-        read  ("role/{name}",     cloud::read_role::<Role>,    "Settings of a role").gives::<Role>(),
-        write ("role/{name}",     role::change,                "Makes or changes a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
-        delete("role/{name}",     named::remove::<Role>,       "Removes a role"),
+    Endpoints::new("aws", "Authenticates AWS IAM users and roles with a signed STS request", [
+        read  ("config/client",   config::show_client,         "Reads the AWS client configuration").gives::<Client>(),
+        write ("config/client",   config::change_client,       "Configures the credentials and endpoints for calls to AWS").unsupported(UNSUPPORTED_CLIENT).unsupported(cloud::ENTERPRISE_SETTINGS),
+        delete("config/client",   remove::<Client>,            "Deletes the AWS client configuration"),
+        read  ("config/identity", show_or_default::<Identity>, "Reads how logins map to entity aliases"),
+        write ("config/identity", config::change_identity,     "Configures how logins map to entity aliases"),
+        write ("login",           login,                       "Logs in with a signed `sts:GetCallerIdentity` request").for_anybody().unsupported(UNSUPPORTED_LOGIN),
+        list  ("role",            names::<Role>,               "Lists roles"),
+        list  ("roles",           names::<Role>,               "Lists roles"),
+        read  ("role/{name}",     cloud::read_role::<Role>,    "Reads a role").gives::<Role>(),
+        write ("role/{name}",     role::change,                "Creates or updates a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
+        delete("role/{name}",     named::remove::<Role>,       "Deletes a role"),
     ])
     .renews_by(cloud::renew::<Role>)
     .tells_roles_by(cloud::role_name::<Role>)

@@ -40,19 +40,20 @@ const SENT_ON: &[&str] = &[
     SERVER_ID,
 ];
 
-/// Who logs in.
+/// A signed `sts:GetCallerIdentity` request.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Login {
-    /// The role; by default the one with the name of the IAM user or role.
+    /// Name of the role to log in with. Defaults to the name of the IAM user or role.
     pub(super) role: String,
-    /// `POST`.
+    /// HTTP method of the signed request.
+    #[schemars(extend("enum" = ["POST"]))]
     iam_http_request_method: String,
-    /// The URL of the signed request, in Base64.
+    /// URL of the signed request, base64-encoded.
     iam_request_url: String,
-    /// Its body, in Base64.
+    /// Body of the signed request, base64-encoded.
     iam_request_body: String,
-    /// Its headers: a JSON object, as it is or in Base64.
+    /// Headers of the signed request: a JSON object, which can be base64-encoded.
     iam_request_headers: Value,
 }
 
@@ -63,8 +64,9 @@ pub(super) async fn caller(client: &Client, login: &Login) -> Result<(String, St
         "iam_http_request_method must be POST; logins of type ec2 are not supported",
     )?;
     let body = decoded(&login.iam_request_body).filter(|body| BODIES.contains(&body.as_slice()));
-    let body =
-        body.ok_or_else(|| Failure::bad("iam_request_body must ask for GetCallerIdentity only"))?;
+    let body = body.ok_or_else(|| {
+        Failure::bad("iam_request_body must contain only a GetCallerIdentity request")
+    })?;
     let host = host(&login.iam_request_url)
         .ok_or_else(|| Failure::bad("iam_request_url must be a URL without path and query"))?;
     let unreadable = || Failure::bad("iam_request_headers must have one value for each header");
@@ -81,8 +83,8 @@ pub(super) async fn caller(client: &Client, login: &Login) -> Result<(String, St
         .at_most(xml::MAX_ANSWER)
         .retrying(client.retry());
     let answer = call.send().await.map_err(|error| {
-        tracing::warn!(%error, "STS cannot be asked");
-        Failure::Away("STS cannot be asked".to_owned())
+        tracing::warn!(%error, "STS is unreachable");
+        Failure::Away("STS is unreachable".to_owned())
     })?;
     if answer.status != 200 {
         let code = xml::error_code(&answer);
@@ -166,7 +168,7 @@ fn checked<'a>(
         headers
             .get("content-type")
             .is_none_or(|kind| kind.starts_with(FORM)),
-        "the request must be a form",
+        "the Content-Type of the signed request must be application/x-www-form-urlencoded",
     )?;
     let id = client.iam_server_id_header_value.as_str();
     let is_for_us = headers.get(SERVER_ID) == Some(&id) && signed.contains(&SERVER_ID);
@@ -201,7 +203,7 @@ fn endpoint(client: &Client, host: &str) -> Result<String, Failure> {
     if Url::parse(configured).is_ok_and(|url| url.authority() == host) {
         return Ok(configured.clone());
     }
-    require(is_sts(host), "iam_request_url names no endpoint of STS")?;
+    require(is_sts(host), "iam_request_url is not an STS endpoint")?;
     Ok(match configured.as_str() {
         _ if client.use_sts_region_from_client => format!("https://{host}"),
         "" => format!("https://{GLOBAL}"),

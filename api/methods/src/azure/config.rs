@@ -9,7 +9,8 @@ use strongroom_kit::{
 
 use crate::{cloud, require};
 
-const NO_CREDENTIALS: &str = "Azure is called for public keys only, which needs no credentials";
+const NO_CREDENTIALS: &str =
+    "only public keys are fetched from Azure, which requires no credentials";
 pub(super) const UNSUPPORTED: &[Unsupported] = &[
     Unsupported::ignored("client_secret", NO_CREDENTIALS),
     Unsupported::ignored("root_password_ttl", NO_CREDENTIALS).default_is("4380h"),
@@ -22,28 +23,33 @@ const ROOT_PASSWORD_TTL: u64 = 4380 * 3600;
 /// Vault takes the delays in seconds and returns them in nanoseconds.
 const NANOSECONDS: u64 = 1_000_000_000;
 
-/// Settings of the mount.
+/// Configuration of the Azure auth method.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// Only shown. Azure is asked for nothing but public keys, so `client_secret` is not kept.
+    /// Azure client ID. Stored for compatibility and has no effect: only public keys are fetched from Azure, and `client_secret` is not
+    /// stored.
     client_id: String,
-    /// `AzurePublicCloud`, which is usual, `AzureUSGovernmentCloud` or `AzureChinaCloud`.
+    /// Azure cloud: `AzurePublicCloud`, `AzureUSGovernmentCloud` or `AzureChinaCloud`. For another cloud, set `oidc_discovery_url`.
+    #[schemars(extend("default" = "AzurePublicCloud"))]
     environment: String,
-    /// Retries of the tenant's discovery after an outage; 3 by default.
+    /// Maximum number of retries of the tenant's discovery request after an outage.
+    #[schemars(extend("default" = MAX_RETRIES))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_retries: Option<i64>,
-    /// Only stored, and returned in nanoseconds: Azure Resource Manager is not called.
+    /// Maximum delay between retries of Azure Resource Manager calls. Stored for compatibility and has no effect. Returned in nanoseconds.
+    #[schemars(extend("default" = MAX_RETRY_DELAY.0))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_retry_delay: Option<Seconds>,
-    /// The tenant's issuer, instead of the environment's: `https://login.microsoftonline.com/TENANT/v2.0` for tokens of version 2.
+    /// Issuer URL of the tenant, which overrides `environment`. For version 2 tokens, use `https://login.microsoftonline.com/TENANT/v2.0`.
     pub(super) oidc_discovery_url: String,
-    /// Whom tokens must be meant for (`aud`).
+    /// Audience (`aud`) that access tokens must have. Required.
     pub(super) resource: String,
-    /// Only stored, and returned in nanoseconds: Azure Resource Manager is not called.
+    /// Initial delay between retries of Azure Resource Manager calls. Stored for compatibility and has no effect. Returned in nanoseconds.
+    #[schemars(extend("default" = RETRY_DELAY.0))]
     #[serde(skip_serializing_if = "Option::is_none")]
     retry_delay: Option<Seconds>,
-    /// The ID of the tenant, or one of its domain names.
+    /// ID or domain name of the Entra ID tenant. Required.
     pub(super) tenant_id: String,
 }
 

@@ -20,23 +20,24 @@ use crate::{
     require, texts,
 };
 
-/// A login. Bounds are checked against the token alone; another field that the token does not confirm gets a warning.
+/// Credentials for an Azure login. The role's constraints are checked against the access token only. A field that the token does not
+/// confirm is ignored with a warning.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct LoginRequest {
-    /// The role.
+    /// Name of the role to log in with.
     role: String,
-    /// An access token of Entra ID.
+    /// An access token issued by Entra ID.
     jwt: Secret,
-    /// The client's resource group.
+    /// Resource group of the client. Ignored with a warning unless the access token confirms it.
     resource_group_name: String,
-    /// The client's resource ID. Becomes metadata if the token confirms it.
+    /// Resource ID of the client. Added to the token's metadata if the access token confirms it.
     resource_id: String,
-    /// The client's subscription.
+    /// Subscription ID of the client. Ignored with a warning unless the access token confirms it.
     subscription_id: String,
-    /// The client's virtual machine. Not used with `vmss_name`.
+    /// Name of the client's virtual machine. Ignored if `vmss_name` is set or the access token does not confirm it.
     vm_name: String,
-    /// The client's scale set.
+    /// Name of the client's virtual machine scale set. Ignored with a warning unless the access token confirms it.
     vmss_name: String,
 }
 
@@ -64,7 +65,7 @@ async fn verify(cx: Cx<'_>, settings: Settings, jwt: &str) -> Result<Value, Fail
     require(
         id.eq_ignore_ascii_case(&settings.tenant_id)
             || (is_domain_name && !id.is_empty() && id.eq_ignore_ascii_case(tenant::id_in(issuer))),
-        "the token is of another tenant",
+        "the token was issued by another tenant",
     )?;
     Ok(claims)
 }
@@ -84,10 +85,7 @@ pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, F
     let settings = settings.ok_or_else(|| Failure::bad("the auth method is not configured"))?;
     let claims = verify(cx, settings, request.jwt.reveal()).await?;
     let principal = Principal::of(&claims);
-    require(
-        !principal.id.is_empty(),
-        "the token names no principal (oid)",
-    )?;
+    require(!principal.id.is_empty(), "the token has no oid claim")?;
     let grant = cloud::grant(cx, &request.role, &role, &principal)?;
     let scale_set = match principal.scale_set.as_str() {
         "" => confirmed(&request.vmss_name, principal.scale_set_name()),

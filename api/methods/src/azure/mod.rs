@@ -19,15 +19,15 @@ mod tenant;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("azure", "Workloads in Azure log in with an access token", [
-        read  ("config",      config::read,          "Whose tokens are taken").gives::<Settings>(),
-        write ("config",      config::change,        "Changes whose tokens are taken").unsupported(config::UNSUPPORTED).unsupported(cloud::ENTERPRISE_SETTINGS),
-        delete("config",      remove::<Settings>,    "Removes the settings"),
-        write ("login",       login::login,          "Gives a Vault token for an access token").for_anybody().gives::<Grant>(),
-        list  ("role",        names::<Role>,         "Names of all roles"),
-        read  ("role/{name}", cloud::read_role::<Role>, "Settings of a role").gives::<Role>(),
-        write ("role/{name}", role::change,          "Makes or changes a role").unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
-        delete("role/{name}", named::remove::<Role>, "Removes a role"),
+    Endpoints::new("azure", "Authenticates Azure workloads with an Entra ID access token", [
+        read  ("config",      config::read,          "Reads the auth method's configuration").gives::<Settings>(),
+        write ("config",      config::change,        "Configures the tenant and the audience of access tokens").unsupported(config::UNSUPPORTED).unsupported(cloud::ENTERPRISE_SETTINGS),
+        delete("config",      remove::<Settings>,    "Deletes the auth method's configuration"),
+        write ("login",       login::login,          "Logs in with an Entra ID access token").for_anybody().gives::<Grant>(),
+        list  ("role",        names::<Role>,         "Lists roles"),
+        read  ("role/{name}", cloud::read_role::<Role>, "Reads a role").gives::<Role>(),
+        write ("role/{name}", role::change,          "Creates or updates a role").unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
+        delete("role/{name}", named::remove::<Role>, "Deletes a role"),
     ])
     .renews_by(cloud::renew::<Role>)
     .tells_roles_by(cloud::role_name::<Role>)

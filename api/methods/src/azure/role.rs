@@ -12,24 +12,24 @@ use crate::{
     named, require,
 };
 
-const NO_LOCATIONS: &str = "bound_locations cannot be checked, so this role admits nobody";
+const NO_LOCATIONS: &str = "bound_locations cannot be checked, so this role rejects every login";
 
 with_token_settings! {
-    /// Settings of a role. All bounds that are set must hold.
+    /// Settings of an Azure role. A login must satisfy every constraint that is set.
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Role {
-        /// Groups, one of which the principal must be in; `*`: whichever.
+        /// IDs of groups, at least one of which the principal must belong to. Empty or `*` allows any principal.
         bound_group_ids: Vec<String>,
-        /// Cannot be checked: with it the role admits nobody.
+        /// Not supported: locations cannot be checked, so a role that sets this rejects every login.
         bound_locations: Vec<String>,
-        /// Resource groups of the resource that the token was given to.
+        /// Resource groups that can log in, compared with the resource ID in the access token. Empty allows any.
         bound_resource_groups: Vec<String>,
-        /// Scale sets that the token was given to.
+        /// Virtual machine scale sets that can log in, compared with the resource ID in the access token. Empty allows any.
         bound_scale_sets: Vec<String>,
-        /// Object ids of principals; `*`: whichever.
+        /// Object IDs of the service principals that can log in. Empty or `*` allows any.
         bound_service_principal_ids: Vec<String>,
-        /// Subscriptions of the resource that the token was given to.
+        /// Subscription IDs that can log in, compared with the resource ID in the access token. Empty allows any.
         bound_subscription_ids: Vec<String>,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -39,7 +39,9 @@ pub(super) async fn discover(urls: &[String], retry: Retry) -> Result<Arc<Tenant
         for url in urls {
             match fetch(url, retry).await {
                 Ok(tenant) => return Ok(tenant),
-                Err(error) => tracing::warn!(%error, "the discovery of an Azure tenant failed"),
+                Err(error) => {
+                    tracing::warn!(%error, "failed to fetch the discovery document of an Azure tenant")
+                }
             }
         }
         Err(Failure::Away(VerifyError::Unavailable.to_string()))

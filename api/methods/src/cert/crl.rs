@@ -90,7 +90,7 @@ async fn fetched(url: &str, ages: Ages) -> Result<Arc<Revoked>, CallError> {
                 .ok_or_else(|| CallError::Broken("the response is not a CRL".to_owned()))
         });
         list.inspect_err(
-            |error| tracing::warn!(%error, "a CRL cannot be fetched; the stored one stays in use"),
+            |error| tracing::warn!(%error, "failed to fetch a CRL; the stored copy stays in use"),
         )
     };
     FETCHED.get(url, ages, fetch).await
@@ -156,14 +156,15 @@ async fn refresh_one(cx: Cx<'_>, name: &str) -> Result<(), Failure> {
     }
 }
 
-/// A list, or where it is.
+/// A certificate revocation list (CRL), or its URL.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct New {
+    /// Name of the CRL.
     name: String,
-    /// The list in PEM.
+    /// The CRL in PEM format. Takes precedence over `url`.
     crl: String,
-    /// Where it is. It is fetched again every ten minutes.
+    /// URL of the CRL, which is fetched immediately and then every ten minutes.
     url: String,
 }
 
@@ -183,17 +184,18 @@ pub(super) async fn change(cx: Cx<'_>, New { name, crl, url }: New) -> Result<()
     cx.store.put(&name.to_lowercase(), &List { url, revoked })
 }
 
-/// A list as it is shown.
+/// A stored CRL.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Shown {
-    /// Where it is.
+    /// Distribution point of the CRL. Null if the CRL was uploaded.
     cdp: Option<Place>,
-    /// Serial numbers of revoked certificates.
+    /// Serial numbers of the revoked certificates, in decimal, as the keys of an object.
     serials: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Place {
+    /// URL from which the CRL is fetched.
     url: String,
 }
 

@@ -11,11 +11,11 @@ use super::{
     role::{self, Role, Settings},
 };
 
-/// Who logs in.
+/// Parameters of a login with a TLS client certificate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Login {
-    /// The role; empty: the first that the certificate fits.
+    /// Name of the role to log in with. Empty uses the first role that matches the certificate.
     name: String,
 }
 
@@ -114,7 +114,7 @@ async fn grant(cx: Cx<'_>, Found { name, role, client }: Found) -> Result<Grant,
     }
     if client.common_name.is_empty() {
         return Err(Failure::bad(
-            "the certificate has no common name, by which clients are known",
+            "the certificate has no common name, which is required as the entity alias name",
         ));
     }
     let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
@@ -190,7 +190,7 @@ pub(super) struct Renewal {
 pub(super) async fn renew(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Failure> {
     let settings: config::Settings = cx.store.get("").await?.unwrap_or_default();
     let role = if settings.disable_binding {
-        let gone = || Failure::bad("the role does not exist any more, not renewing");
+        let gone = || Failure::bad("the role no longer exists, not renewing");
         role::find(cx, &kept.name).await?.ok_or_else(gone)?
     } else {
         let found = find(cx, &kept.name).await?;

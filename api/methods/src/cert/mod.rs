@@ -23,18 +23,18 @@ mod tests;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("cert", "Clients log in with their TLS certificate", [
-        read  ("config",        config::show,                        "Settings of the mount").gives::<config::Settings>(),
-        write ("config",        config::change,                      "Changes settings of the mount"),
-        list  ("certs",         names::<role::Role>,                 "Names of all roles"),
-        read  ("certs/{name}",  role::show,                          "Settings of a role").gives::<role::Settings>(),
-        write ("certs/{name}",  role::change,                        "Makes or changes a role").also(&[("lease", "ttl")]).unsupported(UNSUPPORTED).stores_pem(),
-        delete("certs/{name}",  role::remove,                        "Removes a role"),
-        list  ("crls",          names::<crl::List>,                  "Names of all lists of revoked certificates"),
-        read  ("crls/{name}",   crl::show,                           "What is on a list"),
-        write ("crls/{name}",   crl::change,                         "Takes a list, or where it is").stores_pem(),
-        delete("crls/{name}",   crl::remove,                         "Removes a list"),
-        write ("login",         login::login,                        "Gives a token for a certificate").for_anybody(),
+    Endpoints::new("cert", "Authenticates clients with a TLS client certificate", [
+        read  ("config",        config::show,                        "Reads the auth method's configuration").gives::<config::Settings>(),
+        write ("config",        config::change,                      "Configures the auth method"),
+        list  ("certs",         names::<role::Role>,                 "Lists certificate roles"),
+        read  ("certs/{name}",  role::show,                          "Reads a certificate role").gives::<role::Settings>(),
+        write ("certs/{name}",  role::change,                        "Creates or updates a certificate role").also(&[("lease", "ttl")]).unsupported(UNSUPPORTED).stores_pem(),
+        delete("certs/{name}",  role::remove,                        "Deletes a certificate role"),
+        list  ("crls",          names::<crl::List>,                  "Lists CRLs"),
+        read  ("crls/{name}",   crl::show,                           "Reads the serial numbers in a CRL"),
+        write ("crls/{name}",   crl::change,                         "Uploads a CRL or sets the URL to fetch it from").stores_pem(),
+        delete("crls/{name}",   crl::remove,                         "Deletes a CRL"),
+        write ("login",         login::login,                        "Logs in with a TLS client certificate").for_anybody(),
     ])
     .renews_by(login::renew)
     .tells_roles_by(login::role_name)

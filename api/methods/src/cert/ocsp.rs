@@ -68,14 +68,14 @@ pub(super) struct Wanted<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum OcspError {
     #[error(
-        "OCSP needs the certificate's issuer, in certificate or ocsp_ca_certificates of the role"
+        "OCSP needs the certificate's issuer; add it to the role's certificate or ocsp_ca_certificates"
     )]
     NoIssuer,
     #[error("neither the certificate nor the role names an OCSP server")]
     NoServer,
     #[error("an OCSP response is malformed, not signed for the issuer, or too old")]
     Invalid,
-    #[error("no OCSP server says whether the certificate was revoked")]
+    #[error("no OCSP server knows the status of the certificate")]
     Unknown,
     #[error("an OCSP server is unavailable")]
     Unavailable,

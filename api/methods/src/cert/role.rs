@@ -19,51 +19,57 @@ use strongroom_kit::glob;
 const OCSP_RETRIES: u64 = 4;
 
 with_token_settings! {
-    /// Settings of a role.
+    /// Settings of a certificate role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Settings {
-        /// Common names of clients; `*` stands for anything here and below.
+        /// Allowed common names of the client certificate. Supports `*` globs. Empty allows any.
         allowed_common_names: Vec<String>,
-        /// DNS names, of which a certificate must have one.
+        /// Allowed DNS SANs, at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
         allowed_dns_sans: Vec<String>,
-        /// Mail addresses, of which a certificate must have one.
+        /// Allowed email SANs, at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
         allowed_email_sans: Vec<String>,
-        /// OIDs of extensions whose texts are put into the metadata.
+        /// OIDs of certificate extensions whose string values are added to the token's metadata. The key is the OID with dashes instead of
+        /// dots.
         pub(super) allowed_metadata_extensions: Vec<String>,
-        /// Names, of which a certificate must have one, as its common name, DNS name or mail address.
+        /// Allowed names, at least one of which the client certificate must have as its common name, DNS SAN or email SAN. Supports `*`
+        /// globs. Empty allows any.
         allowed_names: Vec<String>,
-        /// Organizational units, of which a certificate must have one.
+        /// Allowed organizational units (`OU`), at least one of which the client certificate must have. Supports `*` globs. Empty allows
+        /// any.
         allowed_organizational_units: Vec<String>,
-        /// Organizations (`O`), of which a certificate must have one.
+        /// Allowed organizations (`O`), at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         allowed_organizations: Vec<String>,
-        /// URIs, of which a certificate must have one.
+        /// Allowed URI SANs, at least one of which the client certificate must have. Supports `*` globs. Empty allows any.
         allowed_uri_sans: Vec<String>,
         /// Older name of `token_bound_cidrs`.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_cidrs: Option<Vec<String>>,
-        /// Certificates in PEM: CAs, or single clients. If the first is a client's, CAs after it serve only for revocation checks.
+        /// Trusted certificates in PEM format: CA certificates or individual client certificates. If the first is a client certificate, CA
+        /// certificates after it are used only for revocation checks.
         certificate: String,
-        /// Name of the clients, for people; empty: the role's.
+        /// Display name of issued tokens. Empty uses the role's name.
         pub(super) display_name: String,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
-        /// Who may sign answers about revocation besides the issuer, in PEM.
+        /// Certificates in PEM format that are trusted to sign OCSP responses, in addition to the client certificate's issuer.
         ocsp_ca_certificates: String,
-        /// Asks an OCSP server at every login whether the certificate was revoked.
+        /// Checks the revocation status of the client certificate with OCSP at login.
         ocsp_enabled: bool,
-        /// Admits a client if the OCSP servers are unreachable or do not know its certificate. An invalid response still refuses it.
+        /// Allows the login if the OCSP servers are unreachable or do not know the certificate. An invalid response still rejects the
+        /// login.
         ocsp_fail_open: bool,
-        /// How often a query is repeated when an OCSP server is unavailable; 4 by default.
+        /// Maximum number of retries when an OCSP server is unavailable.
+        #[schemars(extend("default" = OCSP_RETRIES))]
         #[serde(skip_serializing_if = "Option::is_none")]
         ocsp_max_retries: Option<u64>,
-        /// Asks all servers, and wants all to say that the certificate is good.
+        /// Queries every OCSP server and requires all of them to report the certificate as good.
         ocsp_query_all_servers: bool,
-        /// Servers to ask instead of those that the certificate names.
+        /// URLs of the OCSP servers to query. Empty uses the URLs in the client certificate.
         ocsp_servers_override: Vec<String>,
-        /// Maximum age of an OCSP response, by its `thisUpdate`; 0: no limit.
+        /// Maximum age of an OCSP response, measured from its `thisUpdate` time. 0 means no limit.
         #[serde(skip_serializing_if = "is_zero")]
         ocsp_this_update_max_age: Seconds,
         /// Older name of `token_period`.
@@ -72,7 +78,7 @@ with_token_settings! {
         /// Older name of `token_policies`.
         #[serde(skip_serializing_if = "Option::is_none")]
         policies: Option<Vec<String>>,
-        /// Extensions that a certificate must have, as `oid:text`.
+        /// Extensions that the client certificate must have, each as `oid:value`. The value supports `*` globs.
         required_extensions: Vec<String>,
         /// Older name of `token_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]

@@ -42,30 +42,33 @@ const GCE: Metadata = Metadata {
     others: &[],
 };
 
-/// Settings of the mount.
+/// Configuration of the Google Cloud auth method.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// From `credentials`.
+    /// Email address of the service account, taken from `credentials`.
     client_email: String,
-    /// From `credentials`.
+    /// Client ID of the service account, taken from `credentials`.
     client_id: String,
-    /// The key file of a service account. Not needed: whose it is is shown, and the key is not kept.
+    /// JSON key file of a service account. Optional, because only public keys are fetched from Google. Its identifying fields are stored
+    /// and its private key is discarded.
     #[serde(skip_serializing_if = "Option::is_none")]
     credentials: Option<Secret>,
-    /// `api`: instead of `https://www.googleapis.com`.
+    /// Endpoint overrides. Only the key `api` is used: it replaces `https://www.googleapis.com`.
     custom_endpoint: Texts,
-    /// What the entity of an instance is recognised by: `role_id` or `instance_id`.
+    /// Source of the entity alias name for roles of type `gce`.
+    #[schemars(extend("enum" = ["role_id", "instance_id"]))]
     pub(super) gce_alias: String,
-    /// Metadata of tokens and aliases, for roles of type `gce`.
+    /// Metadata fields to add to tokens and entity aliases for roles of type `gce`. `default` selects all available fields.
     pub(super) gce_metadata: Vec<String>,
-    /// What the entity of a service account is recognised by: `role_id`, or `unique_id`, which only tokens signed by Google have.
+    /// Source of the entity alias name for roles of type `iam`. `unique_id` requires an identity token signed by Google.
+    #[schemars(extend("enum" = ["role_id", "unique_id"]))]
     pub(super) iam_alias: String,
-    /// Metadata of tokens and aliases, for roles of type `iam`.
+    /// Metadata fields to add to tokens and entity aliases for roles of type `iam`. `default` selects all available fields.
     pub(super) iam_metadata: Vec<String>,
-    /// From `credentials`.
+    /// ID of the service account's key, taken from `credentials`.
     private_key_id: String,
-    /// From `credentials`.
+    /// Project ID of the service account, taken from `credentials`.
     project_id: String,
 }
 
@@ -122,7 +125,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), F
     {
         let file = serde_json::from_str::<Map<_, _>>(file.reveal()).map(Fields::from);
         let file =
-            file.map_err(|_| Failure::bad("failed to read credentials: not a key file in JSON"))?;
+            file.map_err(|_| Failure::bad("failed to read credentials: not a JSON key file"))?;
         let text = |name| {
             file.get(name)
                 .and_then(Value::as_str)

@@ -113,7 +113,7 @@ pub(super) async fn login(cx: Cx<'_>, Login { role: name, jwt }: Login) -> Resul
     };
     require(
         !alias.is_empty(),
-        "iam_alias=unique_id takes a token that Google has signed",
+        "iam_alias=unique_id requires an identity token signed by Google",
     )?;
     let metadata = cloud::chosen(who.metadata(&name, &role), wanted);
     Ok(Grant {
@@ -143,7 +143,7 @@ async fn signed_by_google(settings: &Settings, token: &Token<'_>) -> Result<Work
     let is_verified = claims.get("email_verified") == Some(&Value::Bool(true));
     require(
         is_verified && is_account(email) && !id.is_empty(),
-        "the token names no service account; ask for the format \"full\"",
+        "the token has no verified service account; request it with format=full",
     )?;
     let instance = |name: &str| match claims.pointer(&format!("/google/compute_engine/{name}")) {
         Some(Value::String(text)) => text.clone(),
@@ -170,7 +170,7 @@ async fn signed_by_account(
 ) -> Result<Workload, Failure> {
     require(
         is_account(email),
-        "the subject (sub) must be the address of a service account",
+        "the subject (sub) must be the email address of a service account",
     )?;
     let who = Workload {
         email: email.to_lowercase(),

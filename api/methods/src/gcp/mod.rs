@@ -19,17 +19,17 @@ mod role;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("gcp", "Service accounts and instances of Google Cloud log in with a signed token", [
-        read  ("config",                       config::read,                "Settings of the mount").gives::<Settings>(),
-        write ("config",                       config::change,              "Changes settings of the mount").unsupported(config::UNSUPPORTED).unsupported(cloud::ENTERPRISE_SETTINGS),
-        write ("login",                        login::login,                "Gives a Vault token for a signed one").for_anybody(),
-        list  ("role",                         names::<Role>,               "Names of all roles"),
-        list  ("roles",                        names::<Role>,               "Names of all roles"),
-        read  ("role/{name}",                  cloud::read_role::<Role>,    "Settings of a role").gives::<Role>(),
-        write ("role/{name}",                  role::change,                "Makes or changes a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
-        delete("role/{name}",                  named::remove::<Role>,       "Removes a role"),
-        write ("role/{name}/labels",           role::edit_labels,           "Adds and removes labels of a role of type `gce`"),
-        write ("role/{name}/service-accounts", role::edit_accounts,         "Adds and removes service accounts of a role of type `iam`"),
+    Endpoints::new("gcp", "Authenticates Google Cloud service accounts and instances with a signed JWT", [
+        read  ("config",                       config::read,                "Reads the auth method's configuration").gives::<Settings>(),
+        write ("config",                       config::change,              "Configures the auth method").unsupported(config::UNSUPPORTED).unsupported(cloud::ENTERPRISE_SETTINGS),
+        write ("login",                        login::login,                "Logs in with a signed JWT").for_anybody(),
+        list  ("role",                         names::<Role>,               "Lists roles"),
+        list  ("roles",                        names::<Role>,               "Lists roles"),
+        read  ("role/{name}",                  cloud::read_role::<Role>,    "Reads a role").gives::<Role>(),
+        write ("role/{name}",                  role::change,                "Creates or updates a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
+        delete("role/{name}",                  named::remove::<Role>,       "Deletes a role"),
+        write ("role/{name}/labels",           role::edit_labels,           "Adds or removes bound labels of a role of type `gce`"),
+        write ("role/{name}/service-accounts", role::edit_accounts,         "Adds or removes bound service accounts of a role of type `iam`"),
     ])
     .renews_by(cloud::renew::<Role>)
     .tells_roles_by(cloud::role_name::<Role>)

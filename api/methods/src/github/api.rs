@@ -42,8 +42,8 @@ impl Api<'_> {
             call = call.bearer(token);
         }
         let answer = call.send().await.map_err(|error| {
-            tracing::warn!(%error, "GitHub cannot be asked");
-            Failure::Away("GitHub cannot be asked".to_owned())
+            tracing::warn!(%error, "GitHub is unreachable");
+            Failure::Away("GitHub is unreachable".to_owned())
         })?;
         // An empty answer is an empty list, as it is to Vault.
         let body = if answer.body.is_empty() {
@@ -53,8 +53,8 @@ impl Api<'_> {
         };
         match answer.status {
             200 => serde_json::from_slice(body)
-                .map_err(|_| Failure::Refused("GitHub's answer cannot be read".to_owned())),
-            401 => Err(Failure::bad("GitHub does not accept the token")),
+                .map_err(|_| Failure::Refused("GitHub's response cannot be parsed".to_owned())),
+            401 => Err(Failure::bad("GitHub rejected the token")),
             status if answer.is_transient() => {
                 tracing::warn!(status, "GitHub is unavailable");
                 Err(Failure::Away(format!(
@@ -62,7 +62,7 @@ impl Api<'_> {
                 )))
             }
             status => Err(Failure::Refused(format!(
-                "GitHub answers with status {status}"
+                "GitHub responded with status {status}"
             ))),
         }
     }

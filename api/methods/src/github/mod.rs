@@ -29,34 +29,34 @@ const ALIASES: &[(&str, &str)] = &[
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("github", "Members of an organization log in with a personal access token", [
-        read  ("config",           read_config,             "Which organization it is").gives::<Settings>(),
-        write ("config",           configure,               "Changes which organization it is").also(ALIASES).unsupported(strongroom_kit::settings::UNSUPPORTED),
-        write ("login",            login,                   "Gives a Vault token for one of GitHub").for_anybody(),
-        list  ("map/teams",        names::<OfTeam>,         "Teams that have policies"),
-        read  ("map/teams",        names::<OfTeam>,         "Teams that have policies"),
-        read  ("map/teams/{name}", mapped::<TEAM>,          "Policies of a team"),
-        write ("map/teams/{name}", map::<TEAM>,             "Sets the policies of a team; `default`: of everybody").creates_unless(named::exists::<OfTeam>),
-        delete("map/teams/{name}", named::remove::<OfTeam>, "Removes the policies of a team"),
-        list  ("map/users",        names::<OfUser>,         "Users that have policies"),
-        read  ("map/users",        names::<OfUser>,         "Users that have policies"),
-        read  ("map/users/{name}", mapped::<USER>,          "Policies of a user"),
-        write ("map/users/{name}", map::<USER>,             "Sets the policies of a user; `default`: of everybody").creates_unless(named::exists::<OfUser>),
-        delete("map/users/{name}", named::remove::<OfUser>, "Removes the policies of a user"),
+    Endpoints::new("github", "Authenticates members of a GitHub organization with a personal access token", [
+        read  ("config",           read_config,             "Reads the auth method's configuration").gives::<Settings>(),
+        write ("config",           configure,               "Configures the GitHub organization and the token settings").also(ALIASES).unsupported(strongroom_kit::settings::UNSUPPORTED),
+        write ("login",            login,                   "Logs in with a GitHub personal access token").for_anybody(),
+        list  ("map/teams",        names::<OfTeam>,         "Lists the teams that have a policy mapping"),
+        read  ("map/teams",        names::<OfTeam>,         "Lists the teams that have a policy mapping"),
+        read  ("map/teams/{name}", mapped::<TEAM>,          "Reads the policy mapping of a team"),
+        write ("map/teams/{name}", map::<TEAM>,             "Maps a team to policies; the name `default` applies to every user").creates_unless(named::exists::<OfTeam>),
+        delete("map/teams/{name}", named::remove::<OfTeam>, "Deletes the policy mapping of a team"),
+        list  ("map/users",        names::<OfUser>,         "Lists the users that have a policy mapping"),
+        read  ("map/users",        names::<OfUser>,         "Lists the users that have a policy mapping"),
+        read  ("map/users/{name}", mapped::<USER>,          "Reads the policy mapping of a user"),
+        write ("map/users/{name}", map::<USER>,             "Maps a user to policies; the name `default` applies to every user").creates_unless(named::exists::<OfUser>),
+        delete("map/users/{name}", named::remove::<OfUser>, "Deletes the policy mapping of a user"),
     ])
     .renews_by(renew)
 }
 
 with_token_settings! {
-    /// Settings of the mount.
+    /// Configuration of the GitHub auth method.
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Settings {
-        /// The API of a GitHub Enterprise Server; empty: `https://api.github.com`.
+        /// API URL of a GitHub Enterprise Server. Empty uses `https://api.github.com`.
         base_url: String,
-        /// The organization that users must be in.
+        /// Name of the GitHub organization that users must belong to. Required.
         organization: String,
-        /// Its id; GitHub is asked for it if it is not given.
+        /// Numeric ID of the organization. If omitted, it is fetched from GitHub.
         organization_id: u64,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -126,13 +126,13 @@ const USER: bool = false;
 type OfTeam = Mapping<TEAM>;
 type OfUser = Mapping<USER>;
 
-/// Policies of a team or a user.
+/// The policy mapping of a team or user.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 struct Mapping<const IS_TEAM: bool> {
-    /// The name, as in the path.
+    /// Name of the team or user, taken from the path. Read-only.
     #[serde(default)]
     key: String,
-    /// Policies, with commas between them.
+    /// Comma-separated names of the policies to assign.
     #[serde(default)]
     value: String,
 }
@@ -176,11 +176,11 @@ async fn policies<const IS_TEAM: bool>(
     Ok(policies)
 }
 
-/// Who logs in.
+/// Credentials for a GitHub login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Login {
-    /// A personal access token with the scope `read:org`.
+    /// A GitHub personal access token with the scope `read:org`.
     token: Secret,
 }
 
@@ -196,7 +196,7 @@ async fn login(cx: Cx<'_>, Login { token }: Login) -> Result<Grant, Failure> {
         token: Some(token.reveal().trim()),
     };
     let user: Account = api.get("user").await?;
-    require(!user.login.is_empty(), "GitHub names no user")?;
+    require(!user.login.is_empty(), "GitHub's response has no user name")?;
     let organizations = api.all::<Account>("user/orgs").await?;
     let organization = organizations
         .iter()
@@ -233,6 +233,6 @@ async fn login(cx: Cx<'_>, Login { token }: Login) -> Result<Grant, Failure> {
 
 async fn renew(_: Cx<'_>, (): ()) -> Result<TokenSettings, Failure> {
     Err(Failure::bad(
-        "membership cannot be checked without the access token; log in again",
+        "GitHub tokens cannot be renewed, because membership cannot be checked without the access token; log in again",
     ))
 }

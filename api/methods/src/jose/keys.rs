@@ -70,11 +70,11 @@ pub(crate) async fn fetch(url: &str, trust: &Trust) -> Result<strongroom_kit::Te
     let answer = answer.and_then(|answer| match answer.status {
         200 => Ok(answer.body),
         status => Err(CallError::Broken(format!(
-            "the server answers with status {status}"
+            "the server responded with status {status}"
         ))),
     });
     if let Err(error) = &answer {
-        tracing::warn!(%error, "keys or settings of an identity provider cannot be fetched");
+        tracing::warn!(%error, "failed to fetch the keys or discovery document of an identity provider");
     }
     answer
 }
@@ -82,8 +82,7 @@ pub(crate) async fn fetch(url: &str, trust: &Trust) -> Result<strongroom_kit::Te
 async fn set(url: &str, trust: &Trust, ages: Ages) -> Result<Arc<Vec<Key>>, CallError> {
     let fetch = async {
         let json = fetch(url, trust).await?;
-        let none =
-            || CallError::Broken("the server answers with something else than keys".to_owned());
+        let none = || CallError::Broken("the response is not a JWK set".to_owned());
         keys_of_set(&json).ok_or_else(none)
     };
     SETS.get(&name(url, trust), ages, fetch).await
@@ -100,10 +99,10 @@ pub(crate) async fn provider(url: &str, trust: &Trust) -> Result<Arc<Provider>, 
         let json = fetch(&address, trust).await?;
         let wrong = |why: &str| CallError::Broken(why.to_owned());
         let provider: Provider = serde_json::from_slice(&json)
-            .map_err(|_| wrong("the server does not answer as an identity provider"))?;
+            .map_err(|_| wrong("the response is not an OIDC discovery document"))?;
         if provider.issuer.trim_end_matches('/') != url.trim_end_matches('/') {
             return Err(wrong(
-                "the provider gives itself another name (issuer) than this URL",
+                "the issuer in the discovery document does not match the URL",
             ));
         }
         Ok(provider)
@@ -147,7 +146,7 @@ pub(crate) enum VerifyError {
     #[error("no known key successfully validated the token signature")]
     UnknownKey,
     /// An outage, which has been logged.
-    #[error("the keys cannot be fetched")]
+    #[error("the signing keys cannot be fetched")]
     Unavailable,
 }
 

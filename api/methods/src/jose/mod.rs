@@ -268,9 +268,9 @@ impl Key {
 pub(crate) enum NoToken {
     #[error("compact JWS format must have three parts")]
     Parts,
-    #[error("the token's header, claims or signature cannot be read")]
+    #[error("the token's header, claims or signature cannot be parsed")]
     Form,
-    #[error("the token is not signed by a known asymmetric algorithm")]
+    #[error("the token is not signed with a supported asymmetric algorithm")]
     Algorithm,
     #[error("the token has critical extensions, which are not supported")]
     Critical,

@@ -131,7 +131,7 @@ fn date(claims: &Value, name: &str) -> Result<i64, &'static str> {
             #[expect(clippy::cast_possible_truncation, reason = "its range is checked")]
             let rounded = |date: f64| (date.abs() < 9e18).then_some(date as i64);
             let date = date.as_i64().or_else(|| date.as_f64().and_then(rounded));
-            date.ok_or("a date in the token is no number")
+            date.ok_or("invalid exp, nbf or iat claim: expected a number")
         }
     }
 }

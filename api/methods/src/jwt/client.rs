@@ -149,11 +149,7 @@ fn report(refusal: &Refusal, settings: &Settings, fields: &[(&str, &str)]) -> St
             text.replace(secret, "[redacted]")
         });
         let description: String = description.chars().take(MAX_DESCRIPTION).collect();
-        tracing::warn!(
-            error,
-            ?description,
-            "an OIDC provider has refused a request"
-        );
+        tracing::warn!(error, ?description, "an OIDC provider rejected a request");
     }
     error
 }

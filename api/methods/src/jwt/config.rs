@@ -18,53 +18,60 @@ use crate::{
 /// The end of a provider's address, which operators copy along.
 const WELL_KNOWN: &str = ".well-known/openid-configuration";
 
-/// Settings of the mount. A write sets them all.
+/// Configuration of the JWT/OIDC auth method. A write replaces the whole configuration.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Settings {
-    /// Who must have issued the tokens (`iss`); empty: anybody whose key is known.
+    /// Issuer (`iss`) that a JWT must have at `login`. Empty accepts any issuer.
     pub(crate) bound_issuer: String,
-    /// The role of logins that name none.
+    /// Role to use when a login does not specify one.
     pub(crate) default_role: String,
-    /// Certificate authorities of `jwks_url` in PEM; empty: the system's.
+    /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA certificates.
     jwks_ca_pem: String,
-    /// Several places with keys, each with `jwks_url` and `jwks_ca_pem`.
+    /// Several JWKS endpoints, each an object with `jwks_url` and an optional `jwks_ca_pem`. Cannot be combined with another key source.
     jwks_pairs: Vec<KeysAt>,
-    /// Where the keys are.
+    /// URL of the JWK set that verifies signatures. Exactly one of `jwks_url`, `jwks_pairs`, `jwt_validation_pubkeys` and
+    /// `oidc_discovery_url` must be set.
     jwks_url: String,
-    /// Algorithms that tokens may be signed with; none: all asymmetric ones.
+    /// Allowed signing algorithms. Empty allows all supported algorithms.
+    #[schemars(extend("items" = {"type": "string", "enum": ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"]}))]
     pub(crate) jwt_supported_algs: Vec<String>,
-    /// The keys themselves in PEM.
+    /// Public keys or certificates in PEM format that verify signatures. Cannot be combined with another key source.
     jwt_validation_pubkeys: Vec<String>,
-    /// Taken and shown. The state never names a namespace.
+    /// Stored for compatibility and has no effect: the OIDC `state` parameter never contains the namespace.
     namespace_in_state: bool,
-    /// Our name at the identity provider, for people's logins.
+    /// OAuth client ID registered with the OIDC provider. Required for OIDC logins.
     pub(crate) oidc_client_id: String,
-    /// Our password there. It is never shown.
+    /// OAuth client secret for `oidc_client_id`. Never returned.
     #[serde(skip_serializing_if = "is_empty")]
     pub(crate) oidc_client_secret: Secret,
-    /// Certificate authorities of the identity provider in PEM; empty: the system's.
+    /// CA certificates in PEM format for verifying the OIDC provider. Empty uses the system's CA certificates.
     pub(super) oidc_discovery_ca_pem: String,
-    /// The identity provider.
+    /// Issuer URL of the OIDC provider, without `/.well-known/openid-configuration`. Required for OIDC logins. Cannot be combined with
+    /// another key source.
     pub(crate) oidc_discovery_url: String,
-    /// `query` or `form_post`. Stored and returned only: logins always use `query`.
+    /// OAuth response mode. Stored for compatibility and has no effect: logins always use `query`.
+    #[schemars(extend("enum" = ["query", "form_post"]))]
     pub(crate) oidc_response_mode: String,
-    /// `code` or `id_token`. Stored and returned only: logins always use `code`.
+    /// OAuth response types. Stored for compatibility and has no effect: logins always use `code`.
+    #[schemars(extend("items" = {"type": "string", "enum": ["code", "id_token"]}))]
     pub(crate) oidc_response_types: Vec<String>,
-    /// Names that the certificates of these servers may have instead of those in their URLs.
+    /// Host names to accept in the TLS certificates of the OIDC provider and JWKS endpoints, instead of the host names in their URLs.
     override_allowed_server_names: Vec<String>,
-    /// Provider-specific handling of groups. `provider` is `azure`, `gsuite`, `ibmisam` or `secureauth`.
+    /// Provider-specific options for fetching groups and claims. The key `provider` selects `azure`, `gsuite`, `ibmisam` or `secureauth`.
     pub(super) provider_config: Map<String, Value>,
-    /// Stores the settings even if the keys cannot be fetched now.
+    /// Stores the configuration with a warning even if the signing keys cannot be fetched.
     #[serde(skip_serializing)]
     skip_jwks_validation: bool,
 }
 
-/// A place with keys.
+/// A JWKS endpoint.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct KeysAt {
+    /// URL of the JWK set.
     jwks_url: String,
+    /// CA certificates in PEM format for verifying `jwks_url`. Empty uses the system's CA certificates.
     jwks_ca_pem: String,
 }
 
@@ -229,7 +236,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
         json!({"status": status, "unsupported_critical_cert_extensions": []}),
     )?;
     Ok(match problem {
-        Some(why) => answer.warn(format!("the keys cannot be had: {why}")),
+        Some(why) => answer.warn(format!("failed to fetch the signing keys: {why}")),
         None => answer,
     })
 }

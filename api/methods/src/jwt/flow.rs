@@ -72,30 +72,30 @@ fn unavailable(error: CallError) -> Failure {
     Failure::Away("Vault login failed. The identity provider is unavailable.".to_owned())
 }
 
-/// Where somebody wants to log in.
+/// Parameters for starting an OIDC login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Wanted {
-    /// The role; empty: the mount's `default_role`.
+    /// Name of the role to log in with. Empty uses the mount's `default_role`.
     role: String,
-    /// Where the browser shall be sent back to.
+    /// URL to which the provider redirects the browser after the login. Must be in the role's `allowed_redirect_uris`.
     redirect_uri: String,
-    /// A secret of the client's, which it has to repeat at the end.
+    /// A random value that the client must send again to complete the login. Required if the role's `callback_mode` is `device`.
     client_nonce: Secret,
 }
 
-/// Where to log in.
+/// The authorization URL of an OIDC login.
 #[derive(Default, Serialize, JsonSchema)]
 pub(super) struct Address {
-    /// For a browser. Empty: the role does not allow `redirect_uri`.
+    /// URL to open in a browser. Empty if the role does not allow `redirect_uri`.
     auth_url: String,
-    /// With `callback_mode` `device`: seconds to wait between two questions to `oidc/poll`.
+    /// Seconds to wait between requests to `oidc/poll`. Only if the role's `callback_mode` is `device`.
     #[serde(skip_serializing_if = "Option::is_none")]
     poll_interval: Option<String>,
-    /// With `callback_mode` `device`: what to ask `oidc/poll` with.
+    /// The `state` to send to `oidc/poll`. Only if the role's `callback_mode` is `device`.
     #[serde(skip_serializing_if = "Option::is_none")]
     state: Option<String>,
-    /// With `callback_mode` `device`: what people have to type at `auth_url`.
+    /// Code that the user must enter at `auth_url`. Only if the role's `callback_mode` is `device` and the URL does not contain the code.
     #[serde(skip_serializing_if = "Option::is_none")]
     user_code: Option<String>,
 }
@@ -122,7 +122,7 @@ pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>
     }
     if !may_return_to(&wanted.redirect_uri, &role.allowed_redirect_uris) {
         tracing::warn!(
-            "a login at an identity provider asked for a redirect_uri that its role does not allow"
+            "an OIDC login requested a redirect_uri that is not in the role's allowed_redirect_uris"
         );
         return Ok(Data(Address::default()));
     }
@@ -179,17 +179,17 @@ async fn provider(settings: &Settings) -> Result<Arc<Provider>, Failure> {
     provider.map_err(unavailable)
 }
 
-/// What the browser brings back from the provider.
+/// Parameters of the OIDC provider's redirect.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Returned {
-    /// From `auth_url`.
+    /// The `state` parameter of the provider's redirect.
     state: String,
-    /// The provider's code.
+    /// The authorization code from the provider's redirect.
     code: Secret,
-    /// As it was given to `auth_url`.
+    /// The `client_nonce` that was sent to `oidc/auth_url`, if any.
     client_nonce: Secret,
-    /// Why the provider lets nobody in.
+    /// The provider's error code, if it rejected the login.
     error: String,
 }
 
@@ -212,7 +212,7 @@ pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Fa
         let error = returned.error.to_lowercase();
         let error = known.iter().find(|known| **known == error);
         return Err(failed(
-            error.unwrap_or(&"The identity provider has refused it."),
+            error.unwrap_or(&"The identity provider rejected the login."),
         ));
     }
     if !begun.client.is_empty() && key.client(returned.client_nonce.reveal())? != begun.client {
@@ -379,7 +379,7 @@ fn check_claims(
     }
     let authorized = claims.get("azp").and_then(Value::as_str);
     if authorized.is_some_and(|party| party != settings.oidc_client_id) {
-        return Err("the ID token was issued to somebody else (azp)".to_owned());
+        return Err("the ID token was issued to another client (azp)".to_owned());
     }
     if nonce.is_some_and(|nonce| claims.get("nonce") != Some(&nonce.into())) {
         return Err("invalid ID token nonce.".to_owned());
@@ -387,7 +387,10 @@ fn check_claims(
     if role.max_age.0 > 0 {
         let since = claims.get("auth_time").and_then(Value::as_u64).unwrap_or(0);
         if since.saturating_add(role.max_age.0).saturating_add(60) < cx.now() {
-            return Err("the last login at the provider is too long ago (auth_time)".to_owned());
+            return Err(
+                "the user's last authentication (auth_time) is older than the role's max_age"
+                    .to_owned(),
+            );
         }
     }
     Ok(())
@@ -411,12 +414,14 @@ async fn add_userinfo(
     };
     let more: Option<Map<String, Value>> = more;
     let (Some(claims), Some(more)) = (claims.as_object_mut(), more) else {
-        tracing::warn!("an identity provider does not tell more about who logs in (userinfo)");
+        tracing::warn!(
+            "failed to fetch userinfo from an OIDC provider; using only the ID token's claims"
+        );
         return;
     };
     if more.get("sub") != claims.get("sub") {
         tracing::warn!(
-            "an identity provider tells about somebody else than who logs in (userinfo)"
+            "ignoring the userinfo of an OIDC provider: its subject (sub) differs from the ID token's"
         );
         return;
     }
@@ -484,13 +489,13 @@ async fn device(
     }))
 }
 
-/// Who waits for a device's login.
+/// Identifies a pending device login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Waiting {
-    /// From `auth_url`.
+    /// The `state` that `oidc/auth_url` returned.
     state: String,
-    /// As it was given to `auth_url`.
+    /// The `client_nonce` that was sent to `oidc/auth_url`.
     client_nonce: Secret,
 }
 

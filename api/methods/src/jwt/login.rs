@@ -15,15 +15,15 @@ use crate::jose::{
     validity::{self, Expected},
 };
 
-/// Who logs in.
+/// Credentials for a JWT login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Login {
-    /// The role; empty: the mount's `default_role`.
+    /// Name of the role to log in with. Empty uses the mount's `default_role`.
     role: String,
-    /// The signed token.
+    /// The signed JWT.
     jwt: Secret,
-    /// For the provider `azure`: an access token for Microsoft Graph, with which the groups are fetched.
+    /// Access token with which the user's groups are fetched from Microsoft Graph. Used only with the provider `azure`.
     distributed_claim_access_token: Secret,
 }
 

@@ -26,7 +26,7 @@ mod tests;
 
 #[rustfmt::skip]
 const CONFIG: &[Unsupported] = &[
-    Unsupported::ignored("unsupported_critical_cert_extensions", "a server certificate with an unknown critical extension is always refused"),
+    Unsupported::ignored("unsupported_critical_cert_extensions", "a server certificate with an unknown critical extension is always rejected"),
 ];
 #[rustfmt::skip]
 const CALLBACK: &[Unsupported] = &[
@@ -48,16 +48,16 @@ const ROLE: &[Unsupported] = &[
 #[rustfmt::skip]
 pub(crate) fn endpoints(name: &'static str, about: &'static str) -> Endpoints {
     Endpoints::new(name, about, [
-        read  ("config",          config::show,        "Whose tokens are taken"),
-        write ("config",          config::change,      "Sets whose tokens are taken").unsupported(CONFIG).stores_pem(),
-        write ("login",           login::login,        "Gives a Vault token for a signed one").for_anybody(),
-        write ("oidc/auth_url",   flow::auth_url,      "Where people log in at the identity provider").for_anybody().only_reads(),
-        read  ("oidc/callback",   flow::callback,      "Gives a token to who comes back from the identity provider").for_anybody().runs(Where::Leader).once().unsupported(CALLBACK),
-        write ("oidc/poll",       flow::poll,          "Gives a token to who has logged in on another device").for_anybody().runs(Where::Leader).once(),
-        list  ("role",            names::<role::Role>, "Names of all roles"),
-        read  ("role/{name}",     role::show,          "Settings of a role"),
-        write ("role/{name}",     role::change,        "Makes or changes a role").creates_unless(role::exists).unsupported(UNSUPPORTED).unsupported(ROLE),
-        delete("role/{name}",     role::remove,        "Removes a role"),
+        read  ("config",          config::show,        "Reads the auth method's configuration"),
+        write ("config",          config::change,      "Configures the signing keys or the OIDC provider").unsupported(CONFIG).stores_pem(),
+        write ("login",           login::login,        "Logs in with a signed JWT").for_anybody(),
+        write ("oidc/auth_url",   flow::auth_url,      "Starts an OIDC login and returns the provider's authorization URL").for_anybody().only_reads(),
+        read  ("oidc/callback",   flow::callback,      "Completes an OIDC login with the provider's authorization code").for_anybody().runs(Where::Leader).once().unsupported(CALLBACK),
+        write ("oidc/poll",       flow::poll,          "Polls for the completion of an OIDC device login").for_anybody().runs(Where::Leader).once(),
+        list  ("role",            names::<role::Role>, "Lists roles"),
+        read  ("role/{name}",     role::show,          "Reads a role"),
+        write ("role/{name}",     role::change,        "Creates or updates a role").creates_unless(role::exists).unsupported(UNSUPPORTED).unsupported(ROLE),
+        delete("role/{name}",     role::remove,        "Deletes a role"),
     ])
     .renews_by(login::renew)
     .tells_roles_by(login::role_name)

@@ -46,7 +46,7 @@ impl<'de> Deserialize<'de> for Leeway {
                     duration::parse(text)
                 };
                 let seconds = seconds.and_then(|seconds| i64::try_from(seconds).ok());
-                let seconds = seconds.ok_or_else(|| E::custom("no duration"))?;
+                let seconds = seconds.ok_or_else(|| E::custom("not a valid duration"))?;
                 Ok(Leeway(sign * seconds))
             }
         }
@@ -55,49 +55,57 @@ impl<'de> Deserialize<'de> for Leeway {
 }
 
 with_token_settings! {
-    /// Settings of a role.
+    /// Settings of a JWT or OIDC role.
     #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Settings {
-        /// Where browsers may be sent back to after the identity provider; on this machine with any port.
+        /// Allowed values of `redirect_uri` in OIDC logins. Loopback URLs match with any port. Required for roles of type `oidc`, unless
+        /// `callback_mode` is `device`.
         pub(crate) allowed_redirect_uris: Vec<String>,
-        /// Whom tokens must be meant for (`aud`): one of these.
+        /// Allowed audiences, at least one of which must be in the `aud` claim. Required for JWT logins if the JWT has an audience.
         pub(crate) bound_audiences: Vec<String>,
         /// Older name of `token_bound_cidrs`.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_cidrs: Option<Vec<String>>,
-        /// Claims by name or JSON pointer, and the values of which they must have one.
+        /// Claims that must match. Each key is a claim name or JSON pointer, and each value is an allowed value or a list of them.
         pub(crate) bound_claims: Map<String, Value>,
-        /// How the values are compared: `string`, or `glob`, where `*` stands for anything.
+        /// How the values of `bound_claims` are compared: `string` matches exactly, and `glob` treats `*` as a wildcard.
+        #[schemars(extend("enum" = ["string", "glob"], "default" = "string"))]
         pub(crate) bound_claims_type: String,
-        /// Whom tokens must be about (`sub`).
+        /// Subject (`sub`) that the JWT must have. Empty allows any.
         pub(crate) bound_subject: String,
-        /// How the answer of the identity provider gets here: `client` through who logs in, `device` by asking for it.
+        /// How an OIDC login completes: `client` uses a redirect to the client, and `device` uses the device authorization flow.
+        #[schemars(extend("enum" = ["client", "device"], "default" = "client"))]
         pub(crate) callback_mode: String,
-        /// Claims by name or JSON pointer, and the names that they get in the metadata.
+        /// Claims to copy to the metadata of the token and entity alias. Each key is a claim name or JSON pointer, and each value is the
+        /// metadata key.
         pub(crate) claim_mappings: Texts,
-        /// Seconds that clocks may differ; 0: 60, -1: none.
+        /// Clock skew allowed when validating `exp`, `nbf` and `iat`. 0 uses the default, and -1 allows none.
+        #[schemars(extend("format" = "duration", "default" = 60))]
         #[schemars(with = "i64")]
         clock_skew_leeway: Leeway,
-        /// Seconds for which a token without an end is valid; 0: 150, -1: none.
+        /// How long a JWT without an `exp` claim is valid after its `iat` or `nbf` time. 0 uses the default, and -1 means no time.
+        #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
         expiration_leeway: Leeway,
-        /// The claim with the names of groups.
+        /// Name or JSON pointer of the claim that lists the user's groups, which are matched with group aliases. Empty uses no groups.
         pub(crate) groups_claim: String,
-        /// Seconds since people have given the identity provider their password, at most; 0: any.
+        /// Maximum time since the user last authenticated with the OIDC provider. 0 means no limit.
         pub(crate) max_age: Seconds,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
-        /// Seconds for which a token that only says its end was valid before; 0: 150, -1: none.
+        /// How long a JWT without `nbf` and `iat` claims is valid before its `exp` time. 0 uses the default, and -1 means no time.
+        #[schemars(extend("format" = "duration", "default" = 150))]
         #[schemars(with = "i64")]
         not_before_leeway: Leeway,
         /// Older name of `token_num_uses`.
         #[serde(skip_serializing_if = "Option::is_none")]
         num_uses: Option<u64>,
-        /// What of the identity provider's answer is put into the metadata: `access_token`, `id_token`, `refresh_token`.
+        /// Tokens from the OIDC provider to add to the token's metadata, under keys with the prefix `oauth2_`.
+        #[schemars(extend("items" = {"type": "string", "enum": ["access_token", "id_token", "refresh_token"]}))]
         pub(crate) oauth2_metadata: Vec<String>,
-        /// What to ask the identity provider for besides `openid`.
+        /// OIDC scopes to request in addition to `openid`.
         pub(crate) oidc_scopes: Vec<String>,
         /// Older name of `token_period`.
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,16 +113,17 @@ with_token_settings! {
         /// Older name of `token_policies`.
         #[serde(skip_serializing_if = "Option::is_none")]
         policies: Option<Vec<String>>,
-        /// `jwt` for tokens that programs have, `oidc` for people who log in at an identity provider.
+        /// Type of the role: `jwt` for clients that present a JWT, `oidc` for users who log in at an OIDC provider.
+        #[schemars(extend("enum" = ["jwt", "oidc"], "default" = "oidc"))]
         pub(crate) role_type: String,
         /// Older name of `token_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         ttl: Option<Seconds>,
-        /// The claim that says who it is.
+        /// Claim that identifies the user and becomes the entity alias name. Required.
         pub(crate) user_claim: String,
-        /// Whether `user_claim` is a JSON pointer.
+        /// Interprets `user_claim` as a JSON pointer if it starts with a slash.
         pub(crate) user_claim_json_pointer: bool,
-        /// Taken and shown. Claims are never logged.
+        /// Stored for compatibility and has no effect: tokens and claims are never logged.
         verbose_oidc_logging: bool,
     }
 }
@@ -251,7 +260,8 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         );
     }
     if role.verbose_oidc_logging {
-        answer = answer.warn("verbose_oidc_logging changes nothing: what identity providers say of people is never logged");
+        answer =
+            answer.warn("verbose_oidc_logging has no effect: tokens and claims are never logged");
     }
     cx.store.put(&change.name.to_lowercase(), &Role(role))?;
     Ok(answer)

@@ -37,7 +37,7 @@ impl Kept for StateKey {
 }
 
 fn failed<E>(_: E) -> Failure {
-    Failure::Internal("the state of a login cannot be sealed".to_owned())
+    Failure::Internal("failed to encrypt the OIDC state".to_owned())
 }
 
 impl StateKey {

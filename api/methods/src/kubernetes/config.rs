@@ -11,26 +11,29 @@ use crate::jose::{compact, key_of_pem};
 const LOCAL_CA: &str = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt";
 const LOCAL_TOKEN: &str = "/var/run/secrets/kubernetes.io/serviceaccount/token";
 
-/// Settings of the mount. A write sets them all.
+/// Configuration of the Kubernetes auth method. A write replaces the whole configuration.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Settings {
-    /// Leaves `issuer` out of account.
+    /// Skips the comparison of the JWT's `iss` claim with `issuer`.
     pub(super) disable_iss_validation: bool,
-    /// Uses neither the certificate authority nor the token of the pod that the server runs in.
+    /// Prevents the use of the CA certificate and service account token of the pod in which the server runs.
     disable_local_ca_jwt: bool,
-    /// Who must have issued the tokens, with `disable_iss_validation` off.
+    /// Issuer (`iss`) that a JWT must have if `disable_iss_validation` is false. Empty accepts any issuer.
     pub(super) issuer: String,
-    /// Certificate authorities of the Kubernetes API in PEM; empty: that of the pod that the server runs in, or the system's with
-    /// `disable_local_ca_jwt`.
+    /// CA certificates in PEM format for verifying the Kubernetes API. Empty uses the CA certificate of the server's pod, or the system's
+    /// if `disable_local_ca_jwt` is true.
     kubernetes_ca_cert: String,
-    /// The Kubernetes API, as `https://host:port`.
+    /// Address of the Kubernetes API, such as `https://host:port`. Required.
     pub(super) kubernetes_host: String,
-    /// Public keys or certificates in PEM: tokens must be signed by one of them. None: only the API says whether they are valid.
+    /// Public keys or certificates in PEM format, one of which must have signed the JWT. If empty, only the TokenReview API validates the
+    /// JWT.
     pub(super) pem_keys: Vec<String>,
-    /// The token that the API is asked with. Empty: that of the pod that the server runs in, or else of who logs in.
+    /// Service account token for calls to the Kubernetes API. Empty uses the token of the server's pod or, failing that, the JWT of the
+    /// client that logs in. Never returned.
     token_reviewer_jwt: Secret,
-    /// Copies the service account's annotations `vault.hashicorp.com/alias-metadata-KEY` into the alias metadata at each login.
+    /// Copies the service account's `vault.hashicorp.com/alias-metadata-KEY` annotations to the alias metadata at each login.
+    #[schemars(extend("default" = false))]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) use_annotations_as_alias_metadata: bool,
 }
@@ -55,17 +58,24 @@ impl Kept for Settings {
     const WRAPPED: bool = true;
 }
 
-/// What is shown.
+/// Configuration of the Kubernetes auth method, without the reviewer token.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Shown {
+    /// Whether the comparison of the JWT's `iss` claim with `issuer` is skipped.
     disable_iss_validation: bool,
+    /// Whether the CA certificate and service account token of the server's pod are left unused.
     disable_local_ca_jwt: bool,
+    /// Issuer (`iss`) that a JWT must have if `disable_iss_validation` is false.
     issuer: String,
+    /// CA certificates in PEM format for verifying the Kubernetes API.
     kubernetes_ca_cert: String,
+    /// Address of the Kubernetes API.
     kubernetes_host: String,
+    /// Public keys or certificates in PEM format that verify the signature of a JWT.
     pem_keys: Vec<String>,
-    /// Whether there is a `token_reviewer_jwt`.
+    /// Whether `token_reviewer_jwt` is set.
     token_reviewer_jwt_set: bool,
+    /// Whether annotations of the service account are copied to the alias metadata.
     use_annotations_as_alias_metadata: bool,
 }
 

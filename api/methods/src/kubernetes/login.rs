@@ -18,13 +18,13 @@ use crate::jose::{
     validity::{self, Expected},
 };
 
-/// Who logs in.
+/// Credentials for a Kubernetes login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Login {
-    /// The role.
+    /// Name of the role to log in with.
     role: String,
-    /// The token of the service account.
+    /// The Kubernetes service account token.
     jwt: Secret,
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn login(cx: Cx<'_>, Login { role, jwt }: Login) -> Result<Gran
     let is = match api.review(&jwt, &wanted).await {
         Ok(account) => account,
         Err(error) => {
-            tracing::warn!(%error, "a service account cannot be reviewed");
+            tracing::warn!(%error, "the TokenReview request for a service account failed");
             return Err(if error.is_denied() {
                 Failure::Denied
             } else {

@@ -20,14 +20,14 @@ mod yaml;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("kubernetes", "Pods log in with the token of their service account", [
-        read  ("config",          config::show,        "Which cluster it is"),
-        write ("config",          config::change,      "Sets which cluster it is").stores_pem(),
-        write ("login",           login::login,        "Gives a Vault token for one of a service account").for_anybody(),
-        list  ("role",            names::<role::Role>, "Names of all roles"),
-        read  ("role/{name}",     role::show,          "Settings of a role"),
-        write ("role/{name}",     role::change,        "Makes or changes a role").creates_unless(role::exists).unsupported(UNSUPPORTED),
-        delete("role/{name}",     role::remove,        "Removes a role"),
+    Endpoints::new("kubernetes", "Authenticates Kubernetes pods with their service account token", [
+        read  ("config",          config::show,        "Reads the auth method's configuration"),
+        write ("config",          config::change,      "Configures the connection to the Kubernetes API").stores_pem(),
+        write ("login",           login::login,        "Logs in with a service account token").for_anybody(),
+        list  ("role",            names::<role::Role>, "Lists roles"),
+        read  ("role/{name}",     role::show,          "Reads a role"),
+        write ("role/{name}",     role::change,        "Creates or updates a role").creates_unless(role::exists).unsupported(UNSUPPORTED),
+        delete("role/{name}",     role::remove,        "Deletes a role"),
     ])
     .renews_by(login::renew)
     .tells_roles_by(login::role_name)

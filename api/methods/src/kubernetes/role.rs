@@ -12,24 +12,26 @@ use strongroom_kit::{
 use super::selector::Selector;
 
 with_token_settings! {
-    /// Settings of a role.
+    /// Settings of a Kubernetes role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Settings {
-        /// What the entity is recognised by: `serviceaccount_uid`, which is usual, or `serviceaccount_name` (`namespace/name`), which a new
-        /// service account of the same name gets too.
+        /// Source of the entity alias name. `serviceaccount_name` uses `namespace/name`, so a service account recreated under the same name
+        /// maps to the same entity.
+        #[schemars(extend("enum" = ["serviceaccount_uid", "serviceaccount_name"], "default" = "serviceaccount_uid"))]
         pub(super) alias_name_source: String,
-        /// Whom tokens must be meant for (`aud`).
+        /// Audience (`aud`) that the JWT must have. Empty accepts any audience.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) audience: String,
         /// Older name of `token_bound_cidrs`.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_cidrs: Option<Vec<String>>,
-        /// Names of service accounts; `*` stands for anything.
+        /// Names of the service accounts that can log in. Supports `*` globs. Required.
         pub(super) bound_service_account_names: Vec<String>,
-        /// Namespaces of service accounts with these labels, besides: a label selector of Kubernetes in JSON or YAML.
+        /// Kubernetes label selector in JSON or YAML. Matching namespaces are allowed in addition to `bound_service_account_namespaces`.
         pub(super) bound_service_account_namespace_selector: String,
-        /// Namespaces of service accounts; `*` stands for anything.
+        /// Kubernetes namespaces whose service accounts can log in. Supports `*` globs. Required unless
+        /// `bound_service_account_namespace_selector` is set.
         pub(super) bound_service_account_namespaces: Vec<String>,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]

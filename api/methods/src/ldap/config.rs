@@ -42,80 +42,95 @@ pub(super) const AUTOMATED_ROTATION: &[Unsupported] = &[
 ];
 
 with_token_settings! {
-    /// Settings of the mount.
+    /// Configuration of the LDAP auth method.
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Settings {
-        /// Searches for groups anonymously.
+        /// Uses an anonymous bind for group searches.
         pub(super) anonymous_group_search: bool,
-        /// Who searches for users and groups. Without it and `discoverdn`, users search for themselves.
+        /// DN to bind as when searching for users and groups. Without it and `discoverdn`, searches run as the user who logs in.
         pub(super) binddn: String,
-        /// The password of `binddn`. It is never shown.
+        /// Password of `binddn`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub(super) bindpass: Option<Secret>,
-        /// Tells capital and small letters apart in names of users and groups.
+        /// Treats user and group names as case-sensitive. Otherwise they are converted to lowercase.
         case_sensitive_names: bool,
-        /// Certificate authorities of the directory in PEM; empty: the system's.
+        /// CA certificates in PEM format for verifying the LDAP server. Empty uses the system's CA certificates.
         certificate: String,
-        /// A certificate to show to the directory, in PEM.
+        /// Client certificate in PEM format to present to the LDAP server. Requires `client_tls_key`.
         client_tls_cert: String,
-        /// Its key. It is never shown.
+        /// Private key in PEM format for `client_tls_cert`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         client_tls_key: Option<Secret>,
-        /// Time for connecting, after which the next URL is tried; 10 s count at most.
+        /// Timeout for connecting to one server, after which the next URL is tried. 0 and values above 10 seconds count as 10 seconds.
+        #[schemars(extend("default" = 5))]
         pub(super) connection_timeout: Seconds,
-        /// Only shown: empty passwords are always refused.
+        /// Stored for compatibility and has no effect: empty passwords are always rejected.
+        #[schemars(extend("default" = true))]
         deny_null_bind: bool,
-        /// `never`, `searching`, `finding` or `always`.
+        /// When the LDAP server dereferences aliases during a search.
+        #[schemars(extend("enum" = ["never", "searching", "finding", "always"], "default" = "never"))]
         dereference_aliases: String,
-        /// Searches for users anonymously, if there is no `binddn`.
+        /// Finds the user's DN with an anonymous search if `binddn` is not set.
         discoverdn: bool,
-        /// With `upndomain`: users can also log in with their `sAMAccountName`.
+        /// Also allows users to log in with their `sAMAccountName` when `upndomain` is set.
+        #[schemars(extend("default" = false))]
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub(super) enable_samaccountname_login: bool,
-        /// The attribute that names groups, in what `groupfilter` finds. Of a DN its `cn` counts.
+        /// Attribute that holds the group name in the entries that `groupfilter` returns. If the value is a DN, its `cn` is used.
+        #[schemars(extend("default" = "cn"))]
         pub(super) groupattr: String,
-        /// Below which groups are searched; empty: they are not.
+        /// Base DN of group searches. Empty disables the search with `groupfilter`.
         pub(super) groupdn: String,
-        /// Finds a user's groups; with `{{.UserDN}}` and `{{.Username}}`.
+        /// Template of the LDAP filter that finds a user's groups. Can use `{{.UserDN}}` and `{{.Username}}`.
+        #[schemars(extend("default" = GROUP_FILTER))]
         pub(super) groupfilter: String,
-        /// Accepts any certificate from the directory. Whoever can intercept the connection then gets the passwords.
+        /// Skips verification of the LDAP server's certificate. Anyone who can intercept the connection can then read passwords.
         insecure_tls: bool,
-        /// Above 0: the search for groups is paged, with so many entries a page.
+        /// Number of entries per page in group searches. 0 or less disables paging.
         pub(super) max_page_size: i64,
-        /// The password policy for `config/rotate-root`; empty: 64 letters and digits.
+        /// Name of the password policy that `config/rotate-root` uses. Empty generates 64 letters and digits.
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) password_policy: String,
-        /// Time for each request to the directory; 30 s count at most.
+        /// Timeout for each LDAP request. 0 and values above 30 seconds count as 30 seconds.
+        #[schemars(extend("default" = 30))]
         pub(super) request_timeout: Seconds,
-        /// The URLs for `config/rotate-root`; empty: `url`.
+        /// Comma-separated LDAP URLs that `config/rotate-root` connects to. Empty uses `url`.
         #[serde(skip_serializing_if = "String::is_empty")]
         rotation_url: String,
-        /// How `config/rotate-root` sets the password: `openldap`, the default, or `ad`.
+        /// Directory schema, which determines how `config/rotate-root` sets the password. Use `ad` for Active Directory.
+        #[schemars(extend("enum" = ["openldap", "ad"], "default" = "openldap"))]
         #[serde(skip_serializing_if = "String::is_empty")]
         pub(super) schema: String,
-        /// Begins TLS on `ldap://` connections.
+        /// Upgrades `ldap://` connections to TLS with StartTLS.
         pub(super) starttls: bool,
-        /// `tls12` or `tls13`. Older versions are never spoken.
+        /// Maximum TLS version. TLS connections require at least `tls12`.
+        #[schemars(extend("enum" = TLS_VERSIONS, "default" = "tls13"))]
         tls_max_version: String,
-        /// `tls12` or `tls13`.
+        /// Minimum TLS version. Versions below `tls12` are accepted but never negotiated.
+        #[schemars(extend("enum" = TLS_VERSIONS, "default" = "tls12"))]
         tls_min_version: String,
-        /// For Active Directory: users are known by the `userPrincipalName` NAME@DOMAIN.
+        /// Active Directory domain. If set, users are identified by the `userPrincipalName` `NAME@DOMAIN`.
         pub(super) upndomain: String,
-        /// `ldaps://` or `ldap://` URLs with commas between them, tried in this order.
+        /// Comma-separated `ldaps://` or `ldap://` URLs, which are tried in order.
+        #[schemars(extend("default" = "ldap://127.0.0.1"))]
         url: String,
-        /// As before Vault 1.1.1, only an upper-case `CN` in a DN names a group; without one, the whole DN does.
+        /// Matches group names as Vault did before 1.1.1: only an uppercase `CN` in a DN is the group name, and otherwise the whole DN is.
+        #[schemars(extend("default" = false))]
         #[serde(skip_serializing_if = "std::ops::Not::not")]
         pub(super) use_pre111_group_cn_behavior: bool,
-        /// For Active Directory: takes the groups from the user's `tokenGroups`, nested ones included, instead of searching.
+        /// Reads groups, including nested ones, from the user's Active Directory `tokenGroups` attribute instead of searching with
+        /// `groupfilter`.
         pub(super) use_token_groups: bool,
-        /// The attribute that holds a user's name, by which their entity is recognised.
+        /// Attribute that holds the username, such as `uid` or `sAMAccountName`. Its value becomes the entity alias name.
+        #[schemars(extend("default" = "cn"))]
         pub(super) userattr: String,
-        /// Below which users are.
+        /// Base DN of user searches.
         pub(super) userdn: String,
-        /// Finds a user; with `{{.UserAttr}}` and `{{.Username}}`.
+        /// Template of the LDAP filter that finds a user. Can use `{{.UserAttr}}` and `{{.Username}}`.
+        #[schemars(extend("default" = USER_FILTER))]
         pub(super) userfilter: String,
-        /// Recognises entities by the name given at the login instead.
+        /// Uses the username given at login as the entity alias name, instead of the value of `userattr`.
         pub(super) username_as_alias: bool,
     }
 }

@@ -96,7 +96,7 @@ impl Connection {
             {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) => problems.push(error.to_string()),
-                Err(_) => problems.push("no connection in time".to_owned()),
+                Err(_) => problems.push("the connection timed out".to_owned()),
             }
         }
         Err(Error::other(problems.join("; ")))
@@ -243,7 +243,7 @@ impl Connection {
                         cookie,
                     });
                 }
-                _ => return Err(Error::other("an answer is malformed or unexpected")),
+                _ => return Err(Error::other("an LDAP response is malformed or unexpected")),
             }
         }
     }
@@ -262,7 +262,7 @@ impl Connection {
             length = length.saturating_mul(256).saturating_add(byte.into());
         }
         if length.saturating_add(message.len()) > room {
-            return Err(Error::other("an answer is too large"));
+            return Err(Error::other("an LDAP response is too large"));
         }
         let mut content = vec![0; length];
         self.stream.read_exact(&mut content).await?;
@@ -273,8 +273,8 @@ impl Connection {
 
 /// The error for a client. Anybody can log in, so the cause goes to the log.
 pub(super) fn away(error: Error) -> Failure {
-    tracing::warn!(%error, "the LDAP directory cannot be asked");
-    Failure::Away("ldap operation failed: the directory cannot be asked".to_owned())
+    tracing::warn!(%error, "the LDAP directory is unavailable");
+    Failure::Away("ldap operation failed: the directory is unavailable".to_owned())
 }
 
 fn succeeded(what: &str, code: i64) -> Result<()> {
@@ -287,6 +287,8 @@ fn succeeded(what: &str, code: i64) -> Result<()> {
             ErrorKind::PermissionDenied,
             format!("{what} lacks access rights (result code 50)"),
         )),
-        _ => Err(Error::other(format!("{what} has LDAP result code {code}"))),
+        _ => Err(Error::other(format!(
+            "{what} failed with LDAP result code {code}"
+        ))),
     }
 }

@@ -163,7 +163,7 @@ impl<'a> Directory<'a> {
         if !settings.anonymous_group_search {
             self.bind_for_searching().await?;
         } else if !self.connection.bind("", "").await? {
-            return Err(Error::other("anonymous binds are refused"));
+            return Err(Error::other("the directory rejected an anonymous bind"));
         }
         if settings.use_token_groups {
             return groups::by_token(&mut self.connection, settings, user).await;
@@ -175,7 +175,7 @@ impl<'a> Directory<'a> {
     async fn bind_for_searching(&mut self) -> Result<()> {
         match self.settings.service_account() {
             Some((dn, password)) if !self.connection.bind(dn, password).await? => {
-                Err(Error::other("binddn and bindpass are refused"))
+                Err(Error::other("the directory rejected binddn and bindpass"))
             }
             _ => Ok(()),
         }

@@ -30,7 +30,7 @@ pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> Option<String> {
 /// The filter that `template` gives with these values.
 pub(super) fn filled(template: &str, values: &[(&str, &str)]) -> io::Result<Filter> {
     let filter = fill(template, values).as_deref().and_then(parse);
-    filter.ok_or_else(|| io::Error::other("userfilter or groupfilter is no valid filter"))
+    filter.ok_or_else(|| io::Error::other("userfilter or groupfilter is not a valid LDAP filter"))
 }
 
 /// With `\XX` for each of the `special` ASCII characters.

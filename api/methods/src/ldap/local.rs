@@ -12,11 +12,11 @@ use crate::require;
 /// Longest name, bytes.
 const MAX_NAME: usize = 256;
 
-/// What the members of a group get.
+/// The policy mapping of an LDAP group.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Group {
-    /// Policies.
+    /// Policies assigned to members of the group.
     pub(super) policies: Vec<String>,
 }
 
@@ -24,13 +24,13 @@ impl Kept for Group {
     const FOLDER: &str = "group";
 }
 
-/// What a user gets.
+/// The policies and additional groups of an LDAP user.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct User {
-    /// Groups besides those in the directory, with commas between them.
+    /// Comma-separated groups that the user belongs to in addition to those in the directory.
     pub(super) groups: String,
-    /// Policies.
+    /// Policies assigned to the user.
     pub(super) policies: Vec<String>,
 }
 
@@ -93,14 +93,15 @@ pub(super) async fn set_group(cx: Cx<'_>, change: Change<Group>) -> Result<(), F
     cx.store.put(&place(cx, &change.name).await?, &group)
 }
 
-/// Policies and further groups of a user.
+/// The policies and additional groups of an LDAP user.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct UserRequest {
+    /// The LDAP username.
     name: String,
-    /// Groups besides those in the directory.
+    /// Groups that the user belongs to in addition to those in the directory.
     groups: Vec<String>,
-    /// Policies.
+    /// Policies assigned to the user.
     policies: Vec<String>,
 }
 

@@ -25,12 +25,13 @@ const WRONG: &str = "ldap operation failed: failed to bind as user";
 /// Bytes. A directory may hang up on a large bind, which would show that the user exists.
 const MAX_PASSWORD: usize = 1024;
 
-/// Who logs in.
+/// Credentials for an LDAP login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Login {
+    /// The LDAP username.
     name: String,
-    /// The password.
+    /// The user's LDAP password.
     password: Secret,
 }
 
@@ -123,7 +124,9 @@ pub(super) async fn renew(
     let user = directory.discover().await.map_err(away)?;
     let Some(user) = user else {
         return Ok(Renewed {
-            settings: Err(Failure::bad("the user is not found any more, not renewing")),
+            settings: Err(Failure::bad(
+                "the user was not found in the directory, not renewing",
+            )),
             group_aliases: Some(Vec::new()),
         });
     };

@@ -32,20 +32,20 @@ mod tests;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("ldap", "People log in with their password in a directory", [
-        read  ("config",         config::show,           "Which directory it is").gives::<config::Settings>(),
-        write ("config",         config::change,         "Changes which directory it is").unsupported(UNSUPPORTED).unsupported(config::AUTOMATED_ROTATION).stores_pem(),
+    Endpoints::new("ldap", "Authenticates users with a username and password in an LDAP directory", [
+        read  ("config",         config::show,           "Reads the auth method's configuration").gives::<config::Settings>(),
+        write ("config",         config::change,         "Configures the LDAP connection and the user and group searches").unsupported(UNSUPPORTED).unsupported(config::AUTOMATED_ROTATION).stores_pem(),
         write ("config/rotate-root", rotation::rotate,   "Replaces the password of `binddn` with a generated one").runs(Where::Leader).once().since(Feature::VaultSettings),
-        list  ("groups",         local::names::<Group>,  "Groups that have policies"),
-        read  ("groups/{+name}", local::show::<Group>,   "Policies of a group"),
-        write ("groups/{+name}", local::set_group,       "Sets the policies of a group"),
-        delete("groups/{+name}", local::remove::<Group>, "Removes the policies of a group"),
+        list  ("groups",         local::names::<Group>,  "Lists the groups that have a policy mapping"),
+        read  ("groups/{+name}", local::show::<Group>,   "Reads the policy mapping of a group"),
+        write ("groups/{+name}", local::set_group,       "Maps a group to policies"),
+        delete("groups/{+name}", local::remove::<Group>, "Deletes the policy mapping of a group"),
         // What fails on a follower is tried again by the leader, and the directory would count a wrong password twice.
-        write ("login/{+name}",  login::login,           "Gives a token").for_anybody().runs(Where::Leader),
-        list  ("users",          local::names::<User>,   "Users that have policies or groups here"),
-        read  ("users/{+name}",  local::show::<User>,    "Policies and further groups of a user"),
-        write ("users/{+name}",  local::set_user,        "Sets policies and further groups of a user"),
-        delete("users/{+name}",  local::remove::<User>,  "Removes them"),
+        write ("login/{+name}",  login::login,           "Logs in with an LDAP username and password").for_anybody().runs(Where::Leader),
+        list  ("users",          local::names::<User>,   "Lists the users that have a policy or group mapping"),
+        read  ("users/{+name}",  local::show::<User>,    "Reads the policies and additional groups of a user"),
+        write ("users/{+name}",  local::set_user,        "Maps a user to policies and additional groups"),
+        delete("users/{+name}",  local::remove::<User>,  "Deletes the policy and group mapping of a user"),
     ])
     .renews_with_groups_by(login::renew)
 }

@@ -83,7 +83,7 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     };
     if !connection.bind(dn, current).await.map_err(failed)? {
         return Err(Failure::Refused(
-            "failed to rotate bindpass: the directory refuses binddn and bindpass".to_owned(),
+            "failed to rotate bindpass: the directory rejected binddn and bindpass".to_owned(),
         ));
     }
     let was_pending = pending(cx, dn).await?.is_some();
@@ -107,8 +107,8 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             .map_err(failed)?
         {
             return Err(Failure::Refused(
-                "failed to rotate bindpass: the directory has accepted the change, but refuses the new password; \
-                 both are kept. Set schema=ad for Active Directory, and repeat the request".to_owned(),
+                "failed to rotate bindpass: the directory accepted the change but rejects the new password; both passwords are \
+                 stored. For Active Directory, set schema=ad and repeat the request".to_owned(),
             ));
         }
         return complete(cx, dn, record.password).await;

@@ -27,14 +27,14 @@ mod tests;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
-    Endpoints::new("userpass", "People log in with a name and a password", [
-        write ("login/{name}",          login,            "Gives a token").for_anybody(),
-        list  ("users",                 names::<User>,    "Names of all users"),
-        read  ("users/{name}",          show,             "Settings of a user"),
-        write ("users/{name}",          change,           "Makes or changes a user").creates_unless(exists).unsupported(UNSUPPORTED),
-        delete("users/{name}",          remove,           "Removes a user"),
-        write ("users/{name}/password", change_password,  "Gives a user another password"),
-        write ("users/{name}/policies", change_policies,  "Gives the tokens of a user other policies"),
+    Endpoints::new("userpass", "Authenticates users with a username and password", [
+        write ("login/{name}",          login,            "Logs in with a username and password").for_anybody(),
+        list  ("users",                 names::<User>,    "Lists users"),
+        read  ("users/{name}",          show,             "Reads a user"),
+        write ("users/{name}",          change,           "Creates or updates a user").creates_unless(exists).unsupported(UNSUPPORTED),
+        delete("users/{name}",          remove,           "Deletes a user"),
+        write ("users/{name}/password", change_password,  "Changes the password of a user"),
+        write ("users/{name}/policies", change_policies,  "Replaces the policies of a user"),
     ])
     .renews_by(renew)
 }
@@ -50,10 +50,10 @@ with_token_settings! {
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
-        /// The password. It is never shown.
+        /// The user's password. A new user requires either this or `password_hash`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         password: Option<Secret>,
-        /// A bcrypt hash of the password, instead of it. It is never shown.
+        /// A bcrypt hash of the password, with a cost from 4 to 14, as an alternative to `password`. Never returned.
         #[serde(skip_serializing_if = "Option::is_none")]
         password_hash: Option<Secret>,
         /// Older name of `token_policies`.
@@ -144,14 +144,15 @@ async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A new password.
+/// A new password for a user.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewPassword {
+    /// The username, which is not case-sensitive.
     name: String,
-    /// The password.
+    /// The new password. Either this or `password_hash` is required.
     password: Secret,
-    /// A bcrypt hash of it, instead.
+    /// A bcrypt hash of the new password, with a cost from 4 to 14, as an alternative to `password`.
     password_hash: Secret,
 }
 
@@ -163,12 +164,13 @@ async fn change_password(cx: Cx<'_>, new: NewPassword) -> Result<(), Failure> {
         .put(&new.name.to_lowercase(), &User { hash, ..user })
 }
 
-/// New policies.
+/// New policies for a user.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewPolicies {
+    /// The username, which is not case-sensitive.
     name: String,
-    /// Policies of the tokens, besides `default`.
+    /// Policies of the user's tokens, in addition to `default`.
     token_policies: Option<Vec<String>>,
     /// Older name of `token_policies`.
     policies: Option<Vec<String>>,
@@ -185,12 +187,13 @@ async fn change_policies(cx: Cx<'_>, new: NewPolicies) -> Result<(), Failure> {
     cx.store.put(&new.name.to_lowercase(), &user)
 }
 
-/// Who logs in.
+/// Credentials for a userpass login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Login {
+    /// The username, which is not case-sensitive.
     name: String,
-    /// The password.
+    /// The user's password.
     password: Secret,
 }
 

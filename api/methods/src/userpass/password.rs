@@ -36,7 +36,7 @@ pub(super) struct Turn {
 
 impl Turn {
     pub(super) async fn wait() -> Result<Self, Failure> {
-        let too_many = Failure::Overloaded("too many people log in at once");
+        let too_many = Failure::Overloaded("too many concurrent password checks; try again");
         let place = PLACES.try_acquire().map_err(|_| too_many.clone())?;
         let turn = TURNS.acquire().await.map_err(|_| too_many)?;
         Ok(Self {
@@ -78,7 +78,7 @@ impl Turn {
             done
         });
         done.await
-            .map_err(|_| Failure::Internal("hashing a password did not end".to_owned()))
+            .map_err(|_| Failure::Internal("the password hashing task failed".to_owned()))
     }
 }
 

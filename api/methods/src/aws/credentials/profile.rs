@@ -40,7 +40,7 @@ pub(super) async fn credentials(
         return if name == "default" {
             Ok(None)
         } else {
-            Err(error("it is in no readable profile file"))
+            Err(error("not found in any readable profile file"))
         };
     };
     let text = |key: &str| profile.get(key).map(|value| value.reveal().to_owned());

@@ -290,7 +290,7 @@ impl ServiceAccount {
             signed.as_bytes(),
             &mut signature,
         );
-        done.map_err(|_| "signing with gsuite_service_account has failed")?;
+        done.map_err(|_| "failed to sign with the key in gsuite_service_account")?;
         Ok(format!("{signed}.{}", BASE64_URL.encode(signature)).into())
     }
 }

@@ -154,10 +154,10 @@ async fn request<T: DeserializeOwned>(api: &str, call: Call<'_>) -> Result<T, Fa
             tracing::warn!(
                 api,
                 status,
-                "the API of an identity provider has refused a request"
+                "the API of an identity provider rejected a request"
             );
             Err(Failure::BadRequest(format!(
-                "{api} has refused the request with status {status}"
+                "{api} rejected the request with status {status}"
             )))
         }
         status => Err(unavailable(format!("status {status}"))),
