@@ -48,7 +48,7 @@ fn goes_whole(key: &dyn Cipher, len: usize) -> Option<Suite> {
 
 /// For lengths that cannot be.
 pub(crate) fn strange(what: &str) -> Fault {
-    misconfigured_fault(format!("the HSM gave an {what} of an unexpected length"))
+    misconfigured_fault(format!("the {what} has an unexpected length"))
 }
 
 /// A new data key, wrapped: everything of an envelope before its nonce.
@@ -154,7 +154,7 @@ pub(crate) fn make_canary(key: &dyn Cipher, intent: &SealKey) -> Result<SealKey,
     active.check()?;
     if !opens_canary(key, &active)? {
         return Err(misconfigured_fault(
-            "the HSM does not give back what it has encrypted".to_owned(),
+            "the HSM's decryption does not return the data that it encrypted".to_owned(),
         ));
     }
     Ok(active)

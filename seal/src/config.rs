@@ -36,7 +36,7 @@ pub enum ConfigError {
     Parse(String),
     /// Written by another version of the software.
     #[error(
-        "the seal configuration has format {found}, which this version does not know; run a newer version"
+        "the seal configuration has format {found}, which this version does not support; run a newer version"
     )]
     Format {
         /// As stored.
@@ -44,7 +44,7 @@ pub enum ConfigError {
     },
     /// Of a cluster at a feature level that this build does not support.
     #[error(
-        "the data are at feature level {found}, and this version supports levels {} to {}; run a newer version",
+        "the data is at feature level {found}, and this version supports levels {} to {}; run a newer version",
         FEATURE_LEVELS.start(),
         FEATURE_LEVELS.end()
     )]
@@ -256,7 +256,7 @@ impl SealKey {
         }
         let names: BTreeSet<_> = self.parts().map(Self::seal_name).collect();
         if names.len() > MAX_SEALS || names.len() != self.parts().count() {
-            return bad("a key has too many seals, or one of them twice");
+            return bad("a key has too many seals, or the same seal twice");
         }
         // Who can write to a disk could add such a part, and would have a seal of his own.
         if self
@@ -264,12 +264,12 @@ impl SealKey {
             .any(|part| part.is_opened_by_hand() || part.is_forgeable())
         {
             return bad(
-                "unseal keys, and an RSA key without an HMAC key, cannot be one of several seals",
+                "a Shamir seal, or an RSA key without an HMAC key, cannot be combined with other seals",
             );
         }
         for part in &self.others {
             if (part.version, part.state) != (self.version, self.state) || !part.others.is_empty() {
-                return bad("the parts of a key do not belong together");
+                return bad("the parts of a key are inconsistent");
             }
             part.check()?;
         }
@@ -310,10 +310,10 @@ impl SealKey {
             | (Mechanism::AesGcm, false)
             | (Mechanism::RsaOaep, _) => {}
             (Mechanism::AesCbcPadHmac, false) => return bad("CBC needs an HMAC key"),
-            (Mechanism::AesGcm, true) => return bad("AES-GCM takes no HMAC key"),
+            (Mechanism::AesGcm, true) => return bad("AES-GCM does not use an HMAC key"),
         }
         if self.oaep_hash.is_some() != (self.mechanism == Mechanism::RsaOaep) {
-            return bad("an OAEP hash goes with OAEP, and only with OAEP");
+            return bad("an OAEP hash is required with RSA-OAEP and not allowed otherwise");
         }
         let canaries = [self.canary.as_ref(), self.fingerprint.as_ref()];
         if canaries
@@ -336,7 +336,7 @@ impl SealKey {
         }
         // Else whoever has an old key could add a part by which new values are wrapped.
         if self.kept_by() == Some(KeptBy::SealKey) && self.state != KeyState::DecryptOnly {
-            return bad("a key that wraps is kept by another seal key");
+            return bad("a key that is not decrypt-only is wrapped by another seal key");
         }
         self.check_others()
     }
@@ -385,9 +385,9 @@ fn check_format(format: u64, level: Option<u64>) -> Result<(), ConfigError> {
             Err(ConfigError::Level { found })
         }
         (Ok(FORMAT), None) | (Ok(FORMAT_WITH_LEVEL), Some(2..)) => Ok(()),
-        (Ok(FORMAT | FORMAT_WITH_LEVEL), Some(_)) => {
-            Err(ConfigError::Content("its level does not fit its format"))
-        }
+        (Ok(FORMAT | FORMAT_WITH_LEVEL), Some(_)) => Err(ConfigError::Content(
+            "its feature level does not match its format",
+        )),
         _ => Err(ConfigError::Format { found: format }),
     }
 }
@@ -627,7 +627,7 @@ impl SealConfig {
             (shares, threshold) => threshold > 1 && threshold <= shares,
         };
         if !makes_sense {
-            return bad("the recovery threshold does not fit the number of shares");
+            return bad("the recovery threshold is invalid for the number of shares");
         }
         if let Some(on_record) = &self.break_glass {
             if on_record.recipient.len().max(on_record.fingerprint.len()) > MAX_CANARY {
@@ -635,7 +635,9 @@ impl SealConfig {
             }
             // Who can write to a disk could have everything encrypted for a key of his own.
             if self.parts().any(SealKey::is_forgeable) {
-                return bad("a break-glass key does not go with an RSA key that has no HMAC key");
+                return bad(
+                    "a break-glass key cannot be combined with an RSA key that has no HMAC key",
+                );
             }
         }
         if self.keys.len() > MAX_KEYS {
@@ -644,7 +646,7 @@ impl SealConfig {
         for (at, key) in self.keys.iter().enumerate() {
             key.check()?;
             if key.state == KeyState::Intent {
-                return bad("it has a key that was never taken into use");
+                return bad("it has a key whose creation was never completed");
             }
             if self
                 .keys
@@ -652,7 +654,7 @@ impl SealConfig {
                 .skip(at + 1)
                 .any(|k| k.version == key.version)
             {
-                return bad("two keys have one version");
+                return bad("two keys have the same version");
             }
         }
         let count = |state| self.keys.iter().filter(|key| key.state == state).count();

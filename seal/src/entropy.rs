@@ -37,7 +37,7 @@ pub(crate) fn add(seed: &[u8]) {
     POOL.add(seed);
     metrics::describe_counter!(
         "strongroom.hsm_entropy_seeds_total",
-        "Seeds from the HSM that were mixed into random numbers"
+        "Seeds from the HSM that were mixed into the random number generator"
     );
     metrics::counter!("strongroom.hsm_entropy_seeds_total").increment(1);
 }

@@ -21,7 +21,7 @@ pub enum HsmError {
         why: String,
     },
     /// It did not answer in time.
-    #[error("the HSM did not answer in time")]
+    #[error("the HSM call timed out")]
     Timeout,
     /// Too many requests wait for it.
     #[error("too many requests are waiting for the HSM")]
@@ -39,16 +39,16 @@ pub enum HsmError {
         why: String,
     },
     /// The server that keeps the seal key does not give it; try again later.
-    #[error("the server that keeps the seal key: {why}")]
+    #[error("the transit seal failed: {why}")]
     KeyServer {
         /// For a person.
         why: String,
     },
     /// The seal is opened by operators, and not enough of them have given their shares.
-    #[error("the node waits for unseal keys")]
+    #[error("the node is waiting for unseal keys")]
     Locked,
     /// No key under the label.
-    #[error("the HSM holds no key labelled `{label}`{hint}")]
+    #[error("the HSM has no key labeled `{label}`{hint}")]
     KeyMissing {
         /// The label looked for.
         label: String,
@@ -57,8 +57,8 @@ pub enum HsmError {
     },
     /// More than one key under the label: which one is meant cannot be known.
     #[error(
-        "the HSM holds {count} keys labelled `{label}`; there must be exactly one: rename or remove the others, or say \
-         which one by key_id"
+        "the HSM has {count} keys labeled `{label}`; there must be exactly one: rename or remove the others, or select one \
+         with key_id"
     )]
     KeyDuplicate {
         /// The label looked for.
@@ -68,7 +68,7 @@ pub enum HsmError {
     },
     /// A key under the label, but another one than the cluster's.
     #[error(
-        "the HSM's key labelled `{label}` is not this cluster's key: it does not open what the cluster's key has sealed"
+        "the HSM's key labeled `{label}` is not this cluster's key: it does not decrypt data that the cluster's key encrypted"
     )]
     KeyForeign {
         /// The label looked for.
@@ -147,14 +147,14 @@ impl Health {
         match self {
             Self::Ok => None,
             Self::Connecting => Some(HsmError::Unavailable {
-                why: "the connection is being made".to_owned(),
+                why: "the connection is being established".to_owned(),
             }),
             Self::Locked => Some(HsmError::Locked),
             Self::Down { why, .. } => Some(HsmError::Unavailable { why: why.clone() }),
             Self::PinRefused { why } => Some(HsmError::PinRefused { why: why.clone() }),
             Self::Misconfigured { why } => Some(HsmError::Misconfigured { why: why.clone() }),
             Self::Stuck => Some(HsmError::Unavailable {
-                why: "calls into the PKCS#11 module do not return; restart this node if that lasts"
+                why: "calls into the PKCS#11 module do not return; restart this node if this persists"
                     .to_owned(),
             }),
         }
@@ -166,7 +166,7 @@ impl fmt::Display for Health {
         match self {
             Self::Ok => f.write_str("ok"),
             Self::Connecting => f.write_str("connecting"),
-            Self::Locked => f.write_str("the node waits for unseal keys"),
+            Self::Locked => f.write_str("the node is waiting for unseal keys"),
             Self::Down { since, why } => {
                 write!(
                     f,
@@ -177,7 +177,7 @@ impl fmt::Display for Health {
             Self::PinRefused { why } => write!(f, "the PIN is not tried: {why}"),
             Self::Misconfigured { why } => write!(f, "misconfigured: {why}"),
             Self::Stuck => f.write_str(
-                "calls into the PKCS#11 module do not return; restart this node if that lasts",
+                "calls into the PKCS#11 module do not return; restart this node if this persists",
             ),
         }
     }

@@ -37,7 +37,9 @@ pub enum KeyringError {
     #[error("the keyring is damaged or belongs to another root key")]
     Damaged,
     /// Written by another version of the software.
-    #[error("the keyring has format {found}, this version knows {known}; run a newer version")]
+    #[error(
+        "the keyring has format {found}, and this version supports format {known}; run a newer version"
+    )]
     Format {
         /// As stored.
         found: u32,
@@ -48,7 +50,7 @@ pub enum KeyringError {
     #[error("the keyring has a field that this version does not know; run a newer version")]
     UnknownField,
     /// There are no more terms to rotate to.
-    #[error("the keyring cannot hold another term")]
+    #[error("the keyring has reached the maximum number of terms")]
     Full,
     /// See [`RandomError`].
     #[error(transparent)]

@@ -51,13 +51,13 @@ impl Mechanism {
             ("AES_CBC_PAD", _) | (_, Some(0x1085)) => Ok(Some(Self::AesCbcPadHmac)),
             ("RSA_PKCS_OAEP", _) | (_, Some(0x0009)) => Ok(Some(Self::RsaOaep)),
             ("RSA_PKCS", _) | (_, Some(0x0001)) => refuse(
-                "PKCS#1 v1.5 encryption is open to padding-oracle attacks; use CKM_RSA_PKCS_OAEP (0x0009)",
+                "PKCS#1 v1.5 encryption is vulnerable to padding-oracle attacks; use CKM_RSA_PKCS_OAEP (0x0009)",
             ),
             ("AES_CBC", _) | (_, Some(0x1082)) => refuse(
                 "CBC without padding is not supported; use CKM_AES_CBC_PAD (0x1085) or CKM_AES_GCM (0x1087)",
             ),
             _ => refuse(
-                "not known; use CKM_AES_GCM (0x1087), CKM_AES_CBC_PAD (0x1085) or CKM_RSA_PKCS_OAEP (0x0009)",
+                "not supported; use CKM_AES_GCM (0x1087), CKM_AES_CBC_PAD (0x1085) or CKM_RSA_PKCS_OAEP (0x0009)",
             ),
         }
     }

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 
 /// The operating system gave no random numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the operating system gave no random numbers")]
+#[error("the operating system's random number generator failed")]
 pub struct RandomError;
 
 /// Fills `out` from the operating system's generator, and an HSM's if there is [entropy augmentation](crate::entropy).

@@ -20,7 +20,7 @@ pub struct Wanted {
     /// Number of bytes to generate, from 1 to 131072.
     #[schemars(extend("default" = USUAL))]
     bytes: Option<i64>,
-    /// Number of bytes to generate, or the entropy source, given in the path. Overrides `bytes` or `source`.
+    /// Number of bytes to generate, or the entropy source, given in the path. A number overrides `bytes`.
     urlbytes: String,
     /// Entropy source. Every source returns the operating system's random bytes, mixed with the HSM's if entropy augmentation is enabled.
     #[schemars(extend("enum" = ["platform", "seal", "all"], "default" = "platform"))]

@@ -43,7 +43,7 @@ pub struct Identity {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file or its directory cannot be read or written.
-    #[error("`{}` cannot be used", path.display())]
+    #[error("cannot read or write `{}`", path.display())]
     Io {
         /// The file or directory.
         path: PathBuf,
@@ -52,7 +52,7 @@ pub enum IdentityError {
         source: io::Error,
     },
     /// The file is not what this program writes.
-    #[error("`{}` is damaged and says no more whose data this is. {}", path.display(), crate::types::error::REJOIN)]
+    #[error("`{}` is damaged, so the node and cluster that own this data are unknown. {}", path.display(), crate::types::error::REJOIN)]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -61,7 +61,7 @@ pub enum IdentityError {
         source: serde_json::Error,
     },
     /// Written by a newer version.
-    #[error("`{}` has version {version}, which this program does not know; run a newer version", path.display())]
+    #[error("`{}` has version {version}, which this version of strongroom does not support; run a newer version", path.display())]
     UnknownVersion {
         /// The file.
         path: PathBuf,
@@ -82,7 +82,7 @@ pub enum IdentityError {
         level: u32,
     },
     /// The data directory already belongs to another node.
-    #[error("`{}` already belongs to node `{name}`; it is never changed", path.display())]
+    #[error("`{}` already belongs to node `{name}`, which cannot be changed", path.display())]
     Taken {
         /// The file.
         path: PathBuf,

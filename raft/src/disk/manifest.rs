@@ -57,7 +57,7 @@ fn cut(file: &Path, at: u64) -> io::Result<()> {
     tracing::info!(
         file = %file.display(),
         at,
-        "the last write was torn, as by a power failure, and is cut off: it was never synced, and nobody was promised it"
+        "truncating an incomplete last write, such as a power failure leaves; it was never synced or acknowledged"
     );
     File::options().write(true).open(file)?.set_len(at)
 }

@@ -285,7 +285,7 @@ pub(crate) fn drop_last(db: Arc<DB>) {
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    tracing::warn!("the state's database is still being read; it closes when that ends");
+    tracing::warn!("the state database is still being read; it closes when the reads finish");
 }
 
 #[cfg(test)]

@@ -82,7 +82,7 @@ fn rebuild_if_damaged(state: &State, log: &LogStore) {
     };
     let intact_log = log.scrub(&mut |_| Ok(()));
     match intact_log.and_then(|()| state.rebuild(log.purged())) {
-        Ok(()) => tracing::warn!("{damage}; it is rebuilt from this node's own snapshot and log"),
+        Ok(()) => tracing::warn!("{damage}; rebuilt it from this node's own snapshot and log"),
         Err(error) => {
             tracing::error!(%error, "{damage}; it cannot be rebuilt from this node's own snapshot and log");
         }

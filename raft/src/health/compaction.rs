@@ -197,7 +197,7 @@ impl Task {
         self.purge().await;
         let has_room = self.vitals.room() == Room::Plenty;
         if let Err(error) = self.log.reclaim(has_room).await {
-            tracing::warn!(%error, "the disk that purged log entries took was not given back");
+            tracing::warn!(%error, "failed to reclaim the disk space of purged log entries");
         }
         // A flush that finds the disk full stops the state; and RocksDB's threads are not simulated.
         if has_room && !SIMULATED && self.measured.0.elapsed() >= QUIET {
@@ -286,7 +286,7 @@ impl Task {
                 add(&counters.build_failures, 1);
                 self.not_before = started + RETRY;
                 self.look_at = self.look_at.min(self.not_before);
-                tracing::warn!(%error, "taking a snapshot failed; the log grows until it works");
+                tracing::warn!(%error, "taking a snapshot failed; the log grows until a snapshot succeeds");
             }
         }
     }

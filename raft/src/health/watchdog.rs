@@ -115,11 +115,11 @@ impl Watchdog {
         let (free, size) = match asked {
             Ok(Ok(found)) => found,
             Ok(Err(error)) => {
-                tracing::debug!(%error, "the room on the disk is not known");
+                tracing::debug!(%error, "failed to determine the free disk space");
                 return;
             }
             Err(error) => {
-                tracing::debug!(%error, "the room on the disk was not looked at");
+                tracing::debug!(%error, "the free disk space check did not run");
                 return;
             }
         };
@@ -135,17 +135,17 @@ impl Watchdog {
         match now {
             Room::Plenty => tracing::info!(
                 free_mib,
-                "there is room on the disk again: the node takes part as before"
+                "enough disk space is free again; the node resumes normal operation"
             ),
             Room::Low => tracing::error!(
                 free_mib,
                 reserve_mib,
-                "the disk is nearly full: this node takes no writes and hands leadership over; make room"
+                "the disk is nearly full: this node rejects writes and transfers leadership; free up disk space"
             ),
             Room::Critical => tracing::error!(
                 free_mib,
                 reserve_mib,
-                "the disk is full but for the last reserve: this node takes no log entries, and falls behind; make room"
+                "the disk is full except for the last reserve: this node rejects log entries and falls behind; free up disk space"
             ),
         }
     }
@@ -158,7 +158,7 @@ impl Watchdog {
                 ?why,
                 sync_us = own.sync_us,
                 running_us = own.running_us,
-                "this node should not lead, and no other voter is known to be fitter"
+                "this node is unfit to lead, but no other voter is known to be healthier"
             );
             return;
         };
@@ -167,10 +167,10 @@ impl Watchdog {
             sync_us = own.sync_us,
             running_us = own.running_us,
             to,
-            "this node should not lead: leadership goes to another voter"
+            "this node is unfit to lead; transferring leadership to another voter"
         );
         if let Err(error) = self.cluster.core.trigger().transfer_leader(to).await {
-            tracing::debug!(%error, "leadership was not handed over");
+            tracing::debug!(%error, "the leadership transfer failed");
         }
     }
 

@@ -44,10 +44,10 @@ impl Integrity {
     /// Begins a check. The coordinator proposes the command afterwards.
     pub(crate) fn start_check(self: &Arc<Self>, call: &StartCheck) -> Reply {
         let Ok(round) = <[u8; 16]>::try_from(call.round.as_slice()) else {
-            return Reply::Failed("the id of a verification is not 16 bytes".to_owned());
+            return Reply::Failed("the verification ID is not 16 bytes".to_owned());
         };
         if !is_guarded() {
-            return Reply::Failed("verification is switched off".to_owned());
+            return Reply::Failed("verification is disabled".to_owned());
         }
         let check = Arc::new(Mutex::new(Check {
             expires: Instant::now() + self.election_timeouts(LEASE),

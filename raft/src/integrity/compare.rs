@@ -64,7 +64,7 @@ impl Participant {
         } else if !reply.error.is_empty() {
             incomplete(&reply.error)
         } else if self.result.digest.is_none() {
-            incomplete("its digest is of another log index")
+            incomplete("its digest is for another log index")
         } else {
             (VerifyStatus::Healthy, String::new())
         };
@@ -198,7 +198,7 @@ impl Integrity {
     /// A member that misses the verdict learns it from the next comparison.
     async fn announce(&self, id: u64, verdict: &PollCheck) {
         if let Err(error) = self.poll_member(id, verdict).await {
-            tracing::warn!(node = id, %error, "a member did not get the result of a digest comparison");
+            tracing::warn!(node = id, %error, "a member did not receive the result of a digest comparison");
         }
     }
 

@@ -148,7 +148,7 @@ impl Integrity {
         );
         let state = Arc::clone(&self.state);
         if let Err(error) = blocking(move || state.record_damage()).await {
-            tracing::warn!(%error, "the damage was not recorded; after a restart it must be found again");
+            tracing::warn!(%error, "failed to record the damage; after a restart it must be detected again");
         }
     }
 

@@ -94,7 +94,10 @@ impl Integrity {
                 // The replacement must be newer than the kept snapshot. The source may be far enough without this entry.
                 drop(self.propose_empty([0; 16]).await);
             }
-            tracing::warn!(node = source, "replacing the state by a member's");
+            tracing::warn!(
+                node = source,
+                "replacing the state with a copy from another member"
+            );
             let repaired = self.snapshots.repair_from(source).await;
             let machine = Machine::new(Arc::clone(&self.state), self.cluster.log.clone());
             if let Err(error) = machine.tolerating_damage().catch_up().await {
@@ -210,7 +213,7 @@ impl Integrity {
                 Ok(false) => self.tasks.fail(
                     "a read error has interrupted applying the log; restart the node".to_owned(),
                 ),
-                Err(error) => tracing::warn!(%error, "the record of the damage was not removed"),
+                Err(error) => tracing::warn!(%error, "failed to remove the damage record"),
             }
         }
     }

@@ -101,7 +101,7 @@ async fn carry_out(
     let (change, retain) = change_for(action);
     change_with_limit(members, change, retain, seen)
         .await
-        .map_err(|error| format!("a membership change did not work out: {error}"))
+        .map_err(|error| format!("a membership change failed: {error}"))
 }
 
 /// Autopilot's own leadership transfer, to a node that should rather lead.
@@ -114,17 +114,17 @@ async fn give_away(members: &Members, role: &watch::Receiver<Role>, to: u64) -> 
     if health.is_some_and(|health| health.room != Room::Plenty) {
         members.tracker.transferred(false);
         return Err(format!(
-            "node {to} should rather lead, but its disk is nearly full"
+            "node {to} is the preferred leader, but its disk is nearly full"
         ));
     }
-    tracing::info!(to, "another node should lead");
+    tracing::info!(to, "transferring leadership to a preferred node");
     // Before: this node may lead again before it comes to saying so.
     members.tracker.transferred(true);
     let deadline = Instant::now() + members.cluster.timing.election_max * 3;
     let result = transfer(members, role.clone(), &Successor::Best, deadline).await;
     result.map_err(|error| {
         members.tracker.transferred(false);
-        format!("leadership was not handed over: {error}")
+        format!("the leadership transfer failed: {error}")
     })
 }
 
@@ -304,7 +304,7 @@ pub(crate) async fn set_non_voter(
                     return Ok(());
                 }
                 let why = if non_voter {
-                    "is a non-voter already"
+                    "is already a non-voter"
                 } else {
                     "is not a non-voter"
                 };
@@ -321,7 +321,7 @@ pub(crate) async fn set_non_voter(
             if non_voter {
                 batch.push(ChangeMembers::RemoveVoters(BTreeSet::from([id])));
             }
-            tracing::info!(id, name, non_voter, "changing who may vote");
+            tracing::info!(id, name, non_voter, "changing a member's voter status");
             proposed.store(true, Ordering::Relaxed);
             change(members, ChangeMembers::Batch(batch), true, seen).await
         }

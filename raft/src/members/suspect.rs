@@ -78,7 +78,7 @@ impl Suspicion {
         }
         tracing::info!(
             node = leader,
-            "the leader's process is gone; asking for an election"
+            "the leader's process has exited; requesting an election"
         );
         let core = &self.members.cluster.core;
         // Named as its own successor it ends the lease on it here, and does nothing else.

@@ -60,7 +60,7 @@ pub(crate) async fn transfer(
         if matches!(wanted, Successor::Named(_)) {
             say_that_it_is_chosen(members, &view, target).await;
         }
-        tracing::info!(to = target, "handing leadership over");
+        tracing::info!(to = target, "transferring leadership");
         let trigger = members.cluster.core.trigger();
         trigger
             .transfer_leader(target)
@@ -93,6 +93,6 @@ async fn say_that_it_is_chosen(members: &Members, view: &View, target: u64) {
         .call(call, members.cluster.timing.heartbeat)
         .await;
     if let Err(error) = told {
-        tracing::warn!(%error, "the next leader does not know that it was chosen, and may give leadership back");
+        tracing::warn!(%error, "failed to notify the next leader that it was chosen; it may transfer leadership back");
     }
 }

@@ -62,8 +62,8 @@ impl Acked {
 }
 
 /// Why nothing more is sent to a member.
-pub(crate) const SET_BACK: &str = "the node lacks entries that it has acknowledged: its disk was set back, or does not keep what it \
-    has synced; it must be started anew with an empty data directory";
+pub(crate) const SET_BACK: &str = "the node lacks entries that it has acknowledged: its disk was rolled back, or loses synced writes; restart it with an empty \
+ data directory";
 
 /// What outlives a session: the connection and the numbering on it.
 pub(crate) struct Lane {

@@ -45,11 +45,11 @@ const MAX_WRITE: usize = 1 << 20;
 pub(crate) enum CallError {
     #[error("no connection: {0}")]
     Unreachable(String),
-    #[error("too many calls wait for this node; the call was not sent")]
+    #[error("too many calls are waiting for this node; the call was not sent")]
     Busy,
-    #[error("no answer in time")]
+    #[error("the call timed out")]
     TimedOut,
-    #[error("the connection broke")]
+    #[error("the connection was lost")]
     Broken,
 }
 
@@ -163,10 +163,10 @@ impl Running {
             }
         };
         if std::mem::replace(&mut *lock(&self.down), false) {
-            tracing::info!(node = self.id, "connected to a member again");
+            tracing::info!(node = self.id, "reconnected to a member");
         }
         if let Err(error) = self.serve(connection, &mut calls).await {
-            tracing::debug!(node = self.id, %error, "a control connection ended");
+            tracing::debug!(node = self.id, %error, "a control connection closed");
         }
     }
 
@@ -251,7 +251,7 @@ fn reply_of(frame: Frame) -> io::Result<(u64, Reply)> {
     // A kind of answer that this version does not know.
     let reply = message
         .reply
-        .unwrap_or_else(|| Reply::Failed("an answer of unknown kind".to_owned()));
+        .unwrap_or_else(|| Reply::Failed("a response of an unknown type".to_owned()));
     Ok((frame.seq, reply))
 }
 

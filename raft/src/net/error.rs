@@ -17,12 +17,12 @@ pub(super) enum PeerError {
     NotMember,
     #[error("no handler for ALPN protocol `{0}`")]
     NoHandler(String),
-    #[error("the other side does not speak {0}")]
+    #[error("the peer does not support {0}")]
     AlpnNotAgreed(&'static str),
-    #[error("others needed the place of this handshake")]
+    #[error("the handshake was dropped to admit newer connections")]
     Displaced,
     #[error("too many connections, or requests in flight")]
     Overloaded,
-    #[error("there is no room on this node's disk")]
+    #[error("this node's disk is full")]
     DiskFull,
 }

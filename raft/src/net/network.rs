@@ -180,7 +180,7 @@ impl Sending {
                 // Tried again every second; said once.
                 let said = lock(&self.links.unsent).insert(node, why.clone());
                 if said.as_ref() != Some(&why) {
-                    tracing::warn!(node, index, "a snapshot was not sent; trying again: {why}");
+                    tracing::warn!(node, index, "failed to send a snapshot; retrying: {why}");
                 }
             }
         }
@@ -299,7 +299,7 @@ fn no_network() -> RpcError {
 }
 
 fn wrong_answer() -> RpcError {
-    network("the answer does not fit the call")
+    network("the response does not match the call")
 }
 
 impl NetStreamAppend<TypeConfig> for Client {
@@ -344,7 +344,9 @@ impl NetStreamAppend<TypeConfig> for Client {
             });
             // Only an error has openraft release the entries in flight, so that they can be purged and a snapshot is sent instead.
             let failure = stream::iter([()]).filter_map(move |()| {
-                let failure = || unreachable("the entries that it needs are damaged here");
+                let failure = || {
+                    unreachable("the log entries that the member needs are damaged on this node")
+                };
                 ready(is_blocked.load(Ordering::Relaxed).then(failure).map(Err))
             });
             let answers: BoxStream<'s, _> =

@@ -133,14 +133,14 @@ impl RecoveryPort<'_> {
                         connections.push(Box::pin(self.respond(tcp, place, report)));
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "accepting on the cluster port failed");
+                        tracing::warn!(%error, "failed to accept a connection on the cluster port");
                         tokio::time::sleep(Duration::from_millis(100)).await;
                     }
                 },
                 Some(ended) = connections.next() => match ended {
                     Ok(Some((from, epoch))) if is_wanted(epoch) => return (from, epoch),
                     Ok(_) => {}
-                    Err(error) => tracing::debug!(%error, "a connection on the cluster port ended"),
+                    Err(error) => tracing::debug!(%error, "a connection on the cluster port closed"),
                 },
             }
         }

@@ -142,12 +142,12 @@ impl<H: Host> Server<H> {
                     self.tasks.spawn_connection(async move {
                         if let Err(error) = Box::pin(server.handle(tcp, place, &connections)).await
                         {
-                            tracing::debug!(%error, "a connection on the cluster port ended");
+                            tracing::debug!(%error, "a connection on the cluster port closed");
                         }
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accepting on the cluster port failed");
+                    tracing::warn!(%error, "failed to accept a connection on the cluster port");
                     tokio::time::sleep(Duration::from_millis(100)).await;
                 }
             }
@@ -218,7 +218,10 @@ impl<H: Host> Server<H> {
 
     async fn pass_on(&self, from: u64, alpn: &[u8], stream: PeerStream) -> io::Result<()> {
         if !self.is_member(from) {
-            tracing::warn!(node = from, "a node that is no member was turned away");
+            tracing::warn!(
+                node = from,
+                "rejected a connection from a node that is not a member"
+            );
             return Err(io::Error::other(PeerError::NotMember));
         }
         let owner = self
@@ -306,7 +309,7 @@ impl<H: Host> Server<H> {
         let known = refused.get(&from).is_some_and(|(_, known)| known == why);
         if !known && refused.len() < MAX_CONNECTIONS {
             refused.insert(from, (now, why.to_owned()));
-            tracing::warn!(node = from, "a connection was refused: {why}");
+            tracing::warn!(node = from, "rejected a connection: {why}");
         }
     }
 
@@ -314,7 +317,7 @@ impl<H: Host> Server<H> {
         let own = &self.identity;
         if hello.protocol != PROTOCOL {
             return Err(format!(
-                "protocol {} is unknown here; this node speaks {PROTOCOL}",
+                "protocol {} is not supported; this node uses protocol {PROTOCOL}",
                 hello.protocol
             ));
         }
@@ -322,7 +325,7 @@ impl<H: Host> Server<H> {
             return Err("this node belongs to another cluster".to_owned());
         }
         if hello.from != from {
-            return Err(format!("the certificate is node {from}'s"));
+            return Err(format!("the certificate belongs to node {from}"));
         }
         if hello.to != own.raft_id {
             return Err(format!("this is node {}", own.raft_id));
@@ -333,8 +336,12 @@ impl<H: Host> Server<H> {
                  rejoin with an empty data directory"
             ));
         }
-        Purpose::of(hello.purpose)
-            .ok_or_else(|| format!("purpose {} is unknown here", hello.purpose))
+        Purpose::of(hello.purpose).ok_or_else(|| {
+            format!(
+                "connection purpose {} is not supported by this node",
+                hello.purpose
+            )
+        })
     }
 
     async fn serve_append(&self, mut connection: Connection) -> io::Result<()> {
@@ -447,7 +454,7 @@ impl<H: Host> Server<H> {
     async fn heartbeat(&self, append: Append) -> Result<Reply, String> {
         let request = AppendRequest::try_from(append).map_err(|error| error.to_string())?;
         if !is_contiguous(&request) {
-            return Err("entries with a hole".to_owned());
+            return Err("the log entries are not contiguous".to_owned());
         }
         self.cluster.heard_from(request.vote.leader_id);
         let prev = request.prev_log_id;
@@ -464,7 +471,9 @@ impl<H: Host> Server<H> {
                     self.cluster.log.set_back(prev.index);
                     Err(StreamAppendError::Conflict(prev))
                 }
-                None => return Err("a conflict with nothing".to_owned()),
+                None => {
+                    return Err("a log conflict was reported without a previous entry".to_owned());
+                }
             },
         };
         Ok(Reply::Append((&result).into()))

@@ -217,7 +217,7 @@ impl AppendReply {
                 Ok(Err(StreamAppendError::HigherVote(vote.into())))
             }
             Some(AppendOutcome::Failed(why)) => Err(why),
-            None => Err("an answer of unknown kind".to_owned()),
+            None => Err("a response of an unknown type".to_owned()),
         }
     }
 }

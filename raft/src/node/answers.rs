@@ -50,7 +50,7 @@ impl Host for Answers {
             Call::StartCheck(call) => integrity.start_check(&call),
             Call::PollCheck(call) => integrity.poll_check(call),
             Call::Append(_) | Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) => {
-                Reply::Failed("the cluster port answers Raft's own calls".to_owned())
+                Reply::Failed("a Raft call reached the wrong handler".to_owned())
             }
         }
     }

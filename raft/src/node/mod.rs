@@ -673,7 +673,7 @@ async fn wait(tracker: &TaskTracker, what: &str) {
     tracker.close();
     let ended = tokio::time::timeout(Duration::from_secs(5), tracker.wait()).await;
     if ended.is_err() {
-        tracing::warn!("{what} did not end in time");
+        tracing::warn!("timed out waiting for {what} to stop");
     }
 }
 

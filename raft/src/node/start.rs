@@ -70,13 +70,13 @@ impl Raft {
 fn settings(options: &Options) -> Result<(Timing, openraft::Config), StartError> {
     if !(1..=10).contains(&options.multiplier) {
         return Err(StartError::Settings(format!(
-            "the time-out multiplier is {}; it must be 1 to 10",
+            "performance_multiplier is {}; it must be 1 to 10",
             options.multiplier
         )));
     }
     if options.max_entry_size > MAX_ENTRY_SIZE {
         return Err(StartError::Settings(format!(
-            "max_entry_size is {}; at most {MAX_ENTRY_SIZE} is possible",
+            "max_entry_size is {}; the maximum is {MAX_ENTRY_SIZE}",
             options.max_entry_size
         )));
     }

@@ -105,7 +105,7 @@ impl Instruments {
 fn describe() {
     describe_histogram!(
         "strongroom.log_sync_seconds",
-        "One sync of the Raft log to disk"
+        "Duration of one sync of the Raft log to disk"
     );
     describe_histogram!(
         "strongroom.log_sync_appends",
@@ -117,40 +117,43 @@ fn describe() {
     );
     describe_histogram!(
         "strongroom.apply_seconds",
-        "Applying one batch of entries to the state"
+        "Time to apply one batch of log entries to the state"
     );
     describe_histogram!("strongroom.apply_entries", "Entries in one applied batch");
     describe_histogram!(
         "strongroom.commit_seconds",
-        "From proposing a write to its being applied"
+        "Time from proposing a write until it is applied"
     );
     describe_histogram!(
         "strongroom.sent_command_seconds",
-        "From sending a command to the leader to its outcome"
+        "Time from forwarding a command to the leader until its outcome arrives"
     );
     describe_counter!(
         "strongroom.sent_command_failures_total",
-        "Commands sent to the leader that got no outcome"
+        "Commands forwarded to the leader whose outcome did not arrive"
     );
-    describe_histogram!("strongroom.read_index_seconds", "Asking for a read index");
+    describe_histogram!(
+        "strongroom.read_index_seconds",
+        "Duration of a read index request"
+    );
     describe_histogram!(
         "strongroom.read_index_readers",
-        "Readers served by one question for an index"
+        "Reads served by one read index request"
     );
     describe_counter!(
         "strongroom.read_index_failures_total",
-        "Questions for a read index that got none"
+        "Read index requests that failed"
     );
     describe_counter!(
         "strongroom.refused_total",
-        "Requests and writes refused to bound what is in flight"
+        "Requests and writes rejected because too many were in flight"
     );
     describe_counter!(
         "strongroom.role_changes_total",
-        "Times this node's view of the leadership changed"
+        "Leadership changes that this node has observed"
     );
     describe_histogram!(
         "strongroom.leader_contact_seconds",
-        "Time since the quorum answered this leader, sampled"
+        "Sampled time since a quorum last responded to this leader"
     );
 }

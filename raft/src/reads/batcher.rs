@@ -32,7 +32,7 @@ pub(crate) enum ProbeError {
     #[error("no leader")]
     NoLeader,
     /// The leader was not confirmed by a quorum in time, or does not answer.
-    #[error("no quorum in time")]
+    #[error("timed out waiting for a quorum")]
     NoQuorum,
     /// Raft has stopped.
     #[error("Raft failed: {0}")]

@@ -34,7 +34,7 @@ const QUICK: Duration = Duration::from_micros(100);
 
 /// The work panicked, or the runtime is shutting down.
 #[derive(Debug, thiserror::Error)]
-#[error("a read of the disk was given up")]
+#[error("a disk read was aborted")]
 pub(crate) struct GivenUp;
 
 /// Clones share the threads.

@@ -141,7 +141,7 @@ fn warn_of_oddities(peers: &Peers, options: &Options) {
         tracing::warn!(
             listed = listed.address,
             cluster_addr = own.cluster_addr,
-            "raft/peers.json has another address for this node than its cluster_addr, which applies once there is a leader"
+            "this node's address in raft/peers.json differs from its cluster_addr, which applies once there is a leader"
         );
     }
 }

@@ -150,7 +150,7 @@ fn is_elsewhere(own: &Report, running: &Report) -> bool {
 fn describe_recovered(own: &Report, running: &Report) -> &'static str {
     let theirs = Epoch(running.epoch);
     if log_epoch(running) != theirs {
-        "waits for the node that began the recovery; start that node, or restart every node with the file"
+        "is waiting for the node that began the recovery; start that node, or restart every node with the file"
     } else if running.lacks_committed || !may_follow(own, theirs) {
         SEPARATE
     } else if running.members == own.members {

@@ -7,14 +7,14 @@
 use std::{io, path::PathBuf};
 
 /// What to do about a data directory that cannot be trusted.
-pub(crate) const REJOIN: &str = "If the cluster has other nodes, move this data directory away and start the node with \
-    an empty one: it rejoins under its name and gets everything from the others. A single node must be restored from a backup";
+pub(crate) const REJOIN: &str = "If the cluster has other nodes, move this data directory aside and start the node with an empty one: it rejoins under its \
+ name and receives all data from the others. A single node must be restored from a backup";
 
 /// What an operator can do about an error of the disk, to be put behind its text.
 pub(crate) fn advice(error: &impl ToString) -> &'static str {
     // RocksDB tells it by words only.
     if error.to_string().contains("No space left") {
-        "; make room on the disk and start the node again: nothing that was acknowledged is lost"
+        "; free up disk space and start the node again: no acknowledged write is lost"
     } else {
         ""
     }
@@ -30,14 +30,14 @@ pub enum OpenError {
         path: PathBuf,
     },
     /// The directory's contents belong to another node or another cluster.
-    #[error("`{}` belongs to another node or another cluster; node.json and the data do not fit", path.display())]
+    #[error("`{}` belongs to another node or another cluster: node.json does not match the data", path.display())]
     Foreign {
         /// The database.
         path: PathBuf,
     },
     /// Written by a version with another layout.
     #[error(
-        "`{}` has layout {format}, which this version of strongroom does not know: start the newer version that wrote it. \
+        "`{}` has layout {format}, which this version of strongroom does not support: start the newer version that wrote it. \
          Nothing was changed",
         path.display()
     )]
@@ -59,8 +59,7 @@ pub enum OpenError {
     },
     /// Written by a version that keeps more kinds of rows.
     #[error(
-        "`{}` was last used by a newer version of strongroom ({why}): start that version again, or one that is newer \
-         still. Nothing was changed",
+        "`{}` was last used by a newer version of strongroom ({why}): start that version or a later one. Nothing was changed",
         path.display()
     )]
     Newer {
@@ -90,7 +89,7 @@ pub enum OpenError {
         source: rocksdb::Error,
     },
     /// A file or directory cannot be read or written.
-    #[error("`{}` cannot be used", path.display())]
+    #[error("cannot read or write `{}`", path.display())]
     Read {
         /// The file or directory.
         path: PathBuf,
@@ -107,7 +106,7 @@ pub enum StateError {
     #[error("the state is closed")]
     Closed,
     /// A restore has replaced the data that the reader knows.
-    #[error("the data have been replaced by a restore")]
+    #[error("the data has been replaced by a restore")]
     Superseded,
     /// The disk or the data failed.
     #[error("reading the state failed")]
@@ -118,7 +117,7 @@ pub enum StateError {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A setting is out of range.
-    #[error("the Raft settings are not usable: {0}")]
+    #[error("the Raft settings are invalid: {0}")]
     Settings(String),
     /// openraft refused the stored state.
     #[error("Raft did not start: {0}")]
@@ -155,10 +154,10 @@ pub enum ProposeError {
     #[error("too many writes are in flight")]
     Busy,
     /// Nothing was written: the disk of this node, which leads, is nearly full.
-    #[error("the disk of the leader is nearly full; it takes no writes until there is room")]
+    #[error("the disk of the leader is nearly full; writes are rejected until disk space is freed")]
     NoRoom,
     /// Nothing was written: the command is larger than an entry may be, or its answer than 32 KiB.
-    #[error("the command or its answer is {len} bytes; at most {max} are allowed")]
+    #[error("the command or its response is {len} bytes; at most {max} are allowed")]
     TooLarge {
         /// Size of the encoded command, or of the answer, bytes.
         len: usize,
@@ -177,7 +176,7 @@ pub enum ProposeError {
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// No leader confirmed an index in time, or this node did not catch up in time.
-    #[error("no leader with a quorum answered in time")]
+    #[error("timed out waiting for a leader with a quorum")]
     NoQuorum,
     /// The node cannot go on.
     #[error("Raft failed: {0}")]
@@ -209,10 +208,10 @@ pub enum MembershipError {
     #[error("the node is the leader")]
     IsLeader,
     /// The change is not possible.
-    #[error("the membership change was refused: {0}")]
+    #[error("the membership change was rejected: {0}")]
     Refused(String),
     /// The change would take the cluster's quorum.
-    #[error("the membership change was refused: {0}")]
+    #[error("the membership change was rejected: {0}")]
     Quorum(String),
     /// The node cannot go on.
     #[error("Raft failed: {0}")]
@@ -226,22 +225,22 @@ pub enum TransferError {
     #[error("this node is not the leader")]
     NotLeader,
     /// No eligible voter is caught up and reachable.
-    #[error("no other eligible voter answers and is near enough to take over")]
+    #[error("no other eligible voter is reachable and sufficiently caught up to take over")]
     NoTarget,
     /// The named node is no member.
     #[error("no node named `{0}` is a member of the cluster")]
     Unknown(String),
     /// The named node leads.
-    #[error("node `{0}` is the leader already")]
+    #[error("node `{0}` is already the leader")]
     LeadsAlready(String),
     /// The named node has no vote.
-    #[error("node `{0}` has no vote, so it cannot lead")]
+    #[error("node `{0}` is not a voter, so it cannot lead")]
     NotVoter(String),
     /// The named node is marked as one that must not lead.
     #[error("node `{0}` is marked `leader_ineligible` in its configuration")]
     Ineligible(String),
     /// The named node does not answer.
-    #[error("node `{0}` does not answer now")]
+    #[error("node `{0}` is not responding")]
     Silent(String),
     /// The named node is about to shut down.
     #[error("node `{0}` is stopping, so it cannot lead")]
@@ -258,7 +257,7 @@ pub enum TransferError {
         lag: u64,
     },
     /// The named node was to take over, and another one did.
-    #[error("node `{leader}` leads now, not `{wanted}`: it was elected meanwhile; try again")]
+    #[error("node `{leader}` was elected leader instead of `{wanted}`; try again")]
     Another {
         /// Name of the one that was to.
         wanted: String,
@@ -266,7 +265,7 @@ pub enum TransferError {
         leader: String,
     },
     /// It did not happen in time; the voters elect a leader after an election time-out.
-    #[error("leadership was not taken over in time; the voters elect a leader by themselves")]
+    #[error("the leadership transfer timed out; the voters elect a leader automatically")]
     TimedOut,
     /// The node cannot go on.
     #[error("Raft failed: {0}")]
@@ -286,7 +285,7 @@ pub enum DialError {
     #[error("connecting to node {0} timed out")]
     TimedOut(u64),
     /// It was to be reached as the leader, and is none any more.
-    #[error("node {0} does not lead any more")]
+    #[error("node {0} is no longer the leader")]
     LeadsNoMore(u64),
     /// The connection failed.
     #[error("connecting to node {id} at {addr} failed")]

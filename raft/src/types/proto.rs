@@ -19,7 +19,7 @@ use crate::types::{
 /// Why a message does not stand for a valid value.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProtoError {
-    #[error("a message does not decode")]
+    #[error("a message cannot be decoded")]
     Decode(#[from] prost::DecodeError),
     #[error("a message lacks its {0}")]
     Missing(&'static str),

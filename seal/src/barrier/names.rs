@@ -65,7 +65,7 @@ pub(super) fn check_path(path: &str) -> Result<(), BarrierError> {
     }
     let is_plain = |all, byte| all & matches!(byte, b' '..=b'~');
     if !path.bytes().fold(true, is_plain) && path.chars().any(char::is_control) {
-        return Err(BarrierError::Path("it holds control characters"));
+        return Err(BarrierError::Path("it contains control characters"));
     }
     Ok(())
 }

@@ -143,7 +143,7 @@ impl HsmConfig {
             return Err(misconfigured("none of slot, token_label and serial is set"));
         }
         if self.call_deadline.is_zero() {
-            return Err(misconfigured("the deadline of calls is zero"));
+            return Err(misconfigured("call_deadline must be greater than zero"));
         }
         Ok(())
     }

@@ -149,7 +149,7 @@ impl ManagedKeys {
         // They may have a former PIN, or not see the key.
         lock(&self.connections).retain(|open| open.token != *token);
         serde_json::from_slice(&found)
-            .map_err(|_| unavailable("its helper process has sent no public key"))
+            .map_err(|_| unavailable("its helper process did not return a public key"))
     }
 
     /// Signs a SHA-256, -384 or -512 `digest` with a registered key. RSA: PKCS#1 v1.5, or PSS with a salt as long as the digest.
@@ -232,7 +232,7 @@ impl ManagedKeys {
         // Some modules cut labels at a NUL, or pad them with spaces.
         if label.is_empty() || label.trim() != label || label.contains(char::is_control) {
             return Err(misconfigured(
-                "key_label must be set, without control characters or spaces at its ends",
+                "key_label must be set, without control characters or leading or trailing spaces",
             ));
         }
         let seals = lock(&self.seals);
@@ -293,7 +293,7 @@ impl ManagedKeys {
             .create(&folder);
         made.map_err(|error| {
             unavailable(format!(
-                "no PIN is tried, because {} cannot be made: {error}",
+                "no PIN is tried, because {} cannot be created: {error}",
                 folder.display()
             ))
         })?;

@@ -120,7 +120,7 @@ impl Module {
             (true, true) if config.generate_key => Wanted::another(config, version),
             (true, true) => {
                 return Err(misconfigured(
-                    "this server may not make keys in the HSM (generate_key); make one there, and name it in key_label on every node",
+                    "this server is not allowed to generate keys in the HSM (generate_key); create one there, and set key_label to it on every node",
                 ));
             }
         };
@@ -133,7 +133,7 @@ impl Module {
             // Another label in the configuration may be a mistake: nobody has asked for a key to be made.
             return Err(HsmError::KeyMissing {
                 label: intent.label,
-                hint: ", which key_label names: the cluster stays with the key it has".to_owned(),
+                hint: ", which key_label names; the cluster keeps its current key".to_owned(),
             });
         }
         for key in known.keys().iter().chain([&intent]) {

@@ -55,7 +55,7 @@ impl Hsm {
         let fits = enabled.iter().all(is_planned) && enabled.len() == intent.parts().count();
         if !fits && intent.version != make::FIRST {
             return Err(misconfigured(
-                "the new seal key was planned by a node that has other seals than this one",
+                "the new seal key was planned by a node whose seals differ from this node's",
             ));
         }
         let mut parts = Vec::new();

@@ -335,10 +335,10 @@ fn unexplained(config: &SealConfig, wrapping: Wrapping) -> KeyFailure {
     let error = if config.key(version).is_none() {
         HsmError::KeyUnknown { version }
     } else if wrapping.break_glass && wrapping.keys(config).is_empty() {
-        misconfigured("only the break-glass key opens some values; set break_glass")
+        misconfigured("some values can be decrypted only with the break-glass key; set break_glass")
     } else {
         HsmError::Unavailable {
-            why: "the key did not open; try again".to_owned(),
+            why: "the seal key could not be loaded; try again".to_owned(),
         }
     };
     KeyFailure {

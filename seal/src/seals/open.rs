@@ -73,7 +73,7 @@ impl Hsm {
                 .open(config, &self.0.soft, self.search(config, false))
                 .await
             {
-                tracing::debug!(seal = backend.name, %error, "a seal is still away");
+                tracing::debug!(seal = backend.name, %error, "a seal is still unavailable");
             }
         }
         if let Some(opened) = self.opened() {
@@ -360,7 +360,7 @@ impl Hsm {
             ) {
                 Ok(key) => self.0.soft.add(part, key),
                 Err(error) => {
-                    tracing::debug!(version = part.version, %error, "an older seal key does not open")
+                    tracing::debug!(version = part.version, %error, "an older seal key cannot be decrypted")
                 }
             }
         }
@@ -375,7 +375,7 @@ pub(super) fn not_configured(part: &SealKey) -> HsmError {
             part.label
         ),
         Some(kept) => format!(
-            "the cluster's seal key is kept by the key `{}`, and the configuration holds no key of that name in a seal \"{kind}\" with the name `{name}`",
+            "the cluster's seal key is wrapped by the key `{}`, and the configuration has no key of that name in a seal \"{kind}\" with the name `{name}`",
             kept.id
         ),
     })

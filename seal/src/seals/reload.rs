@@ -47,7 +47,7 @@ impl Hsm {
                 (Some(old), _) => old.clone(),
                 (None, Seal::Hsm(config)) if config.helper.is_none() => {
                     return Err(misconfigured(
-                        "an HSM that a reload brings needs a helper process",
+                        "an HSM seal that is added by a reload requires isolation = \"process\"",
                     ));
                 }
                 (None, _) => Backend::start(seal).inspect(|new| started.push(new.clone()))?,
@@ -137,7 +137,7 @@ async fn could_unseal(backends: &[Backend], config: &SealConfig) -> Result<(), H
     }
     if proofs.is_empty() {
         return Err(misconfigured(
-            "none of these seals has the cluster's key; keep the old stanza, with disabled = true to change from it",
+            "none of these seals has the cluster's key; keep the old stanza, with disabled = true to migrate from it",
         ));
     }
     race::first(proofs).await

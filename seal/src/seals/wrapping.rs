@@ -178,7 +178,7 @@ impl Hsm {
         if needed == Needed::All && !failed.is_empty() {
             let why = race::named(&failed);
             return Err(unavailable(format!(
-                "keys are replaced only while all seals answer: {why}"
+                "keys can be replaced only while all seals are available: {why}"
             )));
         }
         let break_glass = match &opened.break_glass {
@@ -212,7 +212,9 @@ impl Hsm {
             .filter(|(_, slot)| !slot.is_empty())
             .collect();
         if filled.is_empty() {
-            return Err(unavailable("only the break-glass key opens this value"));
+            return Err(unavailable(
+                "this value can be decrypted only with the break-glass key",
+            ));
         }
         // By this node's priorities, which need not be those of the record.
         filled.sort_by_key(|(part, _)| {
@@ -295,5 +297,5 @@ impl Opened {
 }
 
 pub(super) fn not_open() -> HsmError {
-    misconfigured("no seal key has been opened yet")
+    misconfigured("no seal key has been loaded yet")
 }

@@ -38,7 +38,7 @@ impl SoftKeys {
                 Ok(key) => self.add(record, key),
                 Err(error) if record.state == KeyState::Active => outcome = Err(error),
                 Err(error) => {
-                    tracing::debug!(version = record.version, %error, "a seal key that is not the active one does not open")
+                    tracing::debug!(version = record.version, %error, "an inactive seal key cannot be decrypted")
                 }
             }
         }
@@ -172,7 +172,7 @@ pub(crate) fn proved(
                 Some(_) | None => &record.label,
             };
             Err(misconfigured(format!(
-                "the key `{name}` that this node has is not the cluster's of that name: it does not open what that one has sealed"
+                "this node's key `{name}` is not the cluster's key of that name: it does not decrypt data that the cluster's key encrypted"
             )))
         }
         proved => proved,

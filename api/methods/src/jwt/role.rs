@@ -46,7 +46,7 @@ impl<'de> Deserialize<'de> for Leeway {
                     duration::parse(text)
                 };
                 let seconds = seconds.and_then(|seconds| i64::try_from(seconds).ok());
-                let seconds = seconds.ok_or_else(|| E::custom("not a valid duration"))?;
+                let seconds = seconds.ok_or_else(|| E::custom("no duration"))?;
                 Ok(Leeway(sign * seconds))
             }
         }

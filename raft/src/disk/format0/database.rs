@@ -67,7 +67,7 @@ fn check_record_kinds(path: &Path) -> io::Result<()> {
         while let Some((&[.., low, high, kind], body)) = rest.split_first_chunk::<WAL_HEADER>() {
             match (kind, u16::from_le_bytes([low, high])) {
                 (5..=8 | 11 | 131, _) => {
-                    let why = format!("{} holds a record of an invalid kind", path.display());
+                    let why = format!("{} contains a record of an invalid type", path.display());
                     return Err(invalid(why));
                 }
                 (0, 0) => break,
@@ -112,7 +112,7 @@ pub(super) fn check_owner(db: &DB, layouts: &[u32], owner: &[u8]) -> io::Result<
         Some((layout, _)) if !layouts.contains(&layout) => {
             format!("{path} has the unknown layout {layout}")
         }
-        Some((_, false)) => format!("{path} belongs to another node than node.json"),
+        Some((_, false)) => format!("{path} belongs to a different node than node.json"),
         Some((_, true)) => return Ok(()),
     }))
 }

@@ -155,7 +155,7 @@ fn tail(log: Log, applied: Option<LogId>, installed: Option<LogId>) -> io::Resul
         // The log is purged only after the installation.
         None if installed == applied => Ok(entries),
         Some(_) | None => Err(invalid(format!(
-            "the log does not hold entry {index}, which the state has applied"
+            "the log does not contain entry {index}, which the state has applied"
         ))),
     }
 }

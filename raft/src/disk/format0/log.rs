@@ -96,7 +96,7 @@ fn check_witness(path: &Path, batches: u64) -> io::Result<()> {
     });
     match synced.and_then(|synced| synced.checked_sub(batches)) {
         None | Some(0) => Ok(()),
-        Some(lost) => Err(invalid(format!("{lost} synced writes of the log are gone"))),
+        Some(lost) => Err(invalid(format!("{lost} synced log writes are missing"))),
     }
 }
 

@@ -276,7 +276,7 @@ impl Worker {
         if let Err(error) = self.witness.record(after.number)
             && std::mem::take(&mut self.witness_works)
         {
-            tracing::warn!(%error, "the log's witness file cannot be written; damage of the log's tail may go unnoticed");
+            tracing::warn!(%error, "failed to write the log's witness file; damage at the end of the log may go undetected");
         }
         // It may have been failed from elsewhere meanwhile.
         let mut failed = None;

@@ -255,12 +255,12 @@ impl LogStore {
             return;
         }
         let why = format!(
-            "this node has acknowledged entry {index} to the leader and does not have it any more: its disk was set back to an \
-             older state, or does not keep what it has synced"
+            "this node acknowledged entry {index} to the leader but no longer has it: its disk was rolled back to an older \
+             state, or loses synced writes"
         );
         // Without the mark the next start finds it out anew, as long as that leader leads.
         if let Err(error) = write_atomically(&self.path().join(SET_BACK_FILE), why.as_bytes()) {
-            tracing::error!(%error, "the log could not be marked as set back");
+            tracing::error!(%error, "failed to mark the log as rolled back");
         }
         self.0.flusher.fail(&format!("{why}. {REJOIN}"));
     }

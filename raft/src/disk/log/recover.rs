@@ -64,7 +64,7 @@ fn scan(dir: &Path) -> io::Result<Recovered> {
     }
     if let Some(unused @ 2..) = unused {
         let before = last_record(open(unused - 1)?)?;
-        last = Some(before.ok_or_else(|| damaged(unused - 1, "it holds no record"))?);
+        last = Some(before.ok_or_else(|| damaged(unused - 1, "the file contains no record"))?);
     }
     let mut files = Files::default();
     if let Some(last) = &last {
@@ -118,7 +118,7 @@ fn last_record(mut reader: Reader) -> io::Result<Option<Head>> {
     if torn {
         tracing::info!(
             offset,
-            "the last write was torn, as by a power failure, and does not count"
+            "discarding an incomplete last write, such as a power failure leaves"
         );
     }
     Ok(last)

@@ -50,7 +50,7 @@ impl Witness {
             Some(synced) => compare(dir, synced, found)?,
             None => tracing::warn!(
                 path = %dir.display(),
-                "the log's witness file is damaged; whether the tail of the log is complete is not known"
+                "the log's witness file is damaged; cannot verify that the end of the log is complete"
             ),
         }
         Ok(Self(file))
@@ -77,7 +77,7 @@ fn compare(dir: &Path, synced: u64, found: u64) -> Result<(), OpenError> {
     }
     Err(OpenError::Damaged {
         path: dir.to_owned(),
-        why: format!("{} synced writes of the log are gone", synced - found),
+        why: format!("{} synced log writes are missing", synced - found),
     })
 }
 

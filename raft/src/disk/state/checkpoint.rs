@@ -120,7 +120,7 @@ impl HeldDir {
 impl Drop for HeldDir {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
-            tracing::warn!(%error, "a held checkpoint's files stay until the next start");
+            tracing::warn!(%error, "failed to remove a checkpoint's files; they are removed at the next start");
         }
     }
 }

@@ -244,7 +244,7 @@ fn free_space(db: &Arc<DB>, family: &'static str, helpers: &Helpers) -> io::Resu
     // Flushed files that nothing was merged with go only by being merged, and nothing is written here that would have it done.
     let theirs = Arc::clone(db);
     if let Err(error) = helpers.spawn("raft-free-space", move || merge(&theirs, family)) {
-        tracing::warn!(%error, "what a restore has replaced takes room on the disk until the next one");
+        tracing::warn!(%error, "data replaced by a restore keeps using disk space until the next restore");
     }
     Ok(())
 }

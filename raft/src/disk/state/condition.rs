@@ -86,7 +86,7 @@ impl Condition {
             return Ok(());
         }
         Err(io::Error::other(
-            "this node's state is damaged and waits to be repaired from another node",
+            "this node's state is damaged and is waiting for repair from another node",
         ))
     }
 }

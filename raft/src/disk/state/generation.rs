@@ -135,7 +135,7 @@ pub(crate) fn current_generation(dir: &Path) -> Result<Option<u64>, OpenError> {
         .map(Some)
         .ok_or(OpenError::Damaged {
             path,
-            why: "it names no generation".to_owned(),
+            why: "it does not name a state generation".to_owned(),
         })
 }
 

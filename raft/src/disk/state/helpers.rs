@@ -63,13 +63,15 @@ impl Helpers {
         for thread in threads {
             while !thread.is_finished() {
                 if Instant::now() >= deadline {
-                    tracing::warn!("a replaced state is still in use; it closes when that ends");
+                    tracing::warn!(
+                        "a replaced state is still in use; it closes when the reads finish"
+                    );
                     return;
                 }
                 std::thread::sleep(Duration::from_millis(1));
             }
             if thread.join().is_err() {
-                tracing::error!("a thread that cleans up behind the state panicked");
+                tracing::error!("a state cleanup thread panicked");
             }
         }
     }

@@ -140,12 +140,12 @@ impl Base {
         let Some(number) = current_generation(&states)? else {
             return Err(OpenError::Read {
                 path: states,
-                source: io::Error::new(io::ErrorKind::NotFound, "it holds no state"),
+                source: io::Error::new(io::ErrorKind::NotFound, "the directory contains no state"),
             });
         };
         let path = generation_dir(&states, number);
         if path.join(DIVERGED_FILE).exists() {
-            let why = "its rows differ from those of the other members".to_owned();
+            let why = "its data differs from that of the other members".to_owned();
             return Err(OpenError::Damaged { path, why });
         }
         let live = Self::at(&path)?;

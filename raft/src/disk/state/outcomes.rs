@@ -167,7 +167,9 @@ fn get_at(db: &DB, request: &[u8; ID], index: u64) -> io::Result<Option<Applied>
     let answer = match row(keys::answers_at(*indexes.end()))? {
         Some(answers) => {
             let answer = nth_answer(&answers, position);
-            Bytes::copy_from_slice(answer.ok_or_else(|| damaged("a remembered answer"))?)
+            Bytes::copy_from_slice(
+                answer.ok_or_else(|| damaged("a stored response to a deduplicated request"))?,
+            )
         }
         None => Bytes::copy_from_slice(row(keys::answer_at(index))?.as_deref().unwrap_or_default()),
     };
@@ -222,16 +224,16 @@ fn run<'a>(key: &[u8], row: &'a [u8]) -> io::Result<(RangeInclusive<u64>, &'a [[
     let before = (records.len() as u64).checked_sub(1);
     match before.and_then(|before| last.checked_sub(before)) {
         Some(first) if rest.is_empty() => Ok((first..=last, records)),
-        Some(_) | None => Err(damaged("a remembered outcome")),
+        Some(_) | None => Err(damaged("a stored request outcome")),
     }
 }
 
 fn out_of_order(_: OutOfOrder) -> io::Error {
-    damaged("the order of remembered requests")
+    damaged("the order of stored request IDs")
 }
 
 fn panicked() -> io::Error {
-    io::Error::other("reading remembered requests panicked")
+    io::Error::other("reading the stored request IDs panicked")
 }
 
 /// Adds the record of a command to `row`: `request id 16 | outcome u8 | op u32 BE`.

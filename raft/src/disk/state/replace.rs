@@ -161,7 +161,7 @@ impl State {
             unopened.try_for_each(|number| remove_dir(&generation_dir(&self.dir, number)))
         });
         if let Err(error) = removed {
-            tracing::warn!(%error, "the damaged state was not removed; the next start does it");
+            tracing::warn!(%error, "failed to remove the damaged state; it is removed at the next start");
         }
     }
 }

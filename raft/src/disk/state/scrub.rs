@@ -55,7 +55,7 @@ pub(super) fn verify_snapshot(path: &Path, meta: &Meta, meter: Meter<'_>) -> io:
     if position.applied != meta.last_log_id || position.membership != meta.last_membership {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "the snapshot is not what it was announced as",
+            "the snapshot does not match its metadata",
         ));
     }
     Ok(())

@@ -359,7 +359,7 @@ impl View {
         }
         if rest.is_empty() {
             return Err(MembershipError::Quorum(
-                "it is the last voter: the cluster would be gone".to_owned(),
+                "the node is the cluster's last voter".to_owned(),
             ));
         }
         if self.is_quorate(&rest) {
@@ -367,7 +367,7 @@ impl View {
         }
         let there = rest.iter().filter(|id| self.answers(**id)).count();
         Err(MembershipError::Quorum(format!(
-            "it would leave {} voters, of which {there} answer now: fewer than the {} that a quorum needs",
+            "it would leave {} voters, of which {there} are reachable: fewer than the {} that a quorum needs",
             rest.len(),
             majority(rest.len()),
         )))

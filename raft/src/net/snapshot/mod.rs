@@ -93,11 +93,11 @@ struct Offer {
 enum OfferError {
     #[error(transparent)]
     Proto(#[from] ProtoError),
-    #[error("the snapshot has layout {0}, which this version does not know")]
+    #[error("the snapshot has layout {0}, which this version does not support")]
     Layout(u32),
-    #[error("the snapshot has a file with a name that is none of a database's")]
+    #[error("the snapshot contains an invalid file name")]
     Name,
-    #[error("the snapshot's list of files makes no sense")]
+    #[error("the snapshot's file list is invalid")]
     Files,
 }
 

@@ -126,7 +126,7 @@ impl Receiver {
         let offer = match Offer::try_from(proto) {
             Ok(offer) => offer,
             Err(error) => {
-                tracing::warn!(node = from, %error, "a snapshot was refused");
+                tracing::warn!(node = from, %error, "rejected a snapshot");
                 return talk
                     .send(answer_frame(Answer::Refused(error.to_string())))
                     .await;
@@ -153,12 +153,12 @@ impl Receiver {
             }
             Some(Err(Failure::Here(why))) => {
                 add(&counters.receive_failures, 1);
-                tracing::warn!(node = from, index, "a snapshot was not installed: {why}");
+                tracing::warn!(node = from, index, "failed to install a snapshot: {why}");
                 Answer::Refused(why)
             }
             Some(Err(Failure::Peer(error))) => {
                 add(&counters.receive_failures, 1);
-                tracing::warn!(node = from, index, %error, "a snapshot did not arrive");
+                tracing::warn!(node = from, index, %error, "failed to receive a snapshot");
                 return Err(error);
             }
             None => Answer::Busy(true),
@@ -467,17 +467,17 @@ async fn write_file(dir: &Path, file: &File, chunks: &mut mpsc::Receiver<Chunk>)
     let (mut crc, mut left) = (0, file.size);
     loop {
         match chunks.recv().await {
-            None => return Err(wrong("it did not come whole")),
+            None => return Err(wrong("the transfer is incomplete")),
             Some(Chunk::Data(bytes)) => {
                 let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
                 left = left
                     .checked_sub(length)
-                    .ok_or_else(|| wrong("it is longer than it was said to be"))?;
+                    .ok_or_else(|| wrong("it is larger than its declared size"))?;
                 crc = crc32c::crc32c_append(crc, &bytes);
                 to.write_all(&bytes)?;
             }
             Some(Chunk::End(theirs)) if left == 0 && theirs == crc => return to.sync_all(),
-            Some(Chunk::End(_)) => return Err(wrong("its checksum or size does not fit")),
+            Some(Chunk::End(_)) => return Err(wrong("its checksum or size does not match")),
         }
     }
 }

@@ -96,7 +96,9 @@ impl Receiver {
         timeout(PATIENCE * LOG_TIMEOUT, delivered)
             .await
             .map_err(|_| {
-                io::Error::other(format!("log entry {index} is not committed here yet"))
+                io::Error::other(format!(
+                    "log entry {index} is not yet committed on this node"
+                ))
             })?;
         let log = self.cluster.log.clone();
         // An entry that cannot be read is no objection: the snapshot replaces it.
@@ -117,7 +119,7 @@ impl Receiver {
         match &supplied {
             Ok(()) => tracing::info!(node = to, "sent a snapshot to a damaged member"),
             Err(error) => {
-                tracing::warn!(node = to, %error, "no snapshot was sent to a damaged member")
+                tracing::warn!(node = to, %error, "failed to send a snapshot to a damaged member")
             }
         }
         supplied
@@ -137,7 +139,8 @@ impl Receiver {
         let building = async {
             let mut position = self.state.position();
             let reached = position.wait_for(|now| now.applied.is_some_and(|id| id.index >= index));
-            let behind = |_| io::Error::other(format!("log entry {index} is not applied here"));
+            let behind =
+                |_| io::Error::other(format!("log entry {index} is not yet applied on this node"));
             drop(timeout(PATIENCE, reached).await.map_err(behind)?);
             if let Some(damage) = self.state.damage() {
                 return Err(io::Error::other(damage.to_string()));

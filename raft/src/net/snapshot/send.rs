@@ -141,9 +141,11 @@ async fn hear(talk: &mut Talk) -> io::Result<Answer> {
 fn outcome(answer: Answer) -> Result<Vote, SendError> {
     match answer {
         Answer::Vote(vote) => Ok(vote.into()),
-        Answer::Refused(why) => Err(SendError::Unreachable(format!("it was refused: {why}"))),
+        Answer::Refused(why) => Err(SendError::Unreachable(format!(
+            "the member rejected the snapshot: {why}"
+        ))),
         Answer::Busy(_) => Err(SendError::Unreachable(
-            "another one is being received there".to_owned(),
+            "the member is receiving another snapshot".to_owned(),
         )),
         Answer::Have(_) | Answer::Working(_) => {
             Err(SendError::Broken(io::Error::other(PeerError::OutOfOrder)))

@@ -67,7 +67,7 @@ impl Isolated {
                 supervised.supervise(&helper, &pin);
                 drop((pin, runs));
             })
-            .map_err(|error| unavailable(format!("no thread: {error}")))?;
+            .map_err(|error| unavailable(format!("failed to start a thread: {error}")))?;
         Ok(Self {
             link,
             queue: Semaphore::new(QUEUE),
@@ -274,5 +274,5 @@ fn key_of(answer: Answer) -> Result<SealKey, HsmError> {
 }
 
 fn mismatched() -> HsmError {
-    unavailable("its helper process has answered another question")
+    unavailable("its helper process sent a response to a different request")
 }

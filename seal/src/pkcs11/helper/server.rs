@@ -89,7 +89,7 @@ impl Node {
         let mut socket = lock(&self.0);
         let frame = wire::encode(&report(), secret);
         if let Err(error) = frame.and_then(|frame| socket.write_all(&frame)) {
-            tracing::debug!(%error, "the node does not listen any more");
+            tracing::debug!(%error, "the node closed the connection to the helper process");
             // Ends `serve`; fails if the socket is closed already.
             let _ = socket.shutdown(Shutdown::Both);
         }
@@ -192,9 +192,9 @@ fn unfit(module: &Local, has_worked: bool, max_memory: u64) -> Option<&'static s
     } else if shared.hangs() {
         Some("hangs in a call")
     } else if own_memory().is_some_and(|bytes| bytes > max_memory) {
-        Some("has outgrown helper_max_memory_mb")
+        Some("exceeded helper_max_memory_mb")
     } else {
-        (has_worked && is_wedged).then_some("does not get its connection back")
+        (has_worked && is_wedged).then_some("cannot reconnect to the HSM")
     }
 }
 

@@ -122,7 +122,7 @@ impl Link {
         while !lock(&self.state).stop {
             let began = Instant::now();
             let why = self.run(helper, pin).unwrap_or_else(|error| {
-                let why = format!("cannot be run: {error}");
+                let why = format!("cannot be started: {error}");
                 self.lose(&why);
                 why
             });
@@ -211,11 +211,11 @@ impl Link {
             }
         };
         let why = if error == io::ErrorKind::WouldBlock {
-            "has fallen silent"
+            "stopped responding"
         } else if error == io::ErrorKind::InvalidData {
-            "has sent what is no message"
+            "sent a malformed message"
         } else {
-            "has ended"
+            "exited"
         };
         why.to_owned()
     }
@@ -223,7 +223,7 @@ impl Link {
     fn lose(&self, why: &str) {
         self.set_health(Health::Down {
             since: Instant::now(),
-            why: format!("its helper process {why}; see the log if that lasts"),
+            why: format!("its helper process {why}; see the log if this persists"),
         });
         let mut state = lock(&self.state);
         state.frames = None;
@@ -247,7 +247,7 @@ fn writer(mut socket: UnixStream, first: SecretBytes) -> io::Result<mpsc::SyncSe
             .chain(frames)
             .try_for_each(|frame| socket.write_all(&frame));
         if let Err(error) = written.and(socket.shutdown(Shutdown::Write)) {
-            tracing::debug!(%error, "the HSM's helper process does not listen any more");
+            tracing::debug!(%error, "the HSM's helper process closed the connection");
         }
     };
     thread::Builder::new()

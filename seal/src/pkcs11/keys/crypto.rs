@@ -94,7 +94,7 @@ impl KeyHandles {
     fn hmac(&self) -> Result<ObjectHandle, Fault> {
         self.hmac.ok_or_else(|| {
             Fault::Final(HsmError::Misconfigured {
-                why: "the CBC key has no HMAC key beside it".to_owned(),
+                why: "the CBC key has no HMAC key".to_owned(),
             })
         })
     }
@@ -258,7 +258,7 @@ fn encrypt_gcm(
     };
     if iv.iter().all(|byte| *byte == 0) {
         return Err(misconfigured_fault(
-            "the HSM makes no IV of its own for AES-GCM".to_owned(),
+            "the HSM does not generate its own IV for AES-GCM".to_owned(),
         ));
     }
     Ok(Sealed {
@@ -288,7 +288,7 @@ fn encrypt_message(
 
 fn encrypt_locally(n: &[u8], e: &[u8], hash: OaepHash, plaintext: &[u8]) -> Result<Vec<u8>, Fault> {
     let unfit = || {
-        misconfigured_fault("rsa_encrypt_local takes a key of 2048 to 8192 bits, and an rsa_oaep_hash other than sha224".to_owned())
+        misconfigured_fault("rsa_encrypt_local requires a key of 2048 to 8192 bits and an rsa_oaep_hash other than sha224".to_owned())
     };
     let algorithm = match hash {
         OaepHash::Sha1 => &rsa::OAEP_SHA1_MGF1SHA1,

@@ -251,7 +251,7 @@ pub(crate) fn resolve(
                 | HsmError::KeyForeign { .. }
                 | HsmError::Misconfigured { .. }),
             )) if key.state != KeyState::Active => {
-                tracing::info!(version = key.version, label = key.label, state = ?key.state, "a seal key that is not the active one cannot be used here: {error}");
+                tracing::info!(version = key.version, label = key.label, state = ?key.state, "an inactive seal key cannot be used on this node: {error}");
             }
             Err(fault) => return Err(fault),
         }
@@ -309,8 +309,8 @@ fn refuse_public(session: &Session, key: &SealKey, hsm: &HsmConfig) -> Result<()
         return Ok(());
     }
     Err(misconfigured_fault(format!(
-        "the HSM has an HMAC key `{hmac}`, but the cluster's seal configuration uses the RSA key `{label}` without one: it may be \
-         forged. If the HMAC key was made after the cluster was initialized, remove or rename it"
+        "the HSM has an HMAC key `{hmac}`, but the cluster's seal configuration uses the RSA key `{label}` without one: it may \
+         be forged. If the HMAC key was created after the cluster was initialized, remove or rename it"
     )))
 }
 

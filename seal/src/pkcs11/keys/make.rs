@@ -103,7 +103,7 @@ pub(crate) fn plan(
         None => {
             return Err(missing(
                 label,
-                "; make one, or set generate_key to have it made at initialization",
+                "; create one, or set generate_key to generate it at initialization",
             ));
         }
     };
@@ -144,7 +144,7 @@ fn hmac_for(
         Mechanism::AesGcm => None,
         Mechanism::AesCbcPadHmac => {
             let hmac = plan_hmac(session, config, wanted)?;
-            let hint = " for the HMAC that CBC needs; make one, or set generate_key to have it made at initialization";
+            let hint = " for the HMAC that CBC needs; create one, or set generate_key to generate it at initialization";
             Some(hmac.ok_or_else(|| missing(&wanted.hmac_label, hint))?)
         }
         Mechanism::RsaOaep if offers(conn, &[MechanismType::SHA256_HMAC])? => {
@@ -186,7 +186,7 @@ fn choose_mechanism(
             Ok(mechanism)
         } else {
             Err(misconfigured_fault(format!(
-                "the token does not offer {}; leave mechanism out to have one chosen",
+                "the token does not offer {}; omit mechanism to select one automatically",
                 mechanism.name()
             )))
         };
@@ -253,7 +253,7 @@ pub(crate) fn establish(
         failures.push(format!("{}: {why}", mechanism.name()));
     }
     Err(misconfigured_fault(format!(
-        "the key labelled `{}` cannot be used ({}); {}, then try again",
+        "the key labeled `{}` cannot be used ({}); {}, then try again",
         intent.label,
         failures.join("; "),
         advice(config, intent)
@@ -313,14 +313,14 @@ fn check_device(conn: &Conn) -> Result<(), Fault> {
 fn advice(config: &HsmConfig, intent: &SealKey) -> &'static str {
     match (intent.mechanism, config.mechanism, intent.origin) {
         (Mechanism::RsaOaep, ..) => {
-            "set rsa_oaep_hash to one that the token knows, or use an AES key"
+            "set rsa_oaep_hash to a hash that the token supports, or use an AES key"
         }
-        (_, Some(_), _) => "mend that in the HSM, or leave mechanism out to have the others tried",
+        (_, Some(_), _) => "correct that in the HSM, or omit mechanism to try the other mechanisms",
         (_, None, KeyOrigin::Adopted) => {
-            "mend that in the HSM, or name an RSA key in key_label (as a TPM needs)"
+            "correct that in the HSM, or set key_label to an RSA key (which a TPM requires)"
         }
         (_, None, KeyOrigin::Generated) => {
-            "set another rsa_oaep_hash, or make a key with the vendor's tool and name it in key_label"
+            "set another rsa_oaep_hash, or create a key with the vendor's tool and set key_label to it"
         }
     }
 }
@@ -329,7 +329,7 @@ fn advice(config: &HsmConfig, intent: &SealKey) -> &'static str {
 pub(crate) fn check_replaceable(key: &SealKey) -> Result<(), HsmError> {
     if key.mechanism == Mechanism::RsaOaep && key.hmac_label.is_none() {
         return Err(misconfigured(
-            "a seal key cannot be replaced if the old or the new one is an RSA key without an HMAC key: nothing would tell it from a forged one",
+            "a seal key cannot be replaced if the old or the new one is an RSA key without an HMAC key: a forged key could not be detected",
         ));
     }
     Ok(())
@@ -352,7 +352,7 @@ fn establish_as(
             // The write session is closed as soon as the keys are there.
             let writer = conn.open_session(true)?;
             if !key && !may_generate {
-                return Err(missing(&intent.label, ", which was there before"));
+                return Err(missing(&intent.label, ", which existed earlier"));
             }
             if !key {
                 generate(&writer, intent)?;
@@ -378,7 +378,7 @@ fn establish_as(
             match locate(session, intent, ById::of(config), &[])? {
                 Located::One(handles) => handles,
                 Located::Nothing { .. } => {
-                    return Err(missing(&intent.label, " although it was just made"));
+                    return Err(missing(&intent.label, " although it was just generated"));
                 }
             }
         }
@@ -386,8 +386,8 @@ fn establish_as(
     if intent.mechanism == Mechanism::RsaOaep && handles.hmac.is_none() {
         tracing::warn!(
             label = intent.label,
-            "the HSM has no HMAC key beside the RSA key: whoever has the public key and can write to a data directory can put \
-             keys of his own in the place of the cluster's"
+            "the RSA seal key has no HMAC key: anyone who has the public key and can write to a data directory can replace the \
+             cluster's keys with their own"
         );
     }
     check_attributes(session, intent, &handles)?;
@@ -416,7 +416,7 @@ fn current_intent(
     if intent.version == FIRST && !is_current(session, config, intent)? {
         tracing::info!(
             label = intent.label,
-            "the key that an unfinished initialization has chosen is chosen anew"
+            "discarding the key selection of an unfinished initialization and selecting again"
         );
         return plan(session, conn, config, &Wanted::configured(config, FIRST));
     }
@@ -437,8 +437,8 @@ fn refuse_foreign_keys(session: &Session, intent: &SealKey, by_id: ById) -> Resu
             return Err(duplicate(&intent.label, found.len()));
         }
         return Err(misconfigured_fault(format!(
-            "the initialization has chosen the key labelled `{}` with id {}, but the HSM's has id {}; to adopt that one, \
-             set key_id to its id",
+            "initialization selected the key labeled `{}` with ID {}, but the HSM's key has ID {}; to adopt that key, set \
+             key_id to its ID",
             intent.label,
             intent.cka_id,
             hex::encode(&foreign.id)
@@ -599,7 +599,7 @@ fn check_attributes(session: &Session, key: &SealKey, handles: &KeyHandles) -> R
     for attribute in session.get_attributes(handles.decrypt, &wanted)? {
         if let Attribute::Decrypt(false) = attribute {
             return Err(misconfigured_fault(format!(
-                "the key labelled `{}` may not be used to decrypt: it needs CKA_DECRYPT",
+                "the key labeled `{}` does not allow decryption: it needs CKA_DECRYPT",
                 key.label
             )));
         }
@@ -615,12 +615,13 @@ fn check_attributes(session: &Session, key: &SealKey, handles: &KeyHandles) -> R
         (false, KeyOrigin::Adopted) => {
             tracing::warn!(
                 label = key.label,
-                "the adopted seal key can leave the HSM (CKA_EXTRACTABLE, or not CKA_SENSITIVE)"
+                "the adopted seal key can be exported from the HSM (CKA_EXTRACTABLE, or not CKA_SENSITIVE)"
             );
             Ok(())
         }
         (false, KeyOrigin::Generated) => Err(misconfigured_fault(
-            "the HSM made a key that can leave it although that was forbidden".to_owned(),
+            "the HSM generated an exportable key although a non-exportable one was requested"
+                .to_owned(),
         )),
     }
 }
@@ -637,7 +638,7 @@ fn check_hmac_attributes(
     let uses = session.get_attributes(hmac, &[AttributeType::Sign, AttributeType::Verify])?;
     if uses.contains(&Attribute::Sign(false)) || uses.contains(&Attribute::Verify(false)) {
         return Err(misconfigured_fault(format!(
-            "the HMAC key labelled `{label}` needs CKA_SIGN and CKA_VERIFY, which pkcs11-tool gives with --usage-sign"
+            "the HMAC key labeled `{label}` needs CKA_SIGN and CKA_VERIFY, which pkcs11-tool sets with --usage-sign"
         )));
     }
     Ok(())

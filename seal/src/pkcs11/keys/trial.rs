@@ -69,7 +69,7 @@ pub(crate) fn learn(conn: &Conn, key: &KeyHandles) -> Result<(), Fault> {
             Method::Message => "C_EncryptMessage",
             Method::ZeroedIv => "C_Encrypt, which writes its IV back",
             Method::NoIv => "C_Encrypt, which appends its IV",
-            Method::PublicKey { .. } => "its public half, outside the HSM",
+            Method::PublicKey { .. } => "its public key, outside the HSM",
         };
         tracing::info!(
             version = key.version,
@@ -91,7 +91,10 @@ fn gcm_method(conn: &Conn, key: &KeyHandles) -> Result<Method, Fault> {
         match attempt(Method::Message) {
             Ok(method) => return Ok(method),
             // If it was an outage, the next try says so, too.
-            Err(fault) => tracing::debug!(?fault, "C_EncryptMessage is offered and does not work"),
+            Err(fault) => tracing::debug!(
+                ?fault,
+                "the token offers C_EncryptMessage, but the call failed"
+            ),
         }
     }
     let found = or_else(attempt(Method::Plain), || attempt(Method::ZeroedIv));
@@ -117,7 +120,7 @@ fn attempt(conn: &Conn, key: &KeyHandles, method: Method) -> Result<Method, Faul
     let first = round_trip(conn, &key, SHORT)?;
     // In two sessions, so that a counter that starts anew in each is found, too.
     if key.mechanism == Mechanism::AesGcm && round_trip(conn, &key, SHORT)?.iv == first.iv {
-        return Err(misconfigured_fault("the HSM uses an IV twice".to_owned()));
+        return Err(misconfigured_fault("the HSM reused an IV".to_owned()));
     }
     Ok(method)
 }
@@ -128,7 +131,7 @@ fn round_trip(conn: &Conn, key: &KeyHandles, len: usize) -> Result<Sealed, Fault
     let sealed = key.encrypt(AAD, &value)?;
     if !constant_time_eq(&key.decrypt(AAD, sealed.as_ref())?, &value) {
         return Err(misconfigured_fault(
-            "the HSM does not give back what it has encrypted".to_owned(),
+            "the HSM's decryption does not return the data that it encrypted".to_owned(),
         ));
     }
     Ok(sealed)
@@ -145,7 +148,7 @@ fn public_key(conn: &Conn, key: &KeyHandles) -> Result<Method, Fault> {
     ] = found.as_slice()
     else {
         return Err(misconfigured_fault(
-            "the HSM does not show the public key; set rsa_encrypt_local = false".to_owned(),
+            "the HSM does not return the public key; set rsa_encrypt_local = false".to_owned(),
         ));
     };
     let minimal = |number: &[u8]| {
@@ -177,7 +180,7 @@ pub(crate) fn examine(conn: &Conn, key: &KeyHandles) -> Result<(), Fault> {
         .is_ok()
     {
         return Err(misconfigured_fault(
-            "the HSM does not check associated data".to_owned(),
+            "the HSM does not authenticate associated data".to_owned(),
         ));
     }
     Ok(())

@@ -244,7 +244,7 @@ fn lock(path: &Path) -> io::Result<fs::File> {
     folder.try_lock().map_err(|error| match error {
         fs::TryLockError::WouldBlock => io::Error::new(
             io::ErrorKind::WouldBlock,
-            "another process is logging in to the HSM just now",
+            "another process is logging in to the HSM",
         ),
         fs::TryLockError::Error(error) => error,
     })?;
@@ -276,7 +276,7 @@ impl File {
         let file: Self = serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)?;
         if file.format != FORMAT {
             return Err(io::Error::other(format!(
-                "it has format {}, this version knows {FORMAT}",
+                "it has format {}, and this version supports format {FORMAT}",
                 file.format
             )));
         }
@@ -513,28 +513,27 @@ impl PinGuard {
                 self.held = None;
                 return locked();
             }
-            Objection::LastTry if self.new_pins.is_some() => "one more wrong PIN would lock the token; log in once with the right PIN by another tool".to_owned(),
+            Objection::LastTry if self.new_pins.is_some() => "one more wrong PIN would lock the token; log in once with the correct PIN using another tool".to_owned(),
             Objection::OthersWrongPin | Objection::Unclear | Objection::Refused if self.new_pins.is_some() => format!(
                 "this PIN or an earlier one was not accepted{code}, and more tries could lock the token; check the PIN, and have an \
                  operator run `strongroom operator seal-reset-pin-guard -kms-library=NAME` on this node (for a new PIN: the leader)"
             ),
             Objection::OthersWrongPin => format!(
-                "somebody has entered a wrong PIN at this token; check the PIN, then log in once with it by another tool, or \
+                "a wrong PIN was entered on this token; check the PIN, then log in once with it using another tool, or \
                  {reset}, or set ignore_pin_flags"
             ),
             Objection::LastTry => {
-                "one more wrong PIN would lock the token; log in once with the right PIN by another tool, or set \
+                "one more wrong PIN would lock the token; log in once with the correct PIN using another tool, or set \
                  ignore_pin_flags"
                     .to_owned()
             }
             Objection::Unclear => format!(
-                "nobody knows how the last login ended, because this process died meanwhile or the HSM answered with a code \
-                 that only its vendor knows{code}, and one more could lock the token; see at the HSM whether the PIN is right, then \
-                 {reset}"
+                "the outcome of the last login is unknown, because this process exited during it or the HSM returned a \
+                 vendor-specific code{code}, and another attempt could lock the token; verify the PIN on the HSM, then {reset}"
             ),
             Objection::Refused => format!(
-                "the token has refused it{code}; correct it in the configuration and reload or restart, or, if it is right and the HSM was \
-                 corrected, {reset}"
+                "the token rejected it{code}; correct it in the configuration and reload or restart, or, if the PIN is correct \
+                 and the HSM has been fixed, {reset}"
             ),
         };
         HsmError::PinRefused { why }
@@ -555,7 +554,7 @@ impl PinGuard {
         };
         let why = format!(
             "the login failed{}; some modules report a wrong PIN that way, so check the PIN and the connection. The next login \
-             follows after {seconds} seconds, or after a restart or `strongroom operator seal-reset-pin-guard`",
+             attempt is in {seconds} seconds, or after a restart or `strongroom operator seal-reset-pin-guard`",
             self.code
         );
         let why = if class(&error) == Class::Config {
@@ -589,7 +588,7 @@ fn is_gone(error: &Pkcs11Error) -> bool {
 
 fn locked() -> HsmError {
     unavailable(
-        "the token's user PIN is locked; its security officer must unlock it, then this node goes on by itself",
+        "the token's user PIN is locked; its security officer must unlock it, then this node resumes automatically",
     )
 }
 
@@ -607,7 +606,7 @@ impl Login<'_> {
         let after = self.after(outcome);
         let guard = self.guard;
         if let Err(error) = after.save(&guard.path) {
-            tracing::error!(%error, ?outcome, "the end of a login could not be written to the PIN guard");
+            tracing::error!(%error, ?outcome, "failed to record the outcome of a login in the PIN guard");
         }
         let is_last = after.unsettled >= MAX_UNSETTLED;
         guard.known = Some(after);
@@ -636,8 +635,8 @@ impl Login<'_> {
             Outcome::Unknown if is_last => guard.object(Objection::Unclear),
             Outcome::Unknown => {
                 let why = format!(
-                    "it answered the login with a code that only its vendor knows{}; there is one more login in {} minutes, or when \
-                     this node is restarted, if the token says that no wrong PIN was counted",
+                    "the login returned a vendor-specific code{}; one more attempt follows in {} minutes, or when this node is \
+                     restarted, if the token reports no wrong PIN",
                     guard.code,
                     PAUSE.as_secs() / 60
                 );

@@ -28,7 +28,9 @@ pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
     Pkcs11::new(path).map_err(|error| {
         misconfigured(match &error {
             Pkcs11Error::MissingSymbol(_) => {
-                format!("{shown} is a library, but no PKCS#11 module (it has no C_GetFunctionList)")
+                format!(
+                    "{shown} is a library, but not a PKCS#11 module (it has no C_GetFunctionList)"
+                )
             }
             Pkcs11Error::LibraryLoading(why) => {
                 format!("{shown} cannot be loaded as a PKCS#11 module: {why}")
@@ -54,7 +56,7 @@ pub(crate) fn load(path: &Path) -> Result<Pkcs11, HsmError> {
 pub(crate) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
     if !lib.as_os_str().as_encoded_bytes().contains(&b'/') {
         return Err(misconfigured(format!(
-            "the module path `{}` has no `/`; give the whole path",
+            "the module path `{}` has no `/`; specify the full path",
             lib.display()
         )));
     }
@@ -68,7 +70,7 @@ pub(crate) fn checked_path(lib: &Path) -> Result<PathBuf, HsmError> {
     }
     if metadata.permissions().mode() & 0o002 != 0 {
         return Err(misconfigured(format!(
-            "anybody may write to the PKCS#11 module {}; take that right away",
+            "the PKCS#11 module {} is world-writable; remove that permission with `chmod o-w`",
             path.display()
         )));
     }
@@ -95,11 +97,11 @@ fn not_initialized(error: &Pkcs11Error) -> HsmError {
     let code = brief(error);
     if matches!(error, Pkcs11Error::Pkcs11(RvError::ArgumentsBad, _)) {
         return misconfigured(format!(
-            "the module wants other parameters to start ({code}); NSS needs module_parameters, most others refuse them"
+            "the module needs other parameters to start ({code}); NSS requires module_parameters, and most other modules reject them"
         ));
     }
     unavailable(format!(
-        "the module does not start ({code}); check that it finds its configuration, that its daemon or device is up, and that this \
-         user may reach it (membership in its group; PrivateIPC and PrivateDevices of the systemd unit)"
+        "the module does not start ({code}); check that it finds its configuration, that its daemon or device is running, and \
+         that this user can access it (group membership; PrivateIPC and PrivateDevices of the systemd unit)"
     ))
 }

@@ -85,7 +85,7 @@ pub(crate) fn log_in(
     if let Some(seal) = seal
         && let Err(error) = guard::inform(&seal.guard, &token, pin, &answer)
     {
-        tracing::error!(%error, "the seal's PIN was refused, and that could not be written to its PIN guard");
+        tracing::error!(%error, "the seal's PIN was rejected, and recording that in its PIN guard failed");
     }
     login.settle(answer)?;
     Ok(session)

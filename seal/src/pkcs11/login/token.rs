@@ -28,7 +28,7 @@ pub(crate) fn find(
     if slots.is_empty() {
         // What a network HSM's client answers while its server is away, so this is no mistake in the configuration.
         return Err(unavailable(
-            "the module shows no slot with a token; check that the HSM is up, and the module's own configuration",
+            "the module reports no slot with a token; check that the HSM is running, and check the module's own configuration",
         ));
     }
     let Some(number) = config.slot else {
@@ -44,7 +44,7 @@ pub(crate) fn find(
     match token_info(pkcs11, lib, slot) {
         Ok(info) if fits(config, &info) => Ok((slot, info)),
         Ok(info) => Err(misconfigured(format!(
-            "the token in slot {number} is {}, not the one {}; correct slot, or leave it out",
+            "the token in slot {number} is {}, not the one {}; correct or omit slot",
             described(&info),
             wanted(config)
         ))),
@@ -78,16 +78,16 @@ fn search(
     let wanted = wanted(config);
     if found.len() > 1 {
         return Err(misconfigured(format!(
-            "{} tokens are {wanted}; say which one by serial or slot",
+            "{} tokens are {wanted}; select one with serial or slot",
             found.len()
         )));
     }
     // Not seen now: SoftHSM loses sight of a token while another process logs in, so it may be back in a moment.
     found.pop().ok_or_else(|| {
         // Not in the error, which anybody may read in the seal's status.
-        tracing::debug!(?others, "tokens that do not fit the configuration");
+        tracing::debug!(?others, "tokens that do not match the configuration");
         unavailable(format!(
-            "no token {wanted} is there; compare with `pkcs11-tool --list-token-slots`, and select by slot if it is listed"
+            "no token {wanted} was found; compare with `pkcs11-tool --list-token-slots`, and select by slot if it is listed"
         ))
     })
 }
@@ -107,8 +107,8 @@ fn fits(config: &HsmConfig, info: &TokenInfo) -> bool {
 fn wanted(config: &HsmConfig) -> String {
     let filter = &config.token_filter;
     let parts = [
-        ("labelled", &config.token_label),
-        ("of serial", &filter.serial),
+        ("labeled", &config.token_label),
+        ("with serial", &filter.serial),
         ("made by", &filter.manufacturer),
         ("of model", &filter.model),
     ];
@@ -119,5 +119,5 @@ fn wanted(config: &HsmConfig) -> String {
 
 fn described(info: &TokenInfo) -> String {
     let (label, serial) = (trimmed(info.label()), trimmed(info.serial_number()));
-    format!("labelled `{label}` of serial `{serial}`")
+    format!("labeled `{label}` with serial `{serial}`")
 }

@@ -168,7 +168,7 @@ impl Connector {
             if let Some(wait) = self.wait_for_login() {
                 self.shared.set_health(Health::Down {
                     since: began,
-                    why: "the HSM drops the login again and again; waiting a minute".to_owned(),
+                    why: "the HSM drops the login repeatedly; waiting a minute".to_owned(),
                 });
                 if matches!(self.pause(wait), Woken::Stop) {
                     return Woken::Stop;
@@ -245,7 +245,7 @@ impl Connector {
         let module = self
             .module
             .clone()
-            .ok_or_else(|| unavailable("not loaded"))?;
+            .ok_or_else(|| unavailable("the PKCS#11 module is not loaded"))?;
         // Calls on the old connection may still run.
         let serial = Arc::clone(&self.serial);
         let _alone = (self.locking == Locking::Ours)
@@ -559,10 +559,10 @@ impl Connector {
         let patience = self.shared.config.call_deadline.min(Duration::from_secs(1));
         if self.shared.gate.drained(patience) {
             if let Err(error) = self.finalize(false) {
-                tracing::debug!(%error, "the HSM's context could not be ended");
+                tracing::debug!(%error, "failed to finalize the PKCS#11 module");
             }
         } else {
-            tracing::warn!("a call into the PKCS#11 module does not return; leaving it behind");
+            tracing::warn!("a call into the PKCS#11 module does not return; abandoning it");
         }
         // The library stays loaded: code of a call that has not returned may still run in it.
         std::mem::forget(self.module.take());
@@ -615,7 +615,7 @@ impl job::Run for Reseed {
 
     fn finish(self: Box<Self>, outcome: Result<(), HsmError>) {
         if let Err(error) = outcome {
-            tracing::warn!(%error, "the HSM gave no new entropy; what it gave before stays in use");
+            tracing::warn!(%error, "failed to get new entropy from the HSM; the previous seed stays in use");
         }
     }
 
@@ -632,7 +632,7 @@ fn draw_seed(session: &Session, seeds: &SeedSink) -> Result<(), Fault> {
             Ok(())
         }
         Ok(()) | Err(Pkcs11Error::Pkcs11(RvError::RandomNoRng | RvError::FunctionNotSupported, _)) => Err(misconfigured_fault(
-            "the token gives no random numbers; allow this user to have them, or remove entropy \"seal\"".to_owned(),
+            "the token returns no random numbers; allow this user to generate them, or remove entropy \"seal\"".to_owned(),
         )),
         Err(error) => Err(error.into()),
     }

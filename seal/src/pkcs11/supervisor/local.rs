@@ -53,7 +53,8 @@ impl Local {
     ) -> Result<Self, HsmError> {
         let (queue, jobs) = async_channel::bounded(QUEUE);
         let shared = Arc::new(Shared::new(config, pin, jobs));
-        let no_threads = |error: std::io::Error| unavailable(format!("no thread: {error}"));
+        let no_threads =
+            |error: std::io::Error| unavailable(format!("failed to start a thread: {error}"));
         for _ in 0..shared.config.threads() {
             worker::spawn(&shared).map_err(no_threads)?;
         }

@@ -16,11 +16,11 @@ struct Metrics {
 static METRICS: LazyLock<Metrics> = LazyLock::new(|| {
     describe_histogram!(
         "strongroom.hsm_call_seconds",
-        "Time that the HSM takes for a call, all attempts included"
+        "Duration of an HSM call, including retries"
     );
     describe_counter!(
         "strongroom.hsm_calls_total",
-        "Calls into the HSM, by outcome; `rejected` is about what it was given, `failed` about itself"
+        "HSM calls by outcome: `rejected` means invalid input, and `failed` means an HSM error"
     );
     let outcome = |name: &'static str| counter!("strongroom.hsm_calls_total", "outcome" => name);
     Metrics {
@@ -45,7 +45,7 @@ pub(crate) fn called<T>(took: Duration, outcome: &Result<T, HsmError>) {
 pub(crate) fn helper_restarts() -> Counter {
     describe_counter!(
         "strongroom.hsm_helper_restarts_total",
-        "Helper processes of the HSM that were replaced because they ended, hung or grew"
+        "HSM helper processes that were restarted because they exited, hung or exceeded their memory limit"
     );
     counter!("strongroom.hsm_helper_restarts_total")
 }

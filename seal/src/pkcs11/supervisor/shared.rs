@@ -155,7 +155,7 @@ impl Shared {
             return stopping();
         }
         self.health().refusal().unwrap_or(HsmError::Unavailable {
-            why: "the connection is being remade".to_owned(),
+            why: "the connection is being reestablished".to_owned(),
         })
     }
 

@@ -229,7 +229,7 @@ pub(crate) fn watch(shared: &Arc<Shared>) {
     while !shared.stopping.load(Ordering::Relaxed) {
         for _ in 0..shared.watch() {
             if let Err(error) = spawn(shared) {
-                tracing::error!(%error, "no thread for an HSM worker");
+                tracing::error!(%error, "failed to start an HSM worker thread");
                 break;
             }
         }

@@ -132,7 +132,9 @@ impl Snapshots {
     fn read(&self, path: &Path) -> io::Result<Meta> {
         let meta = meta::read(path, &self.cluster_id)?;
         if path.file_name().and_then(|name| name.to_str()) != Some(&name_of(&meta)) {
-            return Err(io::Error::other("the name does not fit the content"));
+            return Err(io::Error::other(
+                "the snapshot's name does not match its content",
+            ));
         }
         Ok(meta)
     }
@@ -179,7 +181,7 @@ impl Snapshots {
         fail::point("snapshot-renamed");
         self.keep(meta.clone(), path);
         self.find(meta.last_log_id)
-            .ok_or_else(|| io::Error::other("a newer snapshot was made meanwhile"))
+            .ok_or_else(|| io::Error::other("a newer snapshot was created concurrently"))
     }
 
     pub(crate) fn find(&self, id: Option<LogId>) -> Option<Arc<Kept>> {

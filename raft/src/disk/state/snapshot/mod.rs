@@ -287,9 +287,7 @@ fn open_prepared(
     let db = rocks::open(path).map_err(io::Error::other)?;
     let position = read_position(&db)?;
     if position.applied != meta.last_log_id || position.membership != meta.last_membership {
-        return Err(io::Error::other(
-            "the snapshot is not what it was announced as",
-        ));
+        return Err(io::Error::other("the snapshot does not match its metadata"));
     }
     claim_foreign(&db, state, meta.last_log_id)?;
     let generation = Generation::new(number, Arc::new(db), &position)?;
@@ -330,7 +328,7 @@ pub(super) fn install_now(state: &State, meta: &Meta, snapshot: SnapshotDir) -> 
         }
         SnapshotDir::Received(mut received) => {
             let Some((path, prepared)) = received.parts.take() else {
-                return Err(io::Error::other("the snapshot was installed before"));
+                return Err(io::Error::other("the snapshot is already installed"));
             };
             state.snapshots.adopt(&path, meta)?;
             fail::point("install-kept");
@@ -343,7 +341,7 @@ pub(super) fn install_now(state: &State, meta: &Meta, snapshot: SnapshotDir) -> 
 /// The commit point, and what follows from it.
 fn make_live(state: &State, mut prepared: Prepared) -> io::Result<()> {
     let Some(generation) = prepared.generation.take() else {
-        return Err(io::Error::other("the snapshot was installed before"));
+        return Err(io::Error::other("the snapshot is already installed"));
     };
     fail::point("install-before-current");
     set_current(&state.dir, generation.number)?;
@@ -399,7 +397,7 @@ fn claim_foreign(db: &DB, state: &State, last: Option<LogId>) -> io::Result<()> 
     // Layout and cluster id, without the Raft id.
     if found.get(..20) != ours.get(..20) {
         return Err(io::Error::other(
-            "the snapshot is of another cluster or another layout",
+            "the snapshot belongs to another cluster or has another layout",
         ));
     }
     let installed = last.map(|id| LogIdProto::from(&id).encode_to_vec());
@@ -465,6 +463,6 @@ fn sweep_with(helpers: &Helpers, work: impl FnOnce() -> io::Result<()> + Send + 
 
 fn swept(result: io::Result<()>) {
     if let Err(error) = result {
-        tracing::warn!(%error, "files that are not needed were not removed; the next start does it");
+        tracing::warn!(%error, "failed to remove unused files; they are removed at the next start");
     }
 }

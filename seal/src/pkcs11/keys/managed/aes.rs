@@ -66,13 +66,13 @@ pub(super) fn find(
     }
     let key = name.one(session, ObjectClass::SECRET_KEY)?;
     if session.get_attributes(key, &[AttributeType::KeyType, AttributeType::ValueLen])? != shape {
-        return Err(unfit("the key in the HSM is no AES key of 256 bits"));
+        return Err(unfit("the key in the HSM is not a 256-bit AES key"));
     }
     let sealed = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
     if *decrypt(session, key, DOMAIN, &sealed)? != *CHECK_BLOCK
         || decrypt(session, key, &associated(&[]), &sealed).is_ok()
     {
-        return Err(unfit("AES-GCM of this HSM does not work as it must"));
+        return Err(unfit("the HSM failed the AES-GCM self-test"));
     }
     Ok(PublicKey {
         key_type: KeyType::Aes,
@@ -89,7 +89,7 @@ pub(super) fn registered(
     let key = name.one(session, ObjectClass::SECRET_KEY)?;
     if fingerprint(session, key)? != public.der {
         return Err(unfit(
-            "this node's HSM has another key under the label than the one that was registered",
+            "the key with this label in this node's HSM is not the key that was registered",
         ));
     }
     Ok(key)

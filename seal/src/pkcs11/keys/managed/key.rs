@@ -59,7 +59,7 @@ impl KeyName {
         for name in names.chunks(1) {
             if !find(session, name)?.is_empty() {
                 return Err(unfit(
-                    "another object on the token has this key_label or key_id; choose others",
+                    "another object on the token has this key_label or key_id; choose different values",
                 ));
             }
         }
@@ -85,7 +85,7 @@ impl KeyName {
             [handle] => Ok(*handle),
             [] => {
                 let hint = format!(
-                    " of class {class}; every node's HSM needs the key, or set allow_generate_key for a new one"
+                    " of class {class}; every node's HSM needs the key, or set allow_generate_key to generate a new one"
                 );
                 Err(HsmError::KeyMissing { label, hint }.into())
             }

@@ -233,9 +233,9 @@ pub(super) fn sign(
         .iter()
         .find(|hash| hash.algorithm.output_len() == digest.len());
     let hash =
-        hash.ok_or_else(|| unfit("only digests of SHA-256, SHA-384 and SHA-512 are signed"))?;
+        hash.ok_or_else(|| unfit("only SHA-256, SHA-384 and SHA-512 digests can be signed"))?;
     match public.key_type {
-        KeyType::Aes => Err(unfit("an AES key does not sign")),
+        KeyType::Aes => Err(unfit("an AES key cannot sign")),
         KeyType::Rsa(_) if pss => {
             let parameters = PkcsPssParams {
                 hash_alg: hash.mechanism,
@@ -272,7 +272,7 @@ fn verified(
         return Ok(signature);
     }
     Err(unfit(
-        "the signature does not verify: this node's HSM has another key under the label than the one that was registered",
+        "the signature does not verify: the key with this label in this node's HSM is not the key that was registered",
     ))
 }
 
@@ -291,5 +291,7 @@ fn sequence(parts: &[Vec<u8>]) -> Vec<u8> {
 }
 
 fn unsupported() -> Fault {
-    unfit("a managed key is RSA of 2048, 3072 or 4096 key_bits, or on the curve P256, P384 or P521")
+    unfit(
+        "a managed key pair must be RSA with 2048, 3072 or 4096 key_bits, or on the curve P256, P384 or P521",
+    )
 }
