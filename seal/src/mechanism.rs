@@ -156,9 +156,9 @@ mod tests {
             ("CKM_RSA_PKCS", "padding-oracle"),
             ("0x1082", "without padding"),
             ("CKM_AES_CBC", "without padding"),
-            ("0x1081", "not known"),
-            ("AES-GCM!", "not known"),
-            ("99999999999999999999", "not known"),
+            ("0x1081", "not supported"),
+            ("AES-GCM!", "not supported"),
+            ("99999999999999999999", "not supported"),
         ] {
             let error = Mechanism::parse(text).unwrap_err().to_string();
             assert!(error.contains(why) && error.contains(text), "{error}");

@@ -302,7 +302,7 @@ fn each_mistake_has_its_own_message() {
             (lib("/no/such/module.so"), "No such file"),
             (lib("/tmp"), "not a file"),
             (lib(text.to_str().unwrap()), "cannot be loaded"),
-            (lib(open.to_str().unwrap()), "anybody may write"),
+            (lib(open.to_str().unwrap()), "is world-writable"),
             (
                 HsmConfig {
                     slot: Some(987_654),
@@ -313,7 +313,7 @@ fn each_mistake_has_its_own_message() {
             ),
         ];
         if fs::exists(libc).unwrap() {
-            cases.push((lib(libc), "no PKCS#11 module"));
+            cases.push((lib(libc), "not a PKCS#11 module"));
         }
         block_on(async {
             for (config, want) in cases {
@@ -332,7 +332,7 @@ fn each_mistake_has_its_own_message() {
             let hsm = Hsm::start(label).unwrap();
             let health = settled(&hsm).await;
             assert!(
-                health.to_string().contains("no token labelled `nobody`"),
+                health.to_string().contains("no token labeled `nobody`"),
                 "{health}"
             );
             hsm.shutdown().await;
@@ -340,7 +340,7 @@ fn each_mistake_has_its_own_message() {
             let hsm = Hsm::start(token.config()).unwrap();
             let health = settled(&hsm).await;
             assert!(
-                health.to_string().contains("2 tokens are labelled"),
+                health.to_string().contains("2 tokens are labeled"),
                 "{health}"
             );
         });
@@ -729,7 +729,7 @@ fn logins_that_are_lost_too_often_wait() {
                 }
             }
             until(&hsm, "the wait", |h| {
-                h.to_string().contains("again and again")
+                h.to_string().contains("drops the login repeatedly")
             })
             .await;
             // A connector that did not wait would log in before it notices the shutdown.

@@ -130,7 +130,7 @@ fn a_new_helper_serves_nobody_before_the_canary_opens() {
                 token.tool(&["--delete-object", "--type", "secrkey", "--label", "seal"]);
                 token.make_aes("seal", "01");
                 hsm.wrap_core("core/x", b"v").await.unwrap_err();
-                until_said(&hsm, "has ended").await;
+                until_said(&hsm, "exited").await;
                 token.order("");
                 until_said(&hsm, "not this cluster's").await;
                 hsm.wrap_core("core/x", b"v").await.unwrap_err();

@@ -362,7 +362,7 @@ fn a_key_that_turned_up_during_init_is_not_taken() {
             let hsm = Hsm::start(token.config()).unwrap();
             hsm.connected().await;
             let error = hsm.establish_key(&intent).await.unwrap_err();
-            assert!(error.to_string().contains("id 77"), "{error}");
+            assert!(error.to_string().contains("ID 77"), "{error}");
         });
     });
 }

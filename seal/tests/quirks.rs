@@ -103,7 +103,7 @@ fn a_wrong_first_choice_can_be_corrected() {
             let hsm = Hsm::start(with(Some(Mechanism::AesGcm), "seal")).unwrap();
             let intent = hsm.plan_key().await.unwrap();
             let error = hsm.establish_key(&intent).await.unwrap_err().to_string();
-            assert!(error.contains("leave mechanism out"), "{error}");
+            assert!(error.contains("omit mechanism"), "{error}");
             hsm.shutdown().await;
             let cbc = Mechanism::AesCbcPadHmac;
             for (mechanism, label) in [

@@ -245,7 +245,7 @@ mod tests {
             ),
             (
                 r#"length = 100 rule "charset" { charset = "ab" min-chars = 50 } rule "charset" { charset = "cdefghijklmnopq" min-chars = 50 }"#.to_owned(),
-                invalid("a random password hardly ever meets the rules; lower min-chars, or make the password longer"),
+                invalid("random passwords almost never satisfy the rules; lower min-chars or increase length"),
             ),
         ] {
             assert_eq!(check(&policy), Err(Failure::listed(&want)), "{policy}");

@@ -100,7 +100,7 @@ macro_rules! with_token_settings {
             pub token_no_default_policy: bool,
             /// Number of requests that an issued token can make. 0 means unlimited.
             pub token_num_uses: u64,
-            /// Makes issued tokens periodic: each renewal resets the TTL to this value, with no maximum TTL. 0 means not periodic.
+            /// Makes issued tokens periodic: each renewal resets the TTL to this value, so they can be renewed indefinitely. 0 means not periodic.
             pub token_period: $crate::Seconds,
             /// Policies of issued tokens, in addition to `default`.
             pub token_policies: Vec<String>,

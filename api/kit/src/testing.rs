@@ -253,7 +253,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
     ) -> Result<Value, Failure> {
         match self.ask(operation, path, body)?.data {
             Some(data) => serde_json::from_slice(&data)
-                .map_err(|_| Failure::Internal("an answer is no JSON".to_owned())),
+                .map_err(|_| Failure::Internal("the response is not JSON".to_owned())),
             None => Ok(Value::Null),
         }
     }

@@ -167,10 +167,10 @@ impl Watchdog {
             sync_us = own.sync_us,
             running_us = own.running_us,
             to,
-            "this node is unfit to lead; transferring leadership to another voter"
+            "this node is unfit to lead; another voter takes over"
         );
         if let Err(error) = self.cluster.core.trigger().transfer_leader(to).await {
-            tracing::debug!(%error, "the leadership transfer failed");
+            tracing::debug!(%error, "leadership transfer failed");
         }
     }
 

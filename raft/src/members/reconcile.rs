@@ -117,14 +117,14 @@ async fn give_away(members: &Members, role: &watch::Receiver<Role>, to: u64) -> 
             "node {to} is the preferred leader, but its disk is nearly full"
         ));
     }
-    tracing::info!(to, "transferring leadership to a preferred node");
+    tracing::info!(to, "another node is the preferred leader");
     // Before: this node may lead again before it comes to saying so.
     members.tracker.transferred(true);
     let deadline = Instant::now() + members.cluster.timing.election_max * 3;
     let result = transfer(members, role.clone(), &Successor::Best, deadline).await;
     result.map_err(|error| {
         members.tracker.transferred(false);
-        format!("the leadership transfer failed: {error}")
+        format!("leadership transfer failed: {error}")
     })
 }
 

@@ -279,7 +279,7 @@ async fn a_hello_is_checked_against_certificate_and_membership() {
             "a newer protocol",
             &member,
             hello_bytes(2, 0x5a, from, to, 2),
-            "protocol 2 is unknown",
+            "protocol 2 is not supported",
         ),
         (
             "another cluster",
@@ -291,7 +291,7 @@ async fn a_hello_is_checked_against_certificate_and_membership() {
             "a false name",
             &member,
             hello_bytes(1, 0x5a, to, to, 2),
-            "the certificate is node",
+            "the certificate belongs to node",
         ),
         (
             "the wrong node",
@@ -303,7 +303,7 @@ async fn a_hello_is_checked_against_certificate_and_membership() {
             "a new purpose",
             &member,
             hello_bytes(1, 0x5a, from, to, 9),
-            "purpose 9 is unknown",
+            "purpose 9 is not supported",
         ),
         (
             "no member",

@@ -132,7 +132,7 @@ fn planted_bugs_are_found() {
     for (bug, symptom) in [
         (Bug::ReadWithoutQuorum, "stale read"),
         (Bug::ForgottenRequests, "applied twice"),
-        (Bug::AckBeforeSync, "has acknowledged entry"),
+        (Bug::AckBeforeSync, "acknowledged entry"),
     ] {
         let shows = |seed: &u64| schedule(*seed, Some(bug)).is_err_and(|why| why.contains(symptom));
         let seed = (0..200)

@@ -70,9 +70,9 @@ async fn opens_what_it_has_sealed_and_nothing_else() {
 async fn a_key_is_known_by_its_canary() {
     let (_, config) = founded(vec![key("a", 1)]).await;
     for (keys, why) in [
-        (vec![key("a", 2)], "is not the cluster's of that name"),
-        (vec![key("b", 1)], "holds no key of that name"),
-        (Vec::new(), "holds no key of that name"),
+        (vec![key("a", 2)], "is not the cluster's key of that name"),
+        (vec![key("b", 1)], "has no key of that name"),
+        (Vec::new(), "has no key of that name"),
     ] {
         let shown = format!("{keys:?}");
         let hsm = Hsm::with_static_keys(keys);

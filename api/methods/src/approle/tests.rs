@@ -296,11 +296,11 @@ fn secret_ids_keep_to_the_limits_of_their_role() {
         (json!({"cidr_list": "127.0.0.1"}), Ok((3, 600))),
         (
             json!({"cidr_list": "10.0.0.0/8"}),
-            Err("cidr_list must lie within what the role is bound to"),
+            Err("cidr_list must be a subset of the role's CIDR blocks"),
         ),
         (
             json!({"metadata": r#"{"a":1}"#}),
-            Err("failed to parse metadata: expected a JSON object of texts"),
+            Err("failed to parse metadata: expected a JSON object of strings"),
         ),
         (json!({"metadata": r#"{"a":"1"}"#}), Ok((3, 600))),
         (json!({"metadata": "a=1,b=2"}), Ok((3, 600))),

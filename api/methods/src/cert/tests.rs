@@ -277,7 +277,7 @@ async fn revoked_certificates_are_out() {
         (json!({"crl": "x"}), "failed to parse CRL"),
         (
             json!({"url": "file:///x"}),
-            "error fetching CRL: the address is no http:// or https:// URL",
+            "error fetching CRL: the address is not an http:// or https:// URL",
         ),
     ] {
         let error = mount.run(Write, "crls/x", body).await.unwrap_err();

@@ -271,7 +271,7 @@ async fn azure_admits_flexible_scale_sets_by_the_token_alone() {
     let foreign = login("3-4", "virtualMachineScaleSets/web").await;
     assert_eq!(
         foreign.unwrap_err(),
-        Failure::bad("the token is of another tenant")
+        Failure::bad("the token was issued by another tenant")
     );
 }
 

@@ -171,8 +171,8 @@ mod tests {
                 "issued in the future",
             ),
             (json!({}), usual, "no issued at"),
-            (json!({"exp": "2000"}), usual, "no number"),
-            (json!({"exp": 1e300}), none, "no number"),
+            (json!({"exp": "2000"}), usual, "expected a number"),
+            (json!({"exp": 1e300}), none, "expected a number"),
         ] {
             let expected = Expected {
                 leeways,

@@ -112,7 +112,7 @@ async fn settings_that_cannot_be_are_refused() {
         ),
         (
             json!({"jwks_url": "http://127.0.0.1:1", "jwks_ca_pem": "x"}),
-            "error checking jwks URL: the CA certificates are no PEM certificates",
+            "error checking jwks URL: the CA certificates are not valid PEM certificates",
         ),
     ] {
         assert_eq!(
@@ -492,10 +492,7 @@ async fn an_identity_provider_is_called_by_its_name() {
         json!({"oidc_discovery_url": server.url}),
     )
     .await;
-    assert!(
-        why.ends_with("another name (issuer) than this URL"),
-        "{why}"
-    );
+    assert!(why.ends_with("does not match the URL"), "{why}");
 }
 
 #[test]
@@ -567,7 +564,11 @@ async fn a_date_out_of_range_is_refused() {
     let signer = Signer::new("a");
     let mount = with_key(&signer).await;
     let token = signer.sign(&with(json!({"exp": 1e30})));
-    assert!(refused(&mount, "dev", &token).await.contains("no number"));
+    assert!(
+        refused(&mount, "dev", &token)
+            .await
+            .contains("expected a number")
+    );
 }
 
 #[tokio::test]

@@ -144,7 +144,7 @@ async fn settings_that_cannot_be_are_refused() {
         ),
         (
             json!({"kubernetes_host": host, "kubernetes_ca_cert": CA}),
-            "kubernetes_ca_cert cannot be used: the CA certificates are no PEM certificates",
+            "kubernetes_ca_cert cannot be used: the CA certificates are not valid PEM certificates",
         ),
     ] {
         assert_eq!(

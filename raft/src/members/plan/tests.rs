@@ -639,7 +639,9 @@ fn a_named_successor_that_another_one_forestalled_is_told() {
     }
     let error = taken_over(&view, &named, 2, 3).unwrap_err();
     assert!(
-        error.to_string().contains("`c` leads now, not `b`"),
+        error
+            .to_string()
+            .contains("`c` was elected leader instead of `b`"),
         "{error}"
     );
 }

@@ -386,8 +386,8 @@ fn establish_as(
     if intent.mechanism == Mechanism::RsaOaep && handles.hmac.is_none() {
         tracing::warn!(
             label = intent.label,
-            "the RSA seal key has no HMAC key: anyone who has the public key and can write to a data directory can replace the \
-             cluster's keys with their own"
+            "the HSM has no HMAC key for the RSA seal key: anyone who has the public key and can write to a data directory can \
+             replace the cluster's keys with their own"
         );
     }
     check_attributes(session, intent, &handles)?;

@@ -926,10 +926,7 @@ mod tests {
                 let failed = failed.unwrap().unwrap_err().to_string();
                 assert_eq!(guard.held.is_some(), *pause > 0, "{code:?}");
                 if let Some((until, why)) = guard.held.take() {
-                    assert!(
-                        failed.contains(&format!("after {pause} seconds")),
-                        "{failed}"
-                    );
+                    assert!(failed.contains(&format!("in {pause} seconds")), "{failed}");
                     guard.held = Some((until + PAUSE, why));
                     assert_eq!(refusal(&mut guard, "1", Flags::Good), failed);
                     guard.held = None;
@@ -972,7 +969,7 @@ mod tests {
         let temporary = dir.path().join("pin-guard.tmp");
         std::os::unix::fs::symlink("/dev/full", temporary).unwrap();
         assert!(login.settle(answer(RvError::PinIncorrect)).is_err());
-        assert!(refusal(&mut guard, "1", Flags::Good).contains("refused"));
+        assert!(refusal(&mut guard, "1", Flags::Good).contains("rejected"));
         for mut guard in [again(&guard), guard] {
             let text = refusal(&mut guard, "2", Flags::Good);
             assert!(text.contains("No space left on device"), "{text}");

@@ -110,7 +110,7 @@ async fn a_failing_source_does_not_fall_through_to_the_instance() {
         ("AWS_PROFILE", "web", r#"Ok("web")"#),
         ("AWS_PROFILE", "chained", "role_arn is not supported"),
         ("AWS_PROFILE", "half", "must both be set"),
-        ("AWS_PROFILE", "absent", "no readable profile file"),
+        ("AWS_PROFILE", "absent", "any readable profile file"),
         (
             "AWS_WEB_IDENTITY_TOKEN_FILE",
             &token,

@@ -243,17 +243,17 @@ async fn answers_that_are_not_for_this_login_are_refused() {
     let failed = |why: &str| format!("Vault login failed. {why}");
     let fine = json!({"auth_time": NOW});
     for (change, claims, want) in [
-        (json!({}), json!({}), "Token verification failed. the last login at the provider is too long ago (auth_time)".to_owned()),
+        (json!({}), json!({}), "Token verification failed. the user's last authentication (auth_time) is older than the role's max_age".to_owned()),
         (json!({}), fine.clone(), String::new()),
         (json!({"state": "x"}), fine.clone(), failed("Expired or missing OAuth state.")),
         (json!({"client_nonce": "x"}), fine.clone(), "invalid client_nonce".to_owned()),
         (json!({"code": ""}), fine.clone(), failed("No code or id_token received.")),
         (json!({"code": "x"}), fine.clone(), failed("Error exchanging oidc code: invalid_grant.")),
         (json!({"error": "access_denied"}), fine.clone(), failed("access_denied")),
-        (json!({"error": "<script>"}), fine, failed("The identity provider has refused it.")),
+        (json!({"error": "<script>"}), fine, failed("The identity provider rejected the login.")),
         (json!({}), json!({"nonce": "x", "auth_time": NOW}), "Token verification failed. invalid ID token nonce.".to_owned()),
         (json!({}), json!({"aud": "x", "auth_time": NOW}), "Token verification failed. invalid audience (aud) claim: audience claim does not match any expected audience".to_owned()),
-        (json!({}), json!({"azp": "x", "auth_time": NOW}), "Token verification failed. the ID token was issued to somebody else (azp)".to_owned()),
+        (json!({}), json!({"azp": "x", "auth_time": NOW}), "Token verification failed. the ID token was issued to another client (azp)".to_owned()),
         (json!({}), json!({"email": null, "auth_time": NOW}), failed("claim \"email\" not found in token")),
     ] {
         let before = setting.login.lock().unwrap().claims.clone();

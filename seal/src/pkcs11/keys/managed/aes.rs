@@ -89,7 +89,7 @@ pub(super) fn registered(
     let key = name.one(session, ObjectClass::SECRET_KEY)?;
     if fingerprint(session, key)? != public.der {
         return Err(unfit(
-            "the key with this label in this node's HSM is not the key that was registered",
+            "this node's HSM has another key with this label, not the one that was registered",
         ));
     }
     Ok(key)

@@ -272,7 +272,7 @@ fn verified(
         return Ok(signature);
     }
     Err(unfit(
-        "the signature does not verify: the key with this label in this node's HSM is not the key that was registered",
+        "the signature does not verify: this node's HSM has another key with this label, not the one that was registered",
     ))
 }
 
