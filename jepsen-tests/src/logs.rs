@@ -6,23 +6,23 @@ use std::{fs, path::Path};
 pub const STARTING: &[&str] = &[
     "joining:",
     "no connection to a member",
-    "a membership change did not work out",
+    "a membership change failed",
 ];
 
 /// What a node logs, besides, when other nodes stop and start.
 pub const NODES_AWAY: &[&str] = &[
     "joining:",
     "no connection to a member",
-    "a membership change did not work out",
-    "leadership was not handed over",
-    "it was elected meanwhile",
+    "a membership change failed",
+    "leadership transfer failed",
+    "was elected leader instead of",
 ];
 
 /// What a node logs while its HSM is away or does not fit.
 pub const HSM_AWAY: &[&str] = &["HSM"];
 
 /// What any node may log on a machine whose disk hangs for a second.
-const SLOW_DISK: &str = "this node should not lead";
+const SLOW_DISK: &str = "this node is unfit to lead";
 
 /// Lines of `log` at WARN or ERROR that hold none of `allowed`, and every line about a panic.
 #[must_use]

@@ -102,7 +102,7 @@ fn a_follower_that_is_set_back_ends_and_the_others_go_on() {
     copy(&aside, &data);
     cluster.spawn(node);
     assert_eq!(cluster.wait_ended(node).code(), Some(1));
-    let why = "does not have it any more: its disk was set back";
+    let why = "no longer has it: its disk was rolled back";
     assert!(
         cluster.log_text(node).contains(why),
         "{}",

@@ -173,6 +173,6 @@ fn static_keys_do_what_an_hsm_does() {
     assert!(cluster.terminate(2).success());
     cluster.configure(2, |config| config.seal = Some(static_seal("6c")));
     cluster.start_node(2);
-    cluster.wait_warning(2, "is not the cluster's of that name");
+    cluster.wait_warning(2, "is not the cluster's key of that name");
     assert_eq!(cluster.health(2), 503);
 }

@@ -50,17 +50,17 @@ fn a_wrong_pin_is_tried_once_by_diagnose_and_server_together() {
         diagnose(&cluster)
             .expect(1)
             .stdout
-            .contains("the token has refused it")
+            .contains("the token rejected it")
     );
     let refused = guard();
     assert!(
         diagnose(&cluster)
             .expect(1)
             .stdout
-            .contains("the token has refused it")
+            .contains("the token rejected it")
     );
     cluster.start_node(1);
-    cluster.wait_warning(1, "the token has refused it");
+    cluster.wait_warning(1, "the token rejected it");
     assert!(
         diagnose(&cluster)
             .expect(1)

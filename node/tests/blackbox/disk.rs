@@ -130,8 +130,8 @@ fn a_full_disk() {
     ends_on_an_error_and_comes_back(&mut cluster, &disk);
     let allowed = [
         "the disk is nearly full",
-        "the disk is full but for",
-        "this node should not lead",
+        "the disk is full except for",
+        "this node is unfit to lead",
         "a restore was refused",
         "No space left",
         "a request was not carried out",
@@ -181,7 +181,7 @@ fn takes_nothing_and_says_so(cluster: &Cluster, disk: &SmallDisk, one: &Client, 
     disk.leave(RESERVE / 4);
     wait_for("the node to notice", Duration::from_secs(20), || {
         let log = cluster.log_text(1);
-        log.contains("the disk is full but for").then_some(())
+        log.contains("the disk is full except for").then_some(())
     });
     assert_eq!(put(two, "critical"), 204);
     let read = one.get("kv/critical").expect(200);
@@ -227,7 +227,7 @@ fn ends_on_an_error_and_comes_back(cluster: &mut Cluster, disk: &SmallDisk) {
     let log = cluster.log_text(1);
     assert!(log.contains("No space left on device"), "{log}");
     assert!(
-        log.contains("make room on the disk and start the node again"),
+        log.contains("free up disk space and start the node again"),
         "{log}"
     );
     disk.make_room();
@@ -441,7 +441,7 @@ fn power_fails_everywhere_at_once() {
     cluster.wait_all();
     for number in 1..=3 {
         wait_read(&cluster.client(number), "acknowledged");
-        assert!(cluster.log_text(number).contains("the last write was torn"));
+        assert!(cluster.log_text(number).contains("incomplete last write"));
     }
     assert_eq!(put(&cluster.client(1), "later"), 204);
     cluster.assert_logs_clean(&[STARTING, NODES_AWAY]);
@@ -471,7 +471,7 @@ fn a_slow_disk_and_one_that_fails() {
         written += 1;
         cluster.find_leader().filter(|leader| *leader != 1)
     });
-    assert!(cluster.log_text(1).contains("this node should not lead"));
+    assert!(cluster.log_text(1).contains("this node is unfit to lead"));
     // It stays away although it is asked for nothing else.
     for number in 0..20 {
         assert_eq!(put(&one, &format!("later-{number}")), 204);
@@ -490,7 +490,7 @@ fn a_slow_disk_and_one_that_fails() {
     wait_read(&cluster.client(1), "failing");
     wait_read(&cluster.client(1), &format!("slow-{}", written - 1));
     let allowed = [
-        "this node should not lead",
+        "this node is unfit to lead",
         "syncing the Raft log failed",
         "storage failed",
         "a request was not carried out",

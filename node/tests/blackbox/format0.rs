@@ -358,11 +358,11 @@ fn damage_is_an_error_that_names_the_cause() {
         *bytes = gzip.finish().unwrap();
     };
     for (source, file, damage, cause) in [
-        (&data, &wal, cut, "synced writes of the log are gone"),
+        (&data, &wal, cut, "synced log writes are missing"),
         (&data, &wal, flip, "checksum mismatch"),
-        (&data, &wal, recycle, "a record of an invalid kind"),
+        (&data, &wal, recycle, "a record of an invalid type"),
         (&data, &table, cut, "Corruption"),
-        (&data, &data.join("node.json"), renumber, "another node"),
+        (&data, &data.join("node.json"), renumber, "a different node"),
         (&snapshot, &snapshot, cut, "cut off"),
         (
             &snapshot,
@@ -424,8 +424,8 @@ fn a_refused_pin_is_not_tried_again() {
     let wrong = "not-the-pin".to_owned();
     fixture.cluster.configure(1, |config| config.pin = wrong);
     // The HSM's error code is in the message only if the HSM was asked.
-    fixture.assert_refused(&[&data], "the token has refused it (");
-    fixture.assert_refused(&[&data], "the token has refused it;");
+    fixture.assert_refused(&[&data], "the token rejected it (");
+    fixture.assert_refused(&[&data], "the token rejected it;");
     let right = PIN.to_owned();
     fixture.cluster.configure(1, |config| config.pin = right);
     let _ = fixture.convert(&[&data]).ok();

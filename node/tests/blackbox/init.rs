@@ -395,12 +395,12 @@ fn refused_while_the_hsm_does_not_fit() {
             json!({"initialized": false})
         );
     };
-    refuse("holds no key labelled");
+    refuse("has no key labeled");
     assert!(cluster.terminate(1).success());
     cluster.token(1).make_key(KEY_LABEL, "01");
     cluster.token(1).make_key(KEY_LABEL, "02");
     cluster.start_node(1);
-    refuse("holds 2 keys labelled");
+    refuse("has 2 keys labeled");
     assert!(cluster.terminate(1).success());
     cluster.token(1).remove_key(KEY_LABEL);
     cluster.start_node(1);

@@ -237,7 +237,7 @@ fn check_revocation_and_requests(at: At<'_>) {
     at.refuses(
         "P256-pki/root/generate/exported",
         &ask,
-        "only with the type kms",
+        "require the type kms",
     );
 }
 

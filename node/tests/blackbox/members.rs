@@ -15,9 +15,8 @@ use crate::BINARY;
 const PATIENCE: Duration = Duration::from_secs(30);
 /// What the others, and the node itself, say of one that was removed.
 const REMOVED: &[&str] = &[
-    "a connection was refused",
+    "rejected a connection",
     "was removed from the cluster",
-    "turned away",
     "a node that was removed",
 ];
 
@@ -66,7 +65,7 @@ fn leadership_is_handed_over_while_clients_write() {
         let offered = || {
             cluster
                 .log_text(leader)
-                .matches("handing leadership over")
+                .matches("transferring leadership")
                 .count()
         };
         let before = offered();
@@ -84,7 +83,7 @@ fn leadership_is_handed_over_while_clients_write() {
         if cluster.leader() == round {
             let again =
                 cluster.strongroom(round, &["operator", "step-down", &format!("-to={target}")]);
-            assert!(again.expect(2).stderr.contains("is the leader already"));
+            assert!(again.expect(2).stderr.contains("is already the leader"));
             continue;
         }
         let stepped = cluster
@@ -226,7 +225,7 @@ fn members_come_and_go() {
         members.contains(&(name(follower), false)).then_some(())
     });
     let again = cluster.strongroom(1, &["operator", "raft", "demote", &name(follower)]);
-    assert!(again.expect(2).stderr.contains("is a non-voter already"));
+    assert!(again.expect(2).stderr.contains("is already a non-voter"));
     let promote = cluster
         .bao(1, &["operator", "raft", "promote", &name(follower)])
         .ok();

@@ -48,7 +48,7 @@ fn each_mistake_has_its_message() {
     });
 
     cluster.token(1).remove_key(KEY_LABEL);
-    sealed_with(&mut cluster, "holds no key labelled", |_| ());
+    sealed_with(&mut cluster, "has no key labeled", |_| ());
 
     // The same label and the same id, but another key.
     cluster.token(1).make_key(KEY_LABEL, "5352");
@@ -56,7 +56,7 @@ fn each_mistake_has_its_message() {
 
     restore(&cluster);
     cluster.token(1).make_key(KEY_LABEL, "99");
-    sealed_with(&mut cluster, "holds 2 keys labelled", |_| ());
+    sealed_with(&mut cluster, "has 2 keys labeled", |_| ());
 
     restore(&cluster);
     cluster.start_node(1);

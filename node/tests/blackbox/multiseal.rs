@@ -237,7 +237,7 @@ fn seals_are_added_changed_and_removed_by_sighup() {
         ("", "takes a restart"),
         (&second, "none of these seals has the cluster's key"),
         (&second.replace("name = \"second\"", ""), "failed"),
-        (&first.replace(PIN, "wrong-pin"), "the token has refused it"),
+        (&first.replace(PIN, "wrong-pin"), "the token rejected it"),
         (&first, "nothing has changed"),
         (&first.replace("priority", "max_parallel"), "done"),
     ] {
@@ -265,7 +265,7 @@ fn seals_are_added_changed_and_removed_by_sighup() {
         config.seal = Some(second.replace(PIN, "wrong-pin"))
     });
     cluster.start_node(2);
-    cluster.wait_warning(2, "refused");
+    cluster.wait_warning(2, "rejected");
     reload(&mut cluster, 2, &second, "done");
     cluster.wait_all();
     assert_readable(&cluster, &["before"]);

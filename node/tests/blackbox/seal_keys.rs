@@ -258,7 +258,7 @@ fn a_static_key_changes_when_every_member_has_the_new_one() {
 
     // The right ID with the wrong bytes is no agreement.
     reload(&mut cluster, follower, &[("k2", "c3"), old]);
-    wait_waiting(&cluster, leader, "is not the cluster's of that name");
+    wait_waiting(&cluster, leader, "is not the cluster's key of that name");
     reload(&mut cluster, follower, &[new, old]);
     let retired = wait_retired(&cluster, leader, "k1", &["still_configured"]);
     assert_eq!(retired["reasons"].as_array().unwrap().len(), 2);

@@ -99,7 +99,7 @@ def test_names_and_wildcards(vault, aws):
 
 def test_namesakes_are_not_admitted(vault, aws):
     """CVE-2025-11621."""
-    raises(Refused, bind, vault, "arn:aws:iam::999999999999:user/ada").match("another account")
+    raises(Refused, bind, vault, "arn:aws:iam::999999999999:user/ada").match("another AWS account")
     administer(aws.url, "CreateUser", UserName="bob")
     bind(vault, IAM + "user/bob")
     administer(aws.url, "DeleteUser", UserName="bob")

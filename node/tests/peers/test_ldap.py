@@ -220,7 +220,7 @@ def test_a_refused_renewal_still_takes_external_groups_away(vault, change):
 def test_tls_is_verified_and_the_next_server_tried(vault, directory, starttls):
     url = f"ldap://127.0.0.1:{free_port()},{directory.url if starttls else directory.tls}"
     configure(vault, url=url, starttls=starttls, client_tls_cert=directory.cert, client_tls_key=directory.key)
-    raises(Refused, log_in, vault).match("cannot be asked")
+    raises(Refused, log_in, vault).match("is unavailable")
     configure(vault, insecure_tls=True)
     log_in(vault)
     configure(vault, insecure_tls=False, certificate=directory.cert)
@@ -238,7 +238,7 @@ def test_a_directory_that_hangs_or_talks_nonsense(vault, answer):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         threading.Thread(target=serve, args=[listener], daemon=True).start()
         configure(vault, url=f"ldap://127.0.0.1:{listener.getsockname()[1]}", request_timeout=1)
-        raises(Refused, log_in, vault).match("cannot be asked")
+        raises(Refused, log_in, vault).match("is unavailable")
 
 
 def test_command_line_and_console(vault):

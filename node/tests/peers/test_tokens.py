@@ -57,14 +57,14 @@ def test_gcp(server):
         assert log_in(ISSUER, **by_google)["metadata"]["instance_name"] == "web"
         # CVE-2020-16251: an account says of itself that it is an instance.
         raises(Refused, log_in, OWN, **by_google).match("signature")
-        raises(Refused, log_in, OWN, google=instance).match("tokens of instances")
+        raises(Refused, log_in, OWN, google=instance).match("instance identity token")
         for bound in ["projects", "zones", "regions", "service_accounts", "labels", "instance_groups"]:
             role("gce", **{"bound_projects": "shop", f"bound_{bound}": "other"})
-            raises(Refused, log_in, ISSUER, **by_google).match("not authorized|admits nobody")
+            raises(Refused, log_in, ISSUER, **by_google).match("not authorized|rejects every login")
         role("gce", bound_zones="europe-west1-b")
-        raises(Refused, log_in, ISSUER, **by_google).match("admits nobody")
+        raises(Refused, log_in, ISSUER, **by_google).match("rejects every login")
         role("gce", bound_zone="a")
-        raises(Refused, log_in, ISSUER, **by_google).match("admits nobody")
+        raises(Refused, log_in, ISSUER, **by_google).match("rejects every login")
 
 
 def test_azure(server):
@@ -92,7 +92,7 @@ def test_azure(server):
         ]:
             raises(Refused, log_in, **claims).match(why)
         server.write("auth/azure/role/app", bound_locations="westeurope")
-        raises(Refused, log_in).match("admits nobody")
+        raises(Refused, log_in).match("rejects every login")
 
 
 def test_github(server):
@@ -116,7 +116,7 @@ def test_github(server):
         auth = server.log_in("auth/github/login", token="pat")
         assert (auth["policies"], auth["metadata"]) == (["default", "own", "pager"], {"org": "bank", "username": "Ada"})
         raises(Refused, server.renew, auth).match("log in again")
-        raises(Refused, server.log_in, "auth/github/login", token="wrong").match("does not accept")
+        raises(Refused, server.log_in, "auth/github/login", token="wrong").match("rejected the token")
         for given in [{"stdin": "pat\n"}, {"VAULT_AUTH_GITHUB_TOKEN": "pat"}]:
             assert server.cli("login", "-method=github", "-token-only", **given).stdout.startswith("hvs.")
         assert server.console_lets_in(way="github", path="github", access_token="pat")
