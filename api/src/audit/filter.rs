@@ -41,7 +41,7 @@ impl Filter {
     /// The error is a sentence about what is wrong.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > MAX_LENGTH {
-            return Err(format!("a filter has at most {MAX_LENGTH} characters"));
+            return Err(format!("a filter must not exceed {MAX_LENGTH} characters"));
         }
         let mut words = Words {
             words: split(text)?,
@@ -50,7 +50,7 @@ impl Filter {
         let filter = words.or()?;
         match words.words.pop() {
             None => Ok(filter),
-            Some(word) => Err(format!("{} is not expected there", word.shown())),
+            Some(word) => Err(format!("unexpected {}", word.shown())),
         }
     }
 
@@ -145,7 +145,7 @@ fn split(text: &str) -> Result<Vec<Word>, String> {
             '"' | '`' => {
                 let inside = rest.split_at(1).1;
                 let Some((inside, behind)) = inside.split_once(first) else {
-                    return Err("a quote is not closed".to_owned());
+                    return Err("unterminated quoted string".to_owned());
                 };
                 (Word::Quoted(inside.to_owned()), behind)
             }
@@ -197,14 +197,14 @@ impl Words {
     fn not(&mut self) -> Result<Filter, String> {
         self.depth += 1;
         if self.depth > MAX_DEPTH {
-            return Err("too much stands in each other".to_owned());
+            return Err("the expression is nested too deeply".to_owned());
         }
         let part = if self.next_is("not") {
             Filter::Not(Box::new(self.not()?))
         } else if self.next_is("(") {
             let part = self.or()?;
             if !self.next_is(")") {
-                return Err("a parenthesis is not closed".to_owned());
+                return Err("missing closing parenthesis".to_owned());
             }
             part
         } else {
@@ -217,7 +217,7 @@ impl Words {
     fn test(&mut self) -> Result<Filter, String> {
         const FIELDS: &str =
             "expected mount_point, mount_type, namespace, operation or path instead of";
-        let name = self.words.pop().ok_or("something is missing at the end")?;
+        let name = self.words.pop().ok_or("unexpected end of the expression")?;
         let field = match &name {
             Word::Bare(text) | Word::Quoted(text) => Field::named(text),
         };
@@ -248,7 +248,7 @@ impl Words {
             Some(word @ Word::Bare(_)) => {
                 Err(format!("expected a value instead of {}", word.shown()))
             }
-            None => Err("a value is missing at the end".to_owned()),
+            None => Err("expected a value at the end of the expression".to_owned()),
         }
     }
 }

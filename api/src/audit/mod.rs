@@ -93,7 +93,7 @@ impl Device {
             .is_some_and(|rules| !rules.is_empty())
         {
             return Err(
-                "option \"exclude\" is not supported: no field can be left out of audit records"
+                "option \"exclude\" is not supported: fields cannot be omitted from audit records"
                     .to_owned(),
             );
         }
@@ -126,7 +126,7 @@ impl Device {
         started.map_err(|error| format!("{failed}: {error}"))?;
         match timeout(PATIENCE, outcome).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) | Err(_) => Err(format!("{failed}: it does not answer")),
+            Ok(Err(_)) | Err(_) => Err(format!("{failed}: timed out")),
         }
     }
 
@@ -158,19 +158,19 @@ fn check_unused(file: &Path, others: &[(String, PathBuf)]) -> Result<(), String>
     }
 }
 
-/// How a request header is written.
+/// The audit settings of a request header.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema,
 )]
 pub struct Header {
-    /// As a hash.
+    /// Whether audit records contain the HMAC of the header's value instead of the value.
     #[serde(default)]
     pub hmac: bool,
 }
 
 /// No device has taken a record: the request is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no audit device has taken the record of this request")]
+#[error("no audit device could record this request")]
 pub struct AuditError;
 
 impl From<AuditError> for Failure {
@@ -215,7 +215,7 @@ impl Audit {
     fn with_patience(patience: Duration) -> Self {
         describe_counter!(
             "strongroom.audit_missed_total",
-            "Records that an audit device did not take"
+            "Audit records that a device failed to write"
         );
         Self {
             devices: ArcSwap::default(),
@@ -413,7 +413,7 @@ impl Running {
             Ok((settings, writer.map_err(|error| error.to_string())?))
         });
         if let Err(error) = &work {
-            tracing::error!(device = path, error, "an audit device cannot be used");
+            tracing::error!(device = path, error, "failed to start an audit device");
         }
         Self {
             path: path.to_owned(),

@@ -92,7 +92,7 @@ impl Settings {
         let is_plain = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
         if prefix.len() > MAX_PREFIX || !prefix.bytes().all(is_plain) {
             return Err(format!(
-                "a prefix has at most {MAX_PREFIX} characters of printable ASCII"
+                "prefix must be at most {MAX_PREFIX} printable ASCII characters"
             ));
         }
         let filter = options.get("filter").map(Filter::parse).transpose();
@@ -181,7 +181,7 @@ impl<'o> Options<'o> {
         let tag = self.get("tag").unwrap_or("vault");
         if tag.len() > MAX_PREFIX || !tag.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(format!(
-                "a tag has at most {MAX_PREFIX} characters of printable ASCII, and no space"
+                "tag must be at most {MAX_PREFIX} printable ASCII characters, without spaces"
             ));
         }
         Ok(Target::Syslog {

@@ -284,7 +284,7 @@ fn is_closed(mut stream: &TcpStream) -> io::Result<bool> {
 fn connect(kind: SocketKind, address: &str, timeout: Duration) -> io::Result<Open> {
     Ok(match kind {
         SocketKind::Tcp => {
-            let mut error = io::Error::other("the address has no IP address");
+            let mut error = io::Error::other("the address does not resolve to an IP address");
             for address in address.to_socket_addrs()? {
                 match TcpStream::connect_timeout(&address, timeout) {
                     Ok(stream) => {
@@ -337,12 +337,12 @@ fn open_file(path: &Path, mode: Option<u32>) -> io::Result<File> {
     let reader = File::open(path)?;
     if !is_same(&opened, &reader.metadata()?) {
         return Err(io::Error::other(
-            "the file was replaced while it was opened",
+            "the file was replaced while it was being opened",
         ));
     }
     if !is_log(&reader)? && !is_output(&opened) {
         return Err(io::Error::other(
-            "the file holds something else than audit records",
+            "the file contains data other than audit records",
         ));
     }
     if let Some(mode) = mode {
@@ -376,9 +376,7 @@ fn take(file: &File) {
             Ok(()) | Err(TryLockError::Error(_)) => return,
         }
     }
-    tracing::warn!(
-        "somebody else writes to the same audit file: its hash chain cannot be verified"
-    );
+    tracing::warn!("another writer uses the same audit file, so its hash chain cannot be verified");
 }
 
 /// The end of a file, as much as holds a line; nothing if it is no regular one.

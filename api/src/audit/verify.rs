@@ -70,20 +70,23 @@ impl fmt::Display for Finding {
             What::Missing { from, to } => {
                 write!(f, "records {from} to {to} are missing before this line")
             }
-            What::Changed => write!(f, "this line was changed"),
+            What::Changed => write!(f, "this line was modified"),
             What::Replaced => write!(
                 f,
-                "this line follows another record than the one before it, which was put there"
+                "this line does not chain to the preceding record, which was replaced"
             ),
             What::Misplaced { number, after } => {
-                write!(f, "record {number} stands after record {after}")
+                write!(
+                    f,
+                    "record {number} is out of order: it follows record {after}"
+                )
             }
             What::Restarted => write!(
                 f,
-                "a new chain begins here; nothing says what came before it"
+                "a new chain starts here, and is not linked to the preceding records"
             ),
-            What::Foreign { to } if line == to => write!(f, "this line is no whole record"),
-            What::Foreign { to } => write!(f, "lines {line} to {to} are no records with hashes"),
+            What::Foreign { to } if line == to => write!(f, "this line is not a complete record"),
+            What::Foreign { to } => write!(f, "lines {line} to {to} are not hash-chained records"),
         }
     }
 }
@@ -148,13 +151,13 @@ impl fmt::Display for Report {
             return write!(f, "There are no records.");
         }
         let state = if self.is_whole() {
-            "all as they were written"
+            "all intact"
         } else {
-            "not all as they were written"
+            "verification failed"
         };
         write!(
             f,
-            "{records} records, {first} to {last}, {state}. The last one's hash: {hash}"
+            "{records} records, {first} to {last}, {state}. Hash of the last record: {hash}"
         )
     }
 }

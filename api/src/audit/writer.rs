@@ -290,11 +290,11 @@ impl Work {
         let device = &self.name;
         match result {
             Err(error) if !self.is_failing => {
-                tracing::error!(device, %error, "an audit device takes no records");
+                tracing::error!(device, %error, "an audit device is failing to write records");
                 self.is_failing = true;
             }
             Ok(()) if self.is_failing => {
-                tracing::info!(device, "the audit device takes records again");
+                tracing::info!(device, "the audit device has recovered");
                 self.is_failing = false;
             }
             Ok(()) | Err(_) => {}

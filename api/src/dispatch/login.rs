@@ -40,7 +40,9 @@ impl Execution<'_> {
                 .mounts
                 .of(&self.target.mount.namespace)
                 .get("identity/");
-            let identities = found.ok_or(ApiError::Internal("no identity store".to_owned()))?;
+            let identities = found.ok_or(ApiError::Internal(
+                "the identity mount is missing".to_owned(),
+            ))?;
             let rows = MountRows::new(self.storage, identities).writing();
             let store = Transaction::new(&rows);
             let accessor = &self.target.mount.accessor;

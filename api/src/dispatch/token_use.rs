@@ -124,7 +124,7 @@ impl<'a> TokenUse<'a> {
             Ok::<_, ApiError>(())
         };
         if let Err(error) = removed.await {
-            tracing::debug!(%error, "a token without uses is left to the expiry sweep");
+            tracing::debug!(%error, "failed to delete a used-up token; the expiry sweep will delete it");
         }
     }
 }

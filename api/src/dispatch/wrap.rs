@@ -35,7 +35,7 @@ impl Execution<'_> {
             return Ok(None);
         };
         if matches!(answer.envelope, Envelope::Raw(_)) {
-            return Err(ApiError::bad("this answer cannot be wrapped"));
+            return Err(ApiError::bad("this response cannot be wrapped"));
         }
         let inside = response::Answer::of(answer, &self.routed.api.request_id.to_string())?;
         let accessor = match (&made.issued, &answer.data) {
@@ -69,7 +69,9 @@ impl Execution<'_> {
             .mounts
             .of(&self.target.mount.namespace)
             .get("cubbyhole/");
-        let cubbyhole = found.ok_or(ApiError::Internal("no cubbyhole".to_owned()))?;
+        let cubbyhole = found.ok_or(ApiError::Internal(
+            "the cubbyhole mount is missing".to_owned(),
+        ))?;
         let rows = MountRows::new(self.storage, cubbyhole);
         let owner = token::owner(self.storage.barrier(), &issued.entry.accessor);
         let at = rows.at(&format!("{owner}/{}", sys::access::wrapping::RESPONSE));

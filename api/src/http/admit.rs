@@ -283,7 +283,7 @@ impl Room<'_> {
                 let read = Box::pin(place.hold(in_time)).await;
                 let read = read.map_err(|_| TOO_MANY_UNAUTHENTICATED)?;
                 read.unwrap_or(Err(ApiError::Overloaded(
-                    "the request's body took too long; try again",
+                    "timed out reading the request body; try again",
                 )))
             }
             // There is none that means anything.
@@ -347,7 +347,7 @@ async fn whole<B: RequestBody>(
     let mut whole = BytesMut::with_capacity(reserved);
     while let Some(frame) = body.frame().await {
         let frame = frame
-            .map_err(|_| ApiError::BadRequest("the request's body could not be read".to_owned()))?;
+            .map_err(|_| ApiError::BadRequest("failed to read the request body".to_owned()))?;
         // Trailers mean nothing here.
         let Ok(data) = frame.into_data() else {
             continue;

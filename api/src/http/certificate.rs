@@ -57,7 +57,7 @@ pub(super) fn pass_on(chain: &Certificates, headers: &mut HeaderMap) -> Result<(
 }
 
 fn malformed() -> ApiError {
-    ApiError::BadRequest("the client certificate cannot be read".to_owned())
+    ApiError::BadRequest("failed to parse the client certificate".to_owned())
 }
 
 /// Load balancers write certificates in several ways: PEM, DER in base64, between colons (RFC 9440), several between commas, and all of it

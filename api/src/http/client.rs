@@ -132,7 +132,7 @@ impl ForwardedFor {
         };
         match address(named.trim()) {
             Some(address) => Ok(address.into()),
-            None => refused("malformed x-forwarded-for request: it does not name an address"),
+            None => refused("malformed x-forwarded-for request: the value is not an IP address"),
         }
     }
 }

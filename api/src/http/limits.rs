@@ -190,11 +190,11 @@ impl RequestMetrics {
     fn register() -> Self {
         describe_counter!(
             "strongroom.http_requests_total",
-            "Requests answered, by class of status and by who sent them"
+            "HTTP requests served, by status class and sender"
         );
         describe_histogram!(
             "strongroom.http_request_seconds",
-            "From a request's head to its answer"
+            "Time from receiving a request's headers to its response"
         );
         describe_gauge!("vault.core.in_flight_requests", "Requests in flight");
         let classes = |from: &'static str| {

@@ -193,9 +193,7 @@ impl Service {
             // The panic's own text went to standard error.
             Ok(Err(_panic)) => Err(ApiError::Internal("a handler panicked".to_owned())),
             Err(Elapsed) if may_write => Err(ApiError::OutcomeUnknown),
-            Err(Elapsed) => Err(ApiError::Unavailable(
-                "the request took too long".to_owned(),
-            )),
+            Err(Elapsed) => Err(ApiError::Unavailable("the request timed out".to_owned())),
         };
         let mut answer = outcome.unwrap_or_else(|error| {
             label

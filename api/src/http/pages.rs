@@ -225,12 +225,14 @@ async fn said(response: Page) -> Said {
         .await
     {
         Ok(body) => body.to_bytes(),
-        Err(error) => return Said::refused(502, &format!("The answer cannot be shown: {error}.")),
+        Err(error) => {
+            return Said::refused(502, &format!("The response cannot be displayed: {error}."));
+        }
     };
     let body = serde_json::from_slice(&body).unwrap_or_else(|_| match std::str::from_utf8(&body) {
         Ok("") => serde_json::Value::Null,
         Ok(text) => serde_json::json!({ "text": text }),
-        Err(_) => serde_json::json!({ "warnings": ["The answer is a binary file: fetch it from the API."] }),
+        Err(_) => serde_json::json!({ "warnings": ["The response is a binary file. Download it through the API."] }),
     });
     Said { status, body }
 }

@@ -66,7 +66,7 @@ pub struct Place {
 
 /// The place was needed for others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the place was taken away")]
+#[error("evicted to admit another unauthenticated client")]
 pub struct Lost;
 
 impl Places {
@@ -118,7 +118,7 @@ impl Places {
             held.told = Some(now);
             tracing::warn!(
                 address = %source, held = own, of = self.0.most, what = self.0.what,
-                "clients that have not shown a valid token take all places there are for them; this one has the most and loses its oldest"
+                "the limit for clients without a valid token is reached; evicting the oldest entry of the address that has the most"
             );
         }
         Some(())

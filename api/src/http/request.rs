@@ -220,7 +220,7 @@ pub(crate) fn fields(
 
 fn form_fields(body: &[u8]) -> Result<Map<String, Value>, ApiError> {
     let text = std::str::from_utf8(body)
-        .map_err(|_| ApiError::BadRequest("the body is not valid UTF-8".to_owned()))?;
+        .map_err(|_| ApiError::BadRequest("the request body is not valid UTF-8".to_owned()))?;
     let fields = form::fields(text)?;
     if fields.contains_key(RESERVED_NAME) {
         return Err(reserved_name());
@@ -273,7 +273,7 @@ fn where_json_breaks(error: &serde_json::Error) -> String {
     let mut text = match error.classify() {
         Category::Eof => "unexpected end".to_owned(),
         Category::Syntax => "invalid syntax".to_owned(),
-        Category::Data | Category::Io => "a value cannot be used".to_owned(),
+        Category::Data | Category::Io => "invalid value".to_owned(),
     };
     // Writing to a String cannot fail.
     let _ = write!(text, " at line {} column {}", error.line(), error.column());

@@ -145,7 +145,7 @@ impl Server {
             }
         } else if wanted.stale {
             return Err(ApiError::BadRequest(
-                "a write cannot be stale: leave X-Strongroom-Consistency out".to_owned(),
+                "stale consistency applies only to reads: omit X-Strongroom-Consistency from writes".to_owned(),
             ));
         } else {
             // Boxed, or every read would carry its size around.

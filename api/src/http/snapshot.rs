@@ -118,7 +118,7 @@ impl Server {
             // A client may send that header with every request. Its backups are stale only without a quorum.
             let deadline = until.min(Instant::now() + STALE_AFTER);
             if let Err(error) = core.storage().linearize(deadline).await {
-                tracing::warn!(%error, "a stale snapshot is requested, and may lack recent writes");
+                tracing::warn!(%error, "serving a stale snapshot, which may lack recent writes");
             }
         }
         let fresh = read(core, &wanted, until).await?;

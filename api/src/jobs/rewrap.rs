@@ -120,7 +120,7 @@ async fn one_step(
             values = progress.processed,
             renewed = progress.succeeded,
             unreadable = progress.failed,
-            "everything that is stored has been looked at for old keys"
+            "the rewrap has finished"
         );
     }
     Ok(())

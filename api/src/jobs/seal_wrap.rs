@@ -75,7 +75,7 @@ impl Converter {
                 .await?;
                 tracing::info!(
                     kind = mount.kind,
-                    "the values of a mount have followed its seal wrap"
+                    "finished converting a mount's values after a change of seal_wrap"
                 );
             }
             return Ok(true);
@@ -116,7 +116,7 @@ impl Converter {
                     if let Some(value) = Unreadable::diagnose(storage, &key, error).await? {
                         tracing::warn!(
                             error = value.error,
-                            "an unreadable value does not follow the seal wrap of its mount"
+                            "skipping an unreadable value while converting a mount's seal wrap"
                         );
                     }
                     None

@@ -172,7 +172,9 @@ async fn end_expired(
 async fn read(storage: &Storage, id: &str) -> Result<Option<token::Read>, StorageError> {
     match token::read(storage, id).await {
         Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
-            tracing::warn!("the entry of a token that has ended is damaged, and stays");
+            tracing::warn!(
+                "the entry of an expired or revoked token is damaged and cannot be cleaned up"
+            );
             Ok(None)
         }
         other => other,

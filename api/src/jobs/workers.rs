@@ -241,7 +241,7 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
                 Err(ApiError::Overtaken) => {}
                 Err(error) => {
                     // Its text may hold names.
-                    tracing::warn!(kind = %mount.kind, "an engine's regular work has failed; it will be tried again");
+                    tracing::warn!(kind = %mount.kind, "a mount's periodic task failed and will be retried");
                     return Err(error);
                 }
                 Ok(()) => break,
@@ -251,7 +251,9 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
     };
     match tokio::time::timeout(REGULAR, work).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(ApiError::Unavailable("it took too long".to_owned())),
+        Err(_) => Err(ApiError::Unavailable(
+            "the periodic task timed out".to_owned(),
+        )),
     }
 }
 
@@ -260,7 +262,7 @@ async fn removal(core: Arc<Core>, namespace: Namespace, clock: Clock) -> Result<
     let outcome = namespace_removal::remove(&core, &namespace, clock).await;
     // Others pass by themselves: another leader, another change that came first.
     if let Err(ApiError::Internal(details)) = &outcome {
-        tracing::warn!(id = namespace.id(), %details, "a namespace could not be deleted; it will be tried again");
+        tracing::warn!(id = namespace.id(), %details, "failed to delete a namespace; it will be retried");
     }
     outcome.map(|()| Settled::Yes)
 }

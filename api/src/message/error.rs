@@ -53,7 +53,7 @@ impl OverHttp for ApiError {
         match log {
             Log::Error(details) => tracing::error!(%details, "a request failed"),
             Log::Warn if !(to_follower && for_follower.is_some()) => {
-                tracing::warn!(status = status.as_u16(), why = %self, "a request was not carried out");
+                tracing::warn!(status = status.as_u16(), why = %self, "a request could not be completed");
             }
             Log::Warn | Log::No => {}
         }

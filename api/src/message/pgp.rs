@@ -40,24 +40,26 @@ impl PgpKey {
         let text = encoding::trimmed(text);
         if text.starts_with("keybase:") {
             return Err(bad(
-                "names at Keybase are not looked up; give the public key itself, in base64 (gpg --export NAME | base64 -w0)",
+                "Keybase names are not supported; provide the base64-encoded public key (gpg --export NAME | base64 -w0)",
             ));
         }
         if text.len() > MAX_TEXT {
-            return Err(bad("it is too long; leave out pictures and signatures"));
+            return Err(bad(
+                "the key is too long; export it without photos and third-party signatures",
+            ));
         }
         let key = if text.starts_with("-----BEGIN") {
             SignedPublicKey::from_string(text).map(|(key, _headers)| key)
         } else {
-            let binary = encoding::base64(text).map_err(|_| bad("it is not base64"))?;
+            let binary = encoding::base64(text).map_err(|_| bad("the key is not valid base64"))?;
             SignedPublicKey::from_bytes(binary.as_slice())
         };
-        let key = key.map_err(|_| bad("it is no public key"))?;
+        let key = key.map_err(|_| bad("the data is not a PGP public key"))?;
         let now = Timestamp::from_secs(u32::try_from(now_ms / 1000).unwrap_or(u32::MAX));
         let part = part(&key, now).map_err(bad)?;
         let key = Self { key, part };
         key.encrypt(b"")
-            .map_err(|_| bad("it cannot be encrypted to"))?;
+            .map_err(|_| bad("the key cannot be used for encryption"))?;
         Ok(key)
     }
 
@@ -89,7 +91,7 @@ impl PgpKey {
         };
         encrypted
             .and_then(|()| message.to_vec(OsRng))
-            .map_err(|error| Failure::Internal(format!("encrypting by PGP: {error}")))
+            .map_err(|error| Failure::Internal(format!("PGP encryption failed: {error}")))
     }
 }
 
@@ -98,7 +100,7 @@ fn part(key: &SignedPublicKey, now: Timestamp) -> Result<Part, &'static str> {
     let (primary, details) = (&key.primary_key, &key.details);
     let is_own = |signature: &&Signature| signature.verify_key(primary).is_ok();
     if details.revocation_signatures.iter().any(|s| is_own(&s)) {
-        return Err("it is revoked");
+        return Err("the key is revoked");
     }
     let about_users = details.users.iter().flat_map(|user| {
         let signatures = user.signatures.iter();
@@ -110,10 +112,10 @@ fn part(key: &SignedPublicKey, now: Timestamp) -> Result<Part, &'static str> {
     });
     let own = details.direct_signatures.iter().filter(is_own);
     let Some(newest) = own.chain(about_users).max_by_key(|s| s.created()) else {
-        return Err("its owner has not signed it");
+        return Err("the key has no valid self-signature");
     };
     if is_over(newest, primary.created_at(), now) {
-        return Err("it has expired");
+        return Err("the key has expired");
     }
     let subkeys = key.public_subkeys.iter().enumerate();
     let usable = subkeys.filter(|(_, subkey)| is_for_encryption(key, subkey, now));
@@ -121,7 +123,7 @@ fn part(key: &SignedPublicKey, now: Timestamp) -> Result<Part, &'static str> {
     match newest_subkey {
         Some((at, _)) => Ok(Part::Subkey(at)),
         None if may_encrypt(newest) => Ok(Part::Primary),
-        None => Err("it has no valid part for encryption"),
+        None => Err("the key has no valid encryption key or subkey"),
     }
 }
 

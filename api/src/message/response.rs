@@ -43,7 +43,9 @@ const ID_LEN: usize = uuid::fmt::Hyphenated::LENGTH;
 pub(crate) fn object(value: &impl Serialize) -> Result<Map<String, Value>, ApiError> {
     match serde_json::to_value(value) {
         Ok(Value::Object(map)) => Ok(map),
-        Ok(_) | Err(_) => Err(ApiError::Internal("an answer is no object".to_owned())),
+        Ok(_) | Err(_) => Err(ApiError::Internal(
+            "the response is not a JSON object".to_owned(),
+        )),
     }
 }
 
@@ -140,7 +142,7 @@ impl Answer {
                 answer.body = body.into();
             }
             Err(error) => {
-                tracing::error!(%error, "an answer could not be encoded");
+                tracing::error!(%error, "failed to encode a response");
                 answer.status = StatusCode::INTERNAL_SERVER_ERROR;
             }
         }
@@ -186,11 +188,13 @@ impl Answer {
     /// Status and headers; `usual` if the answer names no status.
     fn head(answer: &kit::Answer, usual: StatusCode) -> Result<Self, ApiError> {
         let status = answer.status.map_or(Ok(usual), StatusCode::from_u16);
-        let status = status.map_err(|_| ApiError::Internal("no such status".to_owned()))?;
+        let status =
+            status.map_err(|_| ApiError::Internal("invalid response status code".to_owned()))?;
         let mut head = Self::empty(status);
         for (name, value) in &answer.headers {
             let value = HeaderValue::from_str(value);
-            let value = value.map_err(|_| ApiError::Internal("no such header".to_owned()))?;
+            let value = value
+                .map_err(|_| ApiError::Internal("invalid response header value".to_owned()))?;
             head.headers.append(*name, value);
         }
         Ok(head)
@@ -323,7 +327,7 @@ fn enveloped(
     body.push(b'{');
     if answer.envelope == Envelope::AlsoAtTop {
         let fields: Map<String, Value> = serde_json::from_slice(data)
-            .map_err(|_| ApiError::Internal("an answer is no object".to_owned()))?;
+            .map_err(|_| ApiError::Internal("the response is not a JSON object".to_owned()))?;
         for (name, value) in fields
             .iter()
             .filter(|(name, _)| !OWN_FIELDS.contains(&name.as_str()))

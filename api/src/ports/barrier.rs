@@ -15,7 +15,7 @@ pub enum BarrierError {
     #[error("a stored value is damaged or was moved from another path")]
     Damaged,
     /// The value names a key term that the keyring does not hold.
-    #[error("the keyring holds no key of term {0}")]
+    #[error("the keyring has no key for term {0}")]
     UnknownTerm(u32),
     /// The active key has encrypted as many values as it may; rotate it.
     #[error("the active barrier key is exhausted")]

@@ -3,62 +3,62 @@
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// How a node is, as it says itself. What is a time is of the last minute: the median, and what one in a hundred was slower than.
+/// The health report of a node. Counts and latencies cover the last minute.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct Vitals {
-    /// Its `node_id`.
+    /// The `node_id` of the node.
     pub name: String,
-    /// The program's.
+    /// The Strongroom version of the node.
     pub version: String,
-    /// RFC 3339 time.
+    /// When the node started, in RFC 3339 format.
     pub started: String,
-    /// Whether it serves.
+    /// Whether the node is unsealed.
     pub unsealed: bool,
-    /// Whether it leads.
+    /// Whether the node is the leader.
     pub leads: bool,
-    /// Log index up to which it has applied.
+    /// The highest Raft log index that the node has applied.
     pub applied_index: u64,
-    /// What its process takes.
+    /// The memory used by the server process, in bytes.
     pub memory_bytes: u64,
-    /// Requests of clients that it has answered in the last minute.
+    /// The number of client requests served in the last minute.
     pub requests: u64,
-    /// Those of them with a status from 500 on.
+    /// The number of client requests in the last minute that returned a 5xx status.
     pub errors: u64,
-    /// What protects its keys.
+    /// The health of the node's seal.
     pub hsm: HsmVitals,
-    /// Where its data are.
+    /// The health of the node's data disk.
     pub disk: DiskVitals,
 }
 
-/// What a node says of its HSM.
+/// The health of the node's seal.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct HsmVitals {
-    /// Whether the node could unseal itself now.
+    /// Whether the node could auto-unseal after a restart.
     pub available: bool,
-    /// The same in words, and why not.
+    /// A human-readable description of the seal's state, including the cause of a failure.
     pub state: String,
-    /// Names of those of several seals that did not answer at the last trial.
+    /// With multiple seals, the names of those that failed the last check.
     pub seals_away: Vec<String>,
-    /// Calls in the last minute.
+    /// The number of HSM calls in the last minute.
     pub calls: u64,
-    /// Those of them that the HSM did not answer as it should.
+    /// The number of HSM calls in the last minute that failed.
     pub failed: u64,
-    /// Milliseconds that a call takes.
+    /// The median latency of HSM calls in the last minute, in milliseconds.
     pub call_ms: Option<f64>,
-    /// Milliseconds that the slowest hundredth takes at least.
+    /// The 99th percentile latency of HSM calls in the last minute, in milliseconds.
     pub slow_call_ms: Option<f64>,
 }
 
-/// What a node says of its disk.
+/// The health of the node's data disk.
 #[derive(Clone, Debug, Default, Serialize, JsonSchema)]
 pub struct DiskVitals {
-    /// Room that is left.
+    /// The free disk space, in bytes.
     pub free_bytes: u64,
-    /// All there is.
+    /// The total disk space, in bytes.
     pub size_bytes: u64,
-    /// Milliseconds that it takes to have a write on the disk for good.
+    /// The median time to sync a write to disk in the last minute, in milliseconds.
     pub sync_ms: Option<f64>,
-    /// Milliseconds that the slowest hundredth takes at least.
+    /// The 99th percentile time to sync a write to disk in the last minute, in milliseconds.
     pub slow_sync_ms: Option<f64>,
 }
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 pub struct Verification {
     /// Whether every node is `healthy`.
     pub healthy: bool,
-    /// The log index at which the digests were computed. `null` without a quorum: then the nodes only scrub.
+    /// The log index at which the digests were computed. `null` without a quorum, in which case the nodes only verify their checksums.
     pub index: Option<u64>,
     /// Every node of the cluster, non-voters included.
     pub nodes: Vec<NodeVerification>,
@@ -17,17 +17,17 @@ pub struct Verification {
 /// The result for one member.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 pub struct NodeVerification {
-    /// The node's `node_id`.
+    /// The `node_id` of the node.
     pub node_id: String,
-    /// Whether it votes.
+    /// Whether the node is a voter.
     pub voter: bool,
-    /// `healthy`, `damaged`, `diverged` (its digest differs from the majority's), `undecided` (digests differ and there is no majority),
-    /// `unsupported` (version 0.1.0) or `incomplete`.
+    /// The result for the node: `healthy`, `damaged`, `diverged` (its digest differs from the majority's), `undecided` (digests differ
+    /// and there is no majority), `unsupported` (version 0.1.0) or `incomplete`.
     pub status: &'static str,
-    /// What is wrong. Empty if the node is healthy.
+    /// A description of the problem. Empty if the node is healthy.
     pub detail: String,
-    /// The digest of its state, hexadecimal.
+    /// The digest of the node's state, in hexadecimal.
     pub digest: Option<String>,
-    /// Bytes that its scrub has read.
+    /// The number of bytes that the node's scrub has read.
     pub scrubbed_bytes: u64,
 }

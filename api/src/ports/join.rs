@@ -3,86 +3,94 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Parameters of `sys/storage/raft/join` (Vault's names).
+/// A request to join a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default)]
 #[allow(missing_docs)]
 pub struct JoinRequest {
+    /// The API address of a node of the cluster to join, such as `https://node1.example.com:8200`.
     pub leader_api_addr: String,
+    /// The PEM-encoded CA certificate that verifies the TLS certificate at `leader_api_addr`.
     pub leader_ca_cert: String,
+    /// The PEM-encoded client certificate to present to `leader_api_addr`.
     pub leader_client_cert: String,
+    /// The PEM-encoded private key of `leader_client_cert`.
     pub leader_client_key: String,
+    /// The server name to verify in the TLS certificate. Defaults to the host of `leader_api_addr`.
     pub leader_tls_servername: String,
+    /// Whether the node joins in the background and retries until it succeeds. The response then has `joined` set to false.
     pub retry: bool,
+    /// Whether the node joins as a permanent non-voter.
     pub non_voter: bool,
+    /// Must be empty: `auto_join` is supported only in the `retry_join` stanza of the server configuration.
     pub auto_join: String,
 }
 
-/// Body of `sys/storage/raft/bootstrap/challenge`.
+/// A joining node's request for a challenge.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 pub struct ChallengeRequest {
-    /// The joiner's `node_id`.
+    /// The `node_id` of the joining node.
     pub server_id: String,
 }
 
-/// What the leader answers to a challenge request (under `data`).
+/// A challenge for a joining node.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 pub struct Challenge {
-    /// Base64 of bytes only the cluster's HSM key can open.
+    /// The base64-encoded challenge, which only the cluster's seal can decrypt.
     pub challenge: String,
-    /// Opaque to the joiner; goes back with the answer.
+    /// An opaque value that the joining node returns with its answer.
     pub nonce: String,
-    /// The cluster's seal configuration, so that the joiner knows which HSM key to use.
+    /// The cluster's seal configuration, which tells the joining node which key to use.
     pub seal_config: serde_json::Value,
 }
 
-/// Body of `sys/storage/raft/bootstrap/answer`.
+/// A joining node's answer to a challenge.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 pub struct AnswerRequest {
-    /// The joiner's `node_id`.
+    /// The `node_id` of the joining node.
     pub server_id: String,
-    /// Base64 proof made from the opened challenge.
+    /// The base64-encoded proof that the node has decrypted the challenge.
     pub answer: String,
-    /// As given with the challenge.
+    /// The nonce that was returned with the challenge.
     pub nonce: String,
-    /// Random, in hex: the grant is proved for this answer alone.
+    /// A random hexadecimal value that binds the leader's proof to this answer.
     #[serde(default)]
     pub salt: String,
-    /// `host:port` of the joiner's cluster port.
+    /// The cluster address of the joining node, as `host:port`.
     pub cluster_addr: String,
-    /// The joiner's `api_addr`.
+    /// The `api_addr` of the joining node.
     #[serde(default)]
     pub api_addr: String,
-    /// The joiner's host name.
+    /// The host name of the joining node.
     #[serde(default)]
     pub hostname: String,
-    /// The joiner's software version.
+    /// The Strongroom version of the joining node.
     #[serde(default)]
     pub version: String,
-    /// Whether it shall stay without a vote.
+    /// Whether the node joins as a permanent non-voter.
     #[serde(default)]
     pub non_voter: bool,
-    /// Never leads while another voter can.
+    /// Whether the node avoids becoming the leader while another voter can lead.
     #[serde(default)]
     pub leader_ineligible: bool,
-    /// The version it counts as.
+    /// The version that autopilot uses for the joining node in upgrade migrations.
     #[serde(default)]
     pub upgrade_version: String,
-    /// Its redundancy zone.
+    /// The redundancy zone of the joining node.
     #[serde(default)]
     pub redundancy_zone: String,
 }
 
-/// What a node that proved itself gets (under `data`): nothing in it is plaintext.
+/// The response to a correct answer. It contains no plaintext keys.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 pub struct JoinGrant {
-    /// The cluster's id.
+    /// The ID of the cluster.
     pub cluster_id: String,
-    /// The joiner's Raft id, never used before.
+    /// The Raft ID assigned to the joining node. IDs are never reused.
     pub raft_id: u64,
-    /// Seal configuration, HSM-wrapped root key and encrypted keyring, opaque here.
+    /// An opaque bundle of the seal configuration, the wrapped root key and the encrypted keyring.
     pub seal_bundle: String,
-    /// Base64 proof, made from the challenge, that this is from whoever has given it.
+    /// The base64-encoded proof that this response comes from the issuer of the challenge.
     pub proof: String,
 }
 

@@ -60,57 +60,83 @@ pub struct SealTrial {
     pub since_ms: u64,
 }
 
-/// Body of `GET sys/seal-status` (field names are Vault's).
+/// The seal status of a node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[allow(missing_docs)]
 pub struct SealStatus {
+    /// The seal type, such as `pkcs11` or `shamir`.
     #[serde(rename = "type")]
     pub seal_type: String,
+    /// Whether the node belongs to an initialized cluster.
     pub initialized: bool,
+    /// Whether the node is sealed.
     pub sealed: bool,
-    /// Shares that are needed: of the unseal key if operators unseal the node, else of the recovery key.
+    /// The threshold: the number of unseal key shares required, or of recovery key shares with auto-unseal.
     pub t: u32,
-    /// Shares that were given out.
+    /// The total number of unseal key shares, or of recovery key shares with auto-unseal.
     pub n: u32,
-    /// Unseal keys that were given so far.
+    /// The number of unseal key shares submitted so far.
     pub progress: u32,
+    /// The nonce of the unseal attempt in progress. Empty if there is none.
     pub nonce: String,
+    /// The server version reported to clients.
     pub version: String,
+    /// The build date of the server.
     pub build_date: String,
+    /// Whether a seal migration is pending.
     pub migration: bool,
+    /// The name of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_name: Option<String>,
+    /// The ID of the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
+    /// Whether the node uses auto-unseal, so that the shares are recovery key shares.
     pub recovery_seal: bool,
+    /// The type of the recovery key, with auto-unseal.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub recovery_seal_type: String,
+    /// The storage type.
     pub storage_type: String,
+    /// Whether the node was removed from the cluster. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub removed_from_cluster: bool,
-    /// Of several seals, one besides that of `type` is no HSM, and opens everything by itself.
+    /// Whether, with multiple seals, a seal that is not an HSM can decrypt all data on its own. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub opens_without_hsm: bool,
-    /// Why the node is sealed or its HSM is not well, for a person to read.
+    /// Human-readable reasons why the node is sealed or its seal is unhealthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
 
-/// Parameters of `sys/init`, already checked for type.
+/// The parameters of an initialization.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default)]
 #[allow(missing_docs)]
 pub struct InitRequest {
+    /// The number of unseal key shares to generate, from 1 to 255. Only for the Shamir seal.
     pub secret_shares: Option<u32>,
+    /// The number of unseal key shares required to unseal a node. Only for the Shamir seal.
     pub secret_threshold: Option<u32>,
+    /// Ignored. Accepted for compatibility with Vault clients.
     pub stored_shares: Option<u32>,
+    /// Base64-encoded PGP public keys that encrypt the unseal key shares, one for each share. Only for the Shamir seal.
     pub pgp_keys: Option<Vec<String>>,
+    /// The number of recovery key shares to generate, up to 255. Only for auto-unseal. With an explicit 0, they can be generated later
+    /// at `sys/rotate/recovery/init`.
     pub recovery_shares: Option<u32>,
+    /// The number of recovery key shares required to reconstruct the recovery key. Only for auto-unseal.
     pub recovery_threshold: Option<u32>,
+    /// Base64-encoded PGP public keys that encrypt the recovery key shares, one for each share. Only for auto-unseal.
     pub recovery_pgp_keys: Option<Vec<String>>,
+    /// A base64-encoded PGP public key that encrypts the initial root token.
     pub root_token_pgp_key: Option<String>,
+    /// The number of shares of a break-glass key, which can unseal the cluster if the seal key is lost. Only for auto-unseal. 0
+    /// generates no such key.
     pub break_glass_shares: Option<u32>,
+    /// The number of break-glass key shares required to reconstruct the key, at least 2.
     pub break_glass_threshold: Option<u32>,
+    /// Base64-encoded PGP public keys that encrypt the break-glass key shares, one for each share.
     pub break_glass_pgp_keys: Option<Vec<String>>,
     /// The feature level that the cluster starts at. Defaults to the highest; a lower one lets nodes of an older version join.
     pub feature_level: Option<u32>,
@@ -182,12 +208,12 @@ pub enum InitError {
     InProgress,
     /// The node at this address makes a cluster at this moment, or tries to. Nothing has changed here.
     #[error(
-        "{0} is being initialized at the same time, so nothing was done here: initialize one node only, the others join it"
+        "{0} is being initialized at the same time, so this node was not initialized: initialize only one node, and the others join it"
     )]
     Elsewhere(String),
     /// The node at this address has just started and may belong to a cluster. Nothing has changed here.
     #[error(
-        "{0} has just started and does not know yet whether it is in a cluster, so nothing was done here: try again"
+        "{0} has just started and does not know yet whether it is in a cluster, so this node was not initialized: try again"
     )]
     Undecided(String),
     /// A parameter is wrong; the text is for the caller.

@@ -89,7 +89,7 @@ pub enum StoreError {
     #[error("the server is busy")]
     Busy,
     /// Nothing was written: the leader's disk is nearly full.
-    #[error("the disk of the leader is nearly full; it takes no writes until there is room")]
+    #[error("the disk of the leader is nearly full; writes are rejected until space is freed")]
     NoRoom,
     /// Nothing was written: the batch is larger than an entry may be.
     #[error(
@@ -102,10 +102,10 @@ pub enum StoreError {
         max: usize,
     },
     /// Nothing was written: a condition of the batch did not hold.
-    #[error("a condition of the write did not hold")]
+    #[error("a precondition of the write failed")]
     CheckFailed,
     /// Nothing was written or read: a restore has replaced all data, and with it the keys that this store was opened by.
-    #[error("the data have just been replaced by a restore")]
+    #[error("the data has just been replaced by a snapshot restore")]
     Superseded,
     /// The write may or may not be applied later.
     #[error("the outcome of the write is unknown")]

@@ -86,9 +86,9 @@ impl Core {
 
     /// Where managed keys are.
     pub(crate) fn kms(&self) -> Result<&Arc<dyn Kms>, KmsError> {
-        self.kms
-            .as_ref()
-            .ok_or_else(|| KmsError::bad("this node's configuration has no kms_library"))
+        self.kms.as_ref().ok_or_else(|| {
+            KmsError::bad("managed keys require a kms_library stanza in this node's configuration")
+        })
     }
 
     /// Reads and writes of decrypted values.

@@ -28,35 +28,37 @@ pub(crate) const MAX_PLAINTEXT: usize = 8 << 10;
 /// With room for IV and tag.
 const MAX_CIPHERTEXT: usize = MAX_PLAINTEXT + 64;
 
-/// A key in an HSM.
+/// The configuration of a managed key.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Settings {
-    /// Name of a `kms_library` of the configuration.
+    /// The name of a `kms_library` stanza in the server configuration.
     pub(crate) library: String,
-    /// Number of the token's slot.
+    /// The slot number of the PKCS#11 token. An alternative to `token_label`.
     pub(crate) slot: String,
-    /// Label of the token.
+    /// The label of the PKCS#11 token. An alternative to `slot`.
     pub(crate) token_label: String,
-    /// The user PIN. Needed for every change but that of `any_mount`.
+    /// The user PIN of the PKCS#11 token. Required for every write, unless only `any_mount` changes. Reads return `redacted`.
     pub(crate) pin: Secret,
-    /// Label of the key, or of both halves of the pair.
+    /// The label (`CKA_LABEL`) of the key, or of both keys of a pair.
     pub(crate) key_label: String,
-    /// Their id in hexadecimal, if the label is not enough.
+    /// The ID (`CKA_ID`) of the key in hexadecimal. Needed if the label is not unique.
     pub(crate) key_id: String,
-    /// `0x0001` or `0x000D` for RSA, `0x1041` for ECDSA, `0x1087` for AES-GCM; or their names.
+    /// The PKCS#11 mechanism, by number or name: `0x0001` (`CKM_RSA_PKCS`), `0x000D` (`CKM_RSA_PKCS_PSS`), `0x1041` (`CKM_ECDSA`) or
+    /// `0x1087` (`CKM_AES_GCM`).
     pub(crate) mechanism: String,
-    /// Whether the key is made if it is not there.
+    /// Whether the key is generated in the HSM if it does not exist.
     pub(crate) allow_generate_key: bool,
-    /// Of an RSA key that is made: 2048, 3072 or 4096.
+    /// The key size in bits: 2048, 3072 or 4096 to generate an RSA key, and 0 or 256 for an AES key.
     pub(crate) key_bits: u32,
-    /// Of an ECDSA key that is made: `P256`, `P384` or `P521`.
+    /// The curve of an ECDSA key. Required to generate one.
+    #[schemars(extend("enum" = ["P256", "P384", "P521"]))]
     pub(crate) curve: String,
-    /// If given, `sign` must be among them; for AES, `encrypt` and `decrypt`.
+    /// The permitted uses of the key. If set, it must include `sign` for a key pair, or `encrypt` and `decrypt` for an AES key.
     pub(crate) usages: Vec<String>,
-    /// For modules that demand read/write sessions.
+    /// Whether to open read/write sessions, for PKCS#11 modules that require them.
     pub(crate) force_rw_session: bool,
-    /// Whether mounts may use it that do not have it in `allowed_managed_keys`.
+    /// Whether mounts may use the key without listing it in `allowed_managed_keys`.
     pub(crate) any_mount: bool,
 }
 
@@ -70,7 +72,7 @@ impl Settings {
         ];
         if texts.iter().any(|text| text.len() > MAX_TEXT) {
             return Err(Failure::BadRequest(format!(
-                "pin, token_label, key_label and key_id have {MAX_TEXT} bytes at most"
+                "pin, token_label, key_label and key_id must not exceed {MAX_TEXT} bytes each"
             )));
         }
         let slot = match self.slot.as_str() {
@@ -84,7 +86,7 @@ impl Settings {
             token_label: Some(self.token_label.clone()).filter(|label| !label.is_empty()),
             pin: self.pin.clone(),
             key_label: self.key_label.clone(),
-            key_id: key_id.map_err(|_| Failure::bad("key_id must be bytes in hexadecimal"))?,
+            key_id: key_id.map_err(|_| Failure::bad("key_id must be hexadecimal"))?,
             force_rw_session: self.force_rw_session,
         })
     }
@@ -129,7 +131,7 @@ impl Settings {
         };
         if !self.usages.is_empty() && !needed.iter().all(is_named) {
             return Err(Failure::BadRequest(format!(
-                "usages must include {}: that is what such a key does",
+                "usages must include {} for this key type",
                 needed.join(" and ")
             )));
         }
@@ -141,7 +143,7 @@ impl Settings {
             }
             (wanted, found) if wanted == found => Ok(public),
             (_, found) => Err(Failure::BadRequest(format!(
-                "the key in the HSM is {found:?}, which is not what mechanism, key_bits and curve say"
+                "the key in the HSM is {found:?}, which does not match mechanism, key_bits and curve"
             ))),
         }
     }
@@ -201,7 +203,7 @@ impl ManagedKeys for OfMount<'_> {
             key_type: match key.public.key_type {
                 KmsKeyType::Rsa(bits) => KeyType::Rsa(bits),
                 KmsKeyType::Ec(bits) => KeyType::Ec(bits),
-                KmsKeyType::Aes => return Err(Failure::bad("an AES key does not sign")),
+                KmsKeyType::Aes => return Err(Failure::bad("an AES managed key cannot sign")),
             },
             public: key.public.der.clone(),
             signer: Box::new(key),
@@ -233,7 +235,7 @@ impl OfMount<'_> {
         }
         let refused = || {
             Failure::bad(
-                "there is no such managed key, or it is not in this mount's allowed_managed_keys",
+                "the managed key does not exist, or is not in this mount's allowed_managed_keys",
             )
         };
         let system = self
@@ -294,7 +296,7 @@ impl Cipher for InHsm {
     async fn encrypt(&self, plaintext: &[u8], data: &[u8]) -> Result<Vec<u8>, Failure> {
         if plaintext.len() > MAX_PLAINTEXT {
             return Err(Failure::BadRequest(format!(
-                "a managed key encrypts {MAX_PLAINTEXT} bytes at most; use a data key for more"
+                "a managed key can encrypt at most {MAX_PLAINTEXT} bytes; use a data key for larger input"
             )));
         }
         let sealed = self.kms.encrypt(&self.key, &self.public, plaintext, data);
@@ -315,8 +317,8 @@ impl Cipher for InHsm {
 
 /// The cause names tokens and files, and anybody may ask for a CRL.
 fn unavailable(error: &Failure, test: &str) -> Failure {
-    tracing::debug!(%error, "a managed key has failed");
+    tracing::debug!(%error, "a managed key operation failed");
     Failure::Unavailable(format!(
-        "the managed key cannot be used now; sys/managed-keys/pkcs11/NAME/test/{test} says why"
+        "the managed key is unavailable; write to sys/managed-keys/pkcs11/NAME/test/{test} to see the cause"
     ))
 }

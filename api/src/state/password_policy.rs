@@ -7,12 +7,12 @@ use strongroom_kit::{Failure, Kept, table::is_name};
 use super::namespaces::Namespace;
 use crate::storage::{Layer, Storage, StorageError};
 
-/// How passwords are made that engines give out.
+/// A password policy.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct PasswordPolicy {
-    /// Length and characters, in HCL or JSON; as it is or in base64.
+    /// The password length and character rules, in HCL or JSON.
     pub(crate) policy: String,
-    /// `platform` or `seal`, as it was written.
+    /// The source of randomness, `platform` or `seal`. Omitted if it was not set.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) entropy_source: String,
 }

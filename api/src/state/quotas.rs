@@ -52,17 +52,17 @@ impl Kept for Quotas {
     const FOLDER: &str = "quotas";
 }
 
-/// Of all quotas.
+/// The global quota configuration.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Config {
-    /// Whether audit devices are told of requests that were refused because of a rate.
+    /// Whether requests that a rate limit quota rejects are audited.
     pub(crate) enable_rate_limit_audit_logging: bool,
-    /// Whether answers say in headers how many requests are left.
+    /// Whether responses include headers with the rate limit and the number of remaining requests.
     pub(crate) enable_rate_limit_response_headers: bool,
-    /// Paths at which no rate counts; with a `*` at the end, all that begin so.
+    /// Paths that are exempt from rate limit quotas, relative to the root namespace. A trailing `*` matches a prefix.
     pub(crate) rate_limit_exempt_paths: Vec<String>,
-    /// More exempt paths. Those of both lists begin at the root namespace.
+    /// Additional paths that are exempt from rate limit quotas, relative to the root namespace. A trailing `*` matches a prefix.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) absolute_rate_limit_exempt_paths: Vec<String>,
 }

@@ -283,7 +283,7 @@ impl Core {
             above = found.entry.parent;
             depth += 1;
             if depth > DEEPEST {
-                return Err(ApiError::bad("too many tokens above this one"));
+                return Err(ApiError::bad("the token has too many ancestors"));
             }
         }
         let (mut subject, mut identity_policies) = (Subject::default(), Vec::new());

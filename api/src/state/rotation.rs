@@ -22,17 +22,18 @@ const MIN_INTERVAL: u64 = 24 * 3600;
 /// As long as a token lives at most by default: batch tokens are encrypted by the barrier and kept by clients.
 const RETIRE_AFTER: u64 = 768 * 3600;
 
-/// When the barrier's key is replaced by itself, and what becomes of it then.
+/// The automatic rotation settings of the barrier key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct RotationConfig {
-    /// Whether it is replaced by itself.
+    /// Whether the barrier key is rotated automatically.
     pub enabled: bool,
-    /// After this time, at least 24 hours; 0: time does not matter.
+    /// The key age that triggers a rotation, at least 24 hours. 0 disables rotation by age.
     pub interval: Seconds,
-    /// After so many values.
+    /// The number of encryptions that triggers a rotation, from 1,000,000 to 3,865,470,566.
     pub max_operations: u64,
-    /// An old key is forgotten so long after it was replaced, if nothing that is stored needs it; batch tokens made under it end then.
+    /// How long a replaced key is kept. It is deleted after that time, once no stored value needs it, which invalidates the batch
+    /// tokens that it encrypted.
     pub retire_after: Seconds,
 }
 
@@ -96,7 +97,7 @@ impl RotationConfig {
         }
         let age = now_ms.saturating_sub(key.install_time_ms) / 1000;
         if key.encryptions >= self.max_operations {
-            Some("the number of values it has encrypted")
+            Some("its number of encryptions")
         } else if self.interval.0 > 0 && age >= self.interval.0 {
             Some("its age")
         } else {

@@ -11,61 +11,61 @@ use crate::ports::ClusterKeys;
 /// A key in an HSM, a static key, a transit key, or one set of unseal keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PhysicalKey {
-    /// Name of the seal that uses it, or used it last.
+    /// The name of the seal that uses the key, or used it last.
     pub seal: String,
-    /// Type of that seal: `pkcs11`, `static`, `transit` or `shamir`.
+    /// The type of the key's seal: `pkcs11`, `static`, `transit` or `shamir`.
     #[serde(rename = "type")]
     pub seal_type: String,
     /// The label in the HSM, the ID of a static key, the path of a transit key, or `unseal-key`.
     pub label: String,
-    /// `CKA_ID` in hex; for unseal keys, the number of rekeys before them; otherwise empty.
+    /// The `CKA_ID` of an HSM key, in hexadecimal. For unseal keys, the number of rekeys that preceded them. Otherwise empty.
     pub id: String,
-    /// What the key is used for.
+    /// The purpose of the key.
     pub purpose: KeyPurpose,
-    /// Where the key is in its life cycle.
+    /// The lifecycle state of the key.
     pub state: KeyState,
-    /// The active version of the seal key if that uses this key, otherwise the last one that did; `null`: none on record.
+    /// The latest version of the seal key that uses this physical key. `null` if none is recorded.
     pub version: Option<u32>,
-    /// Stored values that needed the key at the end of the last rewrap; `null`: not counted.
+    /// The number of stored values that needed the key at the end of the last rewrap. `null` if they have not been counted.
     pub values: Option<u64>,
-    /// Whether the cluster and its scheduled snapshots can do without the key.
+    /// Whether the key can be destroyed without affecting the cluster or its scheduled snapshots.
     pub may_destroy: bool,
-    /// Why not.
+    /// The reasons why the key must be kept. Empty if `may_destroy` is true.
     pub reasons: Vec<Reason>,
 }
 
-/// What a key is used for.
+/// The purpose of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum KeyPurpose {
-    /// It encrypts.
+    /// The key encrypts data.
     Encryption,
-    /// It authenticates what another HSM key encrypts.
+    /// The key authenticates what another HSM key encrypts.
     Hmac,
 }
 
-/// Where a key is in its life cycle.
+/// The lifecycle state of the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum KeyState {
-    /// A node's configuration names it, and the cluster has not used it.
+    /// The key is in a node's configuration, but the cluster has not used it.
     Configured,
-    /// It was replaced or cancelled.
+    /// The key was replaced, or its activation was canceled.
     DecryptOnly,
-    /// It is about to become active.
+    /// The key is about to become active.
     Prepared,
-    /// It protects new values.
+    /// The key protects new values.
     Active,
 }
 
 /// Why a key must be kept.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Reason {
-    /// For programs.
+    /// A machine-readable code for the reason.
     pub code: ReasonCode,
-    /// For people.
+    /// A human-readable description of the reason.
     pub message: String,
 }
 
@@ -78,7 +78,7 @@ pub enum ReasonCode {
     Active,
     /// The key is about to become active.
     Prepared,
-    /// The former unseal keys are the recovery keys now.
+    /// The former unseal keys serve as the recovery keys.
     RecoveryKey,
     /// Stored values need the key.
     Values,

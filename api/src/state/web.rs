@@ -19,19 +19,19 @@ impl Kept for Web {
     const FOLDER: &str = "web";
 }
 
-/// Which pages may send requests, besides those of this server.
+/// The CORS configuration.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Cors {
-    /// Whether others may at all.
+    /// Whether CORS is enabled.
     pub(crate) enabled: bool,
-    /// As `https://example.com`; `*` alone: all.
+    /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*` allows all origins.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) allowed_origins: Vec<String>,
-    /// Request headers that they may set.
+    /// The request headers that cross-origin requests may set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) allowed_headers: Vec<String>,
-    /// Whether browsers send what they know of the user.
+    /// Whether browsers may send credentials, such as cookies and client certificates, with cross-origin requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) allow_credentials: Option<bool>,
 }

@@ -16,6 +16,6 @@ pub enum StorageError {
     #[error("a stored entry of kind `{0}` is malformed, or was written by a newer version")]
     Malformed(&'static str),
     /// A folder holds more names than one listing may return.
-    #[error("more than {MAX_LISTED} names")]
+    #[error("cannot list more than {MAX_LISTED} keys")]
     TooManyNames,
 }

@@ -238,7 +238,8 @@ impl Storage {
     /// While a restore checks a snapshot, the HSM wraps by that snapshot's key. No walk would come back for such a value.
     fn refuse_older(&self, fresh: &[u8], seal_key: u32) -> Result<(), BarrierError> {
         if self.wrap.wrapped_by(fresh).is_some_and(|by| by < seal_key) {
-            let why = "the HSM has an older seal key open for a moment; try again";
+            let why =
+                "the HSM is temporarily using an older seal key to check a snapshot; try again";
             return Err(BarrierError::HsmUnavailable(why.to_owned()));
         }
         Ok(())

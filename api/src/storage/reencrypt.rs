@@ -94,7 +94,7 @@ impl Storage {
         };
         self.refuse_older(&value, keys.seal_key)?;
         if self.wrap.is_partial(&value) {
-            let why = "one of the seals is away; this goes on when it is back, or was removed";
+            let why = "one of the seals is unavailable; re-encryption resumes when it recovers or is removed";
             return Err(BarrierError::HsmUnavailable(why.to_owned()).into());
         }
         Ok(Some(Looked {

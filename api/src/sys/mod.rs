@@ -84,7 +84,8 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         changing_mounts(access::quotas::endpoints()),
         mounts::managed_keys::endpoints(),
     ];
-    let about = "What the system says of itself and lets be changed";
+    let about =
+        "System backend: status, mounts, policies, leases, audit devices, the seal and the cluster";
     Endpoints::new("system", about, parts.into_iter().flatten())
 });
 

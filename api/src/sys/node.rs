@@ -122,7 +122,7 @@ pub trait Node: Send + Sync + 'static {
     }
     /// `sys/unseal`. When the last share that is needed was right, returns as soon as the node serves, or after some seconds.
     async fn unseal(&self, _step: UnsealStep) -> Result<(), UnsealError> {
-        let why = "this node unseals itself and takes no unseal keys";
+        let why = "this node uses auto-unseal and does not accept unseal keys";
         Err(UnsealError::Refused(why.to_owned()))
     }
     /// Replaces the barrier's key; what older ones have encrypted stays readable. Only the leader can. Once for each `request`, however often
@@ -163,12 +163,12 @@ pub trait Node: Send + Sync + 'static {
         _key: &[u8],
         _deadline: Instant,
     ) -> Result<(), ClusterError> {
-        let why = "this node cannot ask the other members";
+        let why = "this node cannot query the other nodes";
         Err(ClusterError::Refused(why.to_owned()))
     }
     /// Cancels a change of the seal key that has not taken over, and returns warnings. Only the leader can.
     async fn cancel_seal_key_change(&self) -> Result<Vec<String>, ClusterError> {
-        let why = "this node cannot cancel a change of the seal key";
+        let why = "this node cannot cancel a seal key change";
         Err(ClusterError::Refused(why.to_owned()))
     }
     /// `sys/storage/raft/join` on the joining node. `true`: joined.
@@ -265,7 +265,7 @@ pub trait Node: Send + Sync + 'static {
         _level: Option<Level>,
     ) -> Result<(), ClusterError> {
         Err(ClusterError::Refused(
-            "what this node logs cannot be changed while it runs".to_owned(),
+            "this node's log level cannot be changed at runtime".to_owned(),
         ))
     }
     /// Subscribes to the lines that this node logs from now on at `level` or above, whatever its own log level is. The channel is closed

@@ -73,10 +73,11 @@ impl<'a> Early<'a> {
         let mut announced = None;
         if let Some(lease) = lease {
             let owner = self.owner.as_ref();
-            let owner = owner.ok_or_else(|| Failure::Internal("nobody asks".to_owned()))?;
+            let owner = owner
+                .ok_or_else(|| Failure::Internal("a lease requires a calling token".to_owned()))?;
             if self.announced().is_some() {
                 return Err(Failure::Internal(
-                    "a request can announce one lease".to_owned(),
+                    "a request cannot create more than one lease".to_owned(),
                 ));
             }
             let id = new_id(owner.path)?;

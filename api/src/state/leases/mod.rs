@@ -144,8 +144,9 @@ impl LeaseEntry {
 }
 
 fn internal(text: &Text) -> Result<serde_json::Map<String, serde_json::Value>, Failure> {
-    serde_json::from_slice(text)
-        .map_err(|_| Failure::Internal("a lease keeps what is no object".to_owned()))
+    serde_json::from_slice(text).map_err(|_| {
+        Failure::Internal("the internal data of a lease is not a JSON object".to_owned())
+    })
 }
 
 /// The lease with this id. It may be over, or only announced.
@@ -170,7 +171,8 @@ pub(crate) async fn read(storage: &Storage, id: &str) -> Result<Option<Found>, S
 }
 
 fn json(value: &impl Serialize) -> Result<Vec<u8>, ApiError> {
-    serde_json::to_vec(value).map_err(|_| ApiError::Internal("a lease is no JSON".to_owned()))
+    serde_json::to_vec(value)
+        .map_err(|_| ApiError::Internal("failed to encode a lease as JSON".to_owned()))
 }
 
 /// Writes a lease that ended at `was_ms`, if it is not new, and what it is found by.
@@ -260,7 +262,7 @@ pub(crate) async fn is_time(
         Ok(Some(found)) if found.entry.is_over(now_ms) => end(&found, now_ms, batch)?,
         Ok(_) => {}
         Err(error @ StorageError::Malformed(_)) => {
-            tracing::warn!(%error, "an expired lease cannot be revoked; it will be tried again");
+            tracing::warn!(%error, "failed to read an expired lease; its revocation will be retried");
             let later = ends_at(self::name(&about), now_ms + UNREADABLE_RETRY_MS);
             batch.put(later, about.into_bytes(), Layer::Barrier);
         }
@@ -287,7 +289,7 @@ pub(crate) async fn end_of_token(
             Ok(Some(found)) => end(&found, now_ms, batch)?,
             Ok(None) => {}
             Err(error @ StorageError::Malformed(_)) => {
-                tracing::warn!(%error, "a lease of a revoked token stays until it expires");
+                tracing::warn!(%error, "failed to read a lease of a revoked token; it remains until it expires");
             }
             Err(error) => return Err(error.into()),
         }

@@ -109,7 +109,7 @@ pub(crate) async fn settle(
     for _ in 0..ATTEMPTS {
         let found = match read(storage, place).await {
             Err(error @ StorageError::Malformed(_)) => {
-                tracing::warn!(%error, "a revocation is postponed");
+                tracing::warn!(%error, "failed to read a pending revocation; it will be retried");
                 let mut batch = Batch::default();
                 retry_at(place, now_ms + UNREADABLE_RETRY_MS, &mut batch);
                 commit(storage, batch, deadline).await?;
@@ -168,7 +168,7 @@ async fn revoke(
     let mounts = core.mounts().current(core.storage()).await?;
     // One that is being removed can still do it, and has to.
     let Some(mount) = mounts.with_uuid(&debt.mount) else {
-        tracing::warn!("the engine that would have to revoke a lease is gone");
+        tracing::warn!("cannot revoke the secret of a lease, because its mount has been removed");
         return Ok(Batch::default());
     };
     let internal = debt.internal.clone().into();
@@ -210,7 +210,7 @@ fn postpone(
     debt.error = error.to_string().chars().take(MAX_ERROR).collect();
     tracing::warn!(
         attempts = debt.attempts,
-        "the secret of a lease could not be revoked; it will be tried again"
+        "failed to revoke the secret of a lease; it will be retried"
     );
     batch.put(format!("{DEBTS}/{place}"), json(&debt)?, Layer::Barrier);
     Ok(())

@@ -71,74 +71,83 @@ impl Default for LeaseLimits {
     }
 }
 
-/// Tunable settings of a mount.
+/// The tunable settings of a mount.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct MountConfig {
-    /// Seconds; 0 is the system's default.
+    /// The default TTL of the mount's leases and tokens. 0 or `system` uses the server's default. Responses give seconds.
+    #[schemars(extend("format" = "duration"))]
     pub default_lease_ttl: u64,
-    /// Seconds; 0 is the system's.
+    /// The maximum TTL of the mount's leases and tokens. 0 or `system` uses the server's maximum. Responses give seconds.
+    #[schemars(extend("format" = "duration"))]
     pub max_lease_ttl: u64,
-    /// Kept for clients that set it; nothing here is cached across nodes.
+    /// Stored for compatibility with Vault. It has no effect, and can be set only when the mount is enabled.
     pub force_no_cache: bool,
-    /// `unauth` or `hidden`; empty is hidden.
+    /// Whether the mount is listed to unauthenticated clients, such as the login page (`unauth`), or not (`hidden`).
+    #[schemars(extend("enum" = ["hidden", "unauth"], "default" = "hidden"))]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub listing_visibility: String,
-    /// Request headers an engine may see.
+    /// The request headers that are passed to the secrets engine or auth method.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub passthrough_request_headers: Vec<String>,
-    /// Response headers an engine may set.
+    /// The response headers that a plugin may set. Stored for compatibility with Vault; it has no effect.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_response_headers: Vec<String>,
-    /// Names or ids of the managed keys that the engine may use.
+    /// The names or IDs of the managed keys that the mount may use.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub allowed_managed_keys: Vec<String>,
-    /// Request fields not hashed in the audit log.
+    /// The request fields whose values are written to audit records in plaintext instead of as an HMAC.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub audit_non_hmac_request_keys: Vec<String>,
-    /// Response fields not hashed in the audit log.
+    /// The response fields whose values are written to audit records in plaintext instead of as an HMAC.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub audit_non_hmac_response_keys: Vec<String>,
-    /// Of an auth method: the kind of tokens it gives out.
+    /// For an auth method, the type of the tokens that it issues. With `default-service` (the default) and `default-batch`, a role can
+    /// choose the other type.
+    #[schemars(extend("enum" = ["default-service", "default-batch", "service", "batch"]))]
     #[serde(skip_serializing_if = "String::is_empty")]
     pub token_type: String,
-    /// Of an auth method: when users are locked out.
+    /// For an auth method, the settings for locking out users after failed logins.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user_lockout_config: Option<UserLockout>,
-    /// Whether a write to a path that ends in `/` goes to the path without it, instead of being refused.
+    /// Whether a trailing `/` is removed from the path of a write. Otherwise such a write is rejected.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub trim_request_trailing_slashes: bool,
-    /// Accessors of the auth methods that the engine may delegate logins to. Stored for clients: no built-in engine delegates.
+    /// The accessors of the auth methods that the mount may delegate logins to. Stored for compatibility with Vault; no built-in engine
+    /// delegates.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub delegated_auth_accessors: Vec<String>,
-    /// The key that signs plugin identity tokens. Stored for clients: no built-in plugin requests one.
+    /// The key that signs plugin identity tokens. Stored for compatibility with Vault; no built-in plugin requests one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub identity_token_key: String,
 }
 
-/// When users who give wrong passwords are locked out. Names are Vault's, which shows others than it takes.
+/// The settings for locking out users after failed logins. In responses, the field names have the prefix `user_`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct UserLockout {
-    /// Wrong passwords; 0: the default.
+    /// The number of failed logins after which a user is locked out. 0 uses the default.
+    #[schemars(extend("default" = 5))]
     #[serde(
         rename(serialize = "user_lockout_threshold"),
         alias = "user_lockout_threshold"
     )]
     pub lockout_threshold: u64,
-    /// Seconds for which a user is locked out; 0: the default.
+    /// How long a user remains locked out. 0 uses the default. Responses give seconds.
+    #[schemars(extend("format" = "duration", "default" = 900))]
     #[serde(
         rename(serialize = "user_lockout_duration"),
         alias = "user_lockout_duration"
     )]
     pub lockout_duration: u64,
-    /// Seconds after which wrong passwords are forgotten; 0: the default.
+    /// How long after the last failed login the failure count is reset. 0 uses the default. Responses give seconds.
+    #[schemars(extend("format" = "duration", "default" = 900))]
     #[serde(
         rename(serialize = "user_lockout_counter_reset_duration"),
         alias = "user_lockout_counter_reset_duration"
     )]
     pub lockout_counter_reset_duration: u64,
-    /// Nobody is.
+    /// Whether user lockout is disabled for the mount.
     #[serde(
         rename(serialize = "user_lockout_disable"),
         alias = "user_lockout_disable"
@@ -390,7 +399,7 @@ impl Mount {
             return Ok(());
         }
         Err(MountError::Refused(format!(
-            "description, options and config of a mount have at most {MAX_SETTINGS} bytes together"
+            "the description, options and config of a mount must not exceed {MAX_SETTINGS} bytes in total"
         )))
     }
 

@@ -210,7 +210,7 @@ impl MountTable {
         let folder = [tenant, "/"].concat();
         if self.below(&folder).count() + more > MAX_MOUNTS {
             return Err(format!(
-                "{folder} can hold at most {MAX_MOUNTS} mounts, and each namespace takes four"
+                "{folder} can hold at most {MAX_MOUNTS} mounts, and each namespace counts as four"
             ));
         }
         Ok(())
@@ -257,7 +257,7 @@ impl<'t> OwnMounts<'t> {
         }
         let first = local.split('/').next().unwrap_or_default();
         Err(format!(
-            "\"{first}/\" is a namespace: send the request to the namespace that it is about"
+            "\"{first}/\" is a namespace: send the request to that namespace"
         ))
     }
 }

@@ -13,35 +13,35 @@ use super::{
 /// Rules that are shown besides those that decide.
 const MAX_OTHERS: usize = 50;
 
-/// Which rules decide about an operation at a path, and which do not.
+/// The rules that decide whether an operation is allowed on a path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Explanation {
-    /// Whether it is allowed, if parameters and wrapping are as the rules want them.
+    /// Whether the operation is allowed, provided that the request meets the rules' parameter and wrapping constraints.
     pub allowed: bool,
-    /// Why, in a sentence.
+    /// A one-sentence explanation of the decision.
     pub reason: String,
-    /// What the token may do at the path.
+    /// The token's capabilities on the path.
     pub capabilities: Vec<&'static str>,
-    /// The rules that decide. They have the same path, the most specific one that matches, and count together.
+    /// The rules that decide. They share the most specific matching path, and their capabilities are combined.
     pub decided_by: Vec<Ruling>,
-    /// Rules that match too and do not count, because their path is less specific. The next one comes first.
+    /// The rules that also match, but are ignored because their path is less specific. The most specific comes first.
     pub passed_over: Vec<Ruling>,
-    /// Rules that count for others only: nothing fitting is known of this token's owner for what stands in braces.
+    /// The templated rules that do not apply, because a template has no usable value for the token's entity.
     pub left_out: Vec<Ruling>,
 }
 
-/// A rule.
+/// A policy rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Ruling {
-    /// The name of its policy.
+    /// The name of the policy that contains the rule.
     pub policy: String,
-    /// Where it stands there.
+    /// The line number of the rule in the policy.
     pub line: u32,
-    /// Its path, as it was written.
+    /// The path of the rule, as it was written.
     pub path: String,
-    /// Its capabilities.
+    /// The capabilities of the rule.
     pub capabilities: Vec<&'static str>,
-    /// What there is to say besides.
+    /// Additional information, such as why the rule does not apply.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
 }
@@ -68,7 +68,7 @@ impl Ruling {
     fn of(grant: &Grant) -> impl Iterator<Item = Self> {
         grant.sources.iter().map(|source| {
             let conditions = source.rule().and_then(|rule| rule.conditions.as_ref());
-            let note = conditions.map_or("", |_| "has conditions on parameters or wrapping");
+            let note = conditions.map_or("", |_| "has parameter or wrapping constraints");
             Self::new(source, note.to_owned())
         })
     }
@@ -111,24 +111,24 @@ impl Acl {
         let wanted = match operation {
             Operation::Read => "read",
             Operation::List => "list",
-            Operation::Write => "update, nor create",
+            Operation::Write => "update or create",
             Operation::Patch => "patch",
             Operation::Delete => "delete",
         };
         let allowed = can(rights, operation);
         let reason = match decides {
-            _ if self.is_root() => "the policy root allows everything".to_owned(),
+            _ if self.is_root() => "the root policy allows everything".to_owned(),
             None => "no rule matches this path".to_owned(),
             Some(_) if rights.has(Rights::DENY) => {
-                "a rule for this path denies everything".to_owned()
+                "a rule for this path has the deny capability".to_owned()
             }
             Some(_) if !allowed => {
-                format!("the most specific path that matches does not give {wanted}")
+                format!("the most specific matching path does not grant {wanted}")
             }
             Some(grant) if grant.conditions.is_some() => {
-                "allowed if parameters and wrapping are as the rules want them".to_owned()
+                "allowed if the request meets the parameter and wrapping constraints".to_owned()
             }
-            Some(_) => "allowed by the most specific path that matches".to_owned(),
+            Some(_) => "allowed by the most specific matching path".to_owned(),
         };
         Explanation {
             allowed,

@@ -23,11 +23,11 @@ enum Piece {
 /// Why a rule does not count for somebody.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum LeftOut {
-    #[error("nothing is known for {{{{{0}}}}}")]
+    #[error("{{{{{0}}}}} has no value for this token")]
     Unknown(String),
-    #[error("what {{{{{0}}}}} stands for holds a slash, which this policy does not allow")]
+    #[error("the value of {{{{{0}}}}} contains a slash, which this policy does not allow")]
     Slash(String),
-    #[error("what {{{{{0}}}}} stands for holds `*` or `+`, so the rule grants nothing")]
+    #[error("the value of {{{{{0}}}}} contains `*` or `+`, so the rule grants nothing")]
     Wildcard(String),
 }
 
@@ -56,7 +56,7 @@ impl Target {
             }
             let selector = selector.trim();
             if selector.starts_with("time.") {
-                return Err("paths that depend on the time are not supported");
+                return Err("time templates are not supported in paths");
             }
             target.text(text, false);
             target.pieces.push(Piece::Value(selector.to_owned()));

@@ -32,7 +32,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<Rule>, PolicyError> {
     if text.len() > MAX_LEN {
         return Err(PolicyError {
             line: 1,
-            what: "the text is longer than 1 MiB".to_owned(),
+            what: "the policy is larger than 1 MiB".to_owned(),
         });
     }
     let items = hcl::parse(text)?;
@@ -150,7 +150,7 @@ fn shorthand(setting: &Item) -> Result<Rights, PolicyError> {
         Some("write") => Ok(write),
         Some("sudo") => Ok(write.and(Rights::SUDO)),
         Some(other) => Err(setting.error(format!("invalid policy {other:?}"))),
-        None => Err(setting.error("policy must be a text")),
+        None => Err(setting.error("policy must be a string")),
     }
 }
 
@@ -212,7 +212,7 @@ fn seconds(setting: &Item) -> Result<u64, PolicyError> {
         }
     };
     if seconds == 0 && !is_nothing {
-        return Err(setting.error(format!("{} must be at least a second", setting.name)));
+        return Err(setting.error(format!("{} must be at least 1s", setting.name)));
     }
     Ok(seconds)
 }

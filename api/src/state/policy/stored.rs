@@ -6,12 +6,12 @@ use strongroom_kit::{Failure, Kept, Transaction};
 
 use super::{Policy, PolicyError};
 
-/// A policy in the storage of `sys`.
+/// An ACL policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredPolicy {
-    /// As it was written.
+    /// The policy document, as it was written.
     pub policy: String,
-    /// See [`Policy::with_slashes`].
+    /// Whether the value of an `{{identity.…}}` template in a rule's path may contain slashes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_slashes_in_identity_templates: bool,
 }

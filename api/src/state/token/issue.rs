@@ -15,22 +15,35 @@ use crate::{
     storage::{Batch, Storage},
 };
 
-/// A token as `auth` in an answer shows it.
+/// A newly issued or renewed token, as returned in `auth`.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Auth {
+    /// The token.
     client_token: Secret,
+    /// The accessor of the token. Empty for a batch token.
     accessor: String,
+    /// All policies of the token: `token_policies` and `identity_policies`.
     policies: Vec<String>,
+    /// The policies attached directly to the token.
     token_policies: Vec<String>,
+    /// The policies that the token gets from its entity and the entity's groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     identity_policies: Vec<String>,
+    /// The key-value metadata of the token.
     metadata: Option<Texts>,
+    /// The TTL of the token, in seconds.
     lease_duration: u64,
+    /// Whether the token can be renewed.
     renewable: bool,
+    /// The ID of the token's entity. Empty if it has none.
     entity_id: String,
+    /// The token type: `service` or `batch`.
     token_type: &'static str,
+    /// Whether the token has no parent.
     orphan: bool,
+    /// Always `null` when a token is issued.
     mfa_requirement: Option<()>,
+    /// The maximum number of requests that the token can make. 0 means unlimited.
     num_uses: u64,
 }
 
@@ -94,7 +107,7 @@ pub(crate) fn issue(
     let len = answer::text(&entry)?.len();
     if len > max {
         return Err(ApiError::BadRequest(format!(
-            "the token's policies and metadata are too long: {len} bytes, and a {kind} token holds at most {max}"
+            "the token's policies and metadata are too long: {len} bytes, but a {kind} token holds at most {max}"
         )));
     }
     store(storage, entry, wanted, batch)
@@ -233,7 +246,7 @@ pub(crate) fn networks(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> 
     };
     let networks: Option<Vec<_>> = texts.iter().map(parse).collect();
     networks.ok_or_else(|| {
-        ApiError::bad("an address or network of the token's bound CIDRs is not valid")
+        ApiError::bad("the token's bound CIDRs contain an invalid address or CIDR block")
     })
 }
 

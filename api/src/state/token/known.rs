@@ -148,7 +148,8 @@ impl Tokens {
 /// The batch token that says `entry`.
 pub(super) fn seal_batch(storage: &Storage, entry: &TokenEntry) -> Result<String, ApiError> {
     let json = serde_json::to_vec(entry);
-    let json = json.map_err(|_| ApiError::Internal("a token entry is no JSON".to_owned()))?;
+    let json =
+        json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
     let sealed = storage.barrier().encrypt(BATCH_TOKEN, &json)?;
     Ok(format!("{BATCH_PREFIX}{}", BASE64_URL.encode(sealed)))
 }

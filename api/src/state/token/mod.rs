@@ -162,7 +162,8 @@ pub(crate) fn put(
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
     let json = serde_json::to_vec(entry);
-    let json = json.map_err(|_| ApiError::Internal("a token entry is no JSON".to_owned()))?;
+    let json =
+        json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
     let (at, layer) = path(id, entry.is_root());
     batch.put(at, json, layer);
     let by_accessor = accessor_path(barrier, &entry.namespace, &entry.accessor);

@@ -78,7 +78,8 @@ pub(crate) fn reserve(
     }
     entry.expires_ms = USED_UP_MS;
     let json = serde_json::to_vec(&entry);
-    let json = json.map_err(|_| ApiError::Internal("a token entry is no JSON".to_owned()))?;
+    let json =
+        json.map_err(|_| ApiError::Internal("failed to encode a token entry as JSON".to_owned()))?;
     let (at, layer) = path(&known.id, entry.is_root());
     batch.put(at, json, layer);
     Ok(())

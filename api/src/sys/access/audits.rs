@@ -19,14 +19,14 @@ const MAX_HEADERS: usize = 64;
 #[rustfmt::skip]
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
-        read  ("audit",                                      devices,       "Lists audit devices").sudo(),
+        read  ("audit",                                      devices,       "Lists the enabled audit devices").sudo(),
         write ("audit/{*path}",                              enable,        "Enables an audit device").with_effects().sudo(),
         delete("audit/{*path}",                              disable,       "Disables an audit device").sudo(),
-        write ("audit-hash/{*path}",                         hash,          "Hashes a text as an audit device does, to look for it in the device's records"),
-        read  ("config/auditing/request-headers",            headers,       "Lists request headers that audit devices write").sudo(),
-        read  ("config/auditing/request-headers/{header}",   header,        "Says how audit devices write a request header").sudo(),
-        write ("config/auditing/request-headers/{header}",   add_header,    "Has audit devices write a request header").sudo(),
-        delete("config/auditing/request-headers/{header}",   remove_header, "Has audit devices write a request header no longer").sudo(),
+        write ("audit-hash/{*path}",                         hash,          "Hashes a string with an audit device's salt, so that it can be found in the audit log"),
+        read  ("config/auditing/request-headers",            headers,       "Lists the request headers that are included in audit records").sudo(),
+        read  ("config/auditing/request-headers/{header}",   header,        "Reads the audit settings of a request header").sudo(),
+        write ("config/auditing/request-headers/{header}",   add_header,    "Includes a request header in audit records").sudo(),
+        delete("config/auditing/request-headers/{header}",   remove_header, "Removes a request header from future audit records").sudo(),
     ]
 }
 
@@ -34,18 +34,18 @@ async fn table(cx: Cx<'_, impl Sync>) -> Result<Table, Failure> {
     Ok(cx.store.get("").await?.unwrap_or_default())
 }
 
-/// A device, as it is shown.
+/// An audit device.
 #[derive(Serialize, JsonSchema)]
 struct Shown {
-    /// `file`, `syslog` or `socket`.
+    /// The device type: `file`, `syslog` or `socket`.
     r#type: String,
-    /// For people.
+    /// A human-readable description of the device.
     description: String,
-    /// Kept as it was sent.
+    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
     local: bool,
-    /// Depend on the type.
+    /// The device's options, which depend on its type.
     options: BTreeMap<String, String>,
-    /// With a slash at the end.
+    /// The path of the device, with a trailing slash.
     path: String,
 }
 
@@ -66,7 +66,7 @@ async fn devices(cx: Cx<'_, impl Sync>, (): ()) -> Result<AtTop<BTreeMap<String,
 
 #[derive(Deserialize, JsonSchema)]
 struct Path {
-    /// The device's path.
+    /// The path of the audit device.
     #[serde(default)]
     path: String,
 }
@@ -75,15 +75,16 @@ struct Path {
 #[serde(default)]
 #[derive(Default)]
 struct New {
-    /// Where it shall be found in `sys/audit`.
+    /// The path of the audit device.
     path: String,
-    /// `file`, `syslog` or `socket`.
+    /// The device type.
+    #[schemars(extend("enum" = ["file", "syslog", "socket"]))]
     r#type: String,
-    /// For people.
+    /// A human-readable description of the device.
     description: String,
-    /// Kept and shown; there is one cluster.
+    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
     local: bool,
-    /// Depend on the type, `file_path` for one.
+    /// The device's options, which depend on its type. A `file` device requires `file_path`, and a `socket` device requires `address`.
     options: BTreeMap<String, String>,
 }
 
@@ -100,7 +101,7 @@ async fn enable(cx: Cx<'_, impl Sync>, new: New) -> Result<(), Failure> {
     }
     if table.devices.len() >= MAX_DEVICES {
         return Err(Failure::BadRequest(format!(
-            "there are at most {MAX_DEVICES} audit devices"
+            "cannot enable more than {MAX_DEVICES} audit devices"
         )));
     }
     let device = Device {
@@ -132,17 +133,17 @@ async fn disable(cx: Cx<'_, impl Sync>, Path { path }: Path) -> Result<(), Failu
 
 #[derive(Deserialize, JsonSchema)]
 struct ToHash {
-    /// The device's path.
+    /// The path of the audit device.
     #[serde(default)]
     path: String,
-    /// The text.
+    /// The string to hash.
     #[serde(default)]
     input: strongroom_kit::Secret,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Hashed {
-    /// What stands in the device's records for it.
+    /// The HMAC of the input, as it appears in the device's audit records.
     hash: String,
 }
 
@@ -164,7 +165,7 @@ async fn hash(
 
 #[derive(Serialize, JsonSchema)]
 struct Headers {
-    /// By name, in lower case.
+    /// The settings of each audited header, by lowercase header name.
     headers: BTreeMap<String, Header>,
 }
 
@@ -175,7 +176,7 @@ async fn headers(cx: Cx<'_, impl Sync>, (): ()) -> Result<AtTop<Headers>, Failur
 
 #[derive(Deserialize, JsonSchema)]
 struct Name {
-    /// The header's name.
+    /// The name of the HTTP header.
     header: String,
 }
 
@@ -194,9 +195,9 @@ async fn header(
 
 #[derive(Deserialize, JsonSchema)]
 struct NewHeader {
-    /// The header's name.
+    /// The name of the HTTP header.
     header: String,
-    /// Write a hash in the place of its value.
+    /// Whether audit records contain the HMAC of the header's value instead of the value.
     #[serde(default)]
     hmac: bool,
 }
@@ -211,7 +212,7 @@ async fn add_header(
         .insert(header.to_ascii_lowercase(), Header { hmac });
     if table.headers.len() > MAX_HEADERS {
         return Err(Failure::BadRequest(format!(
-            "audit devices write at most {MAX_HEADERS} request headers"
+            "cannot audit more than {MAX_HEADERS} request headers"
         )));
     }
     cx.store.put("", &table)

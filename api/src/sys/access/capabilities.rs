@@ -25,41 +25,42 @@ const MAX_PATHS: usize = 1000;
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("capabilities",             of_token,    "What a token may do at paths").only_reads(),
-        write("capabilities-accessor",    of_accessor, "The same, for who knows its accessor").only_reads(),
-        write("capabilities-self",        own,         "What the caller's token may do at paths").only_reads()
+        write("capabilities",             of_token,    "Returns a token's capabilities on the given paths").only_reads(),
+        write("capabilities-accessor",    of_accessor, "Returns the capabilities on the given paths of the token with an accessor").only_reads(),
+        write("capabilities-self",        own,         "Returns the calling token's capabilities on the given paths").only_reads()
             .unsupported(&[Unsupported::ignored("namespace", "paths are relative to the namespace of the request")]),
-        write("capabilities/explain",     explain,     "Why a token may, or may not, do something: which policy, which line").only_reads(),
-        read ("internal/ui/resultant-acl", resultant,  "All rules that hold for the caller's token"),
+        write("capabilities/explain",     explain,     "Explains which policy rules allow or deny an operation on the given paths").only_reads(),
+        read ("internal/ui/resultant-acl", resultant,  "Returns the combined ACL rules of the calling token"),
     ]
 }
 
-/// What `explain` takes besides.
+/// A request to explain an access decision.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct AskedWhy {
-    /// Paths, without `/v1/`.
+    /// The API paths to check, without `/v1/`. At most 1,000.
     paths: Vec<String>,
-    /// The token; if there is none, the caller's.
+    /// The token to check. Defaults to the calling token.
     token: Secret,
-    /// The token's accessor, for who does not know the token.
+    /// The accessor of the token to check. Used if `token` is empty.
     accessor: String,
-    /// Instead of a token: policies by name, with their texts. So a text can be tried before it counts.
+    /// Policy documents by name, evaluated instead of a token's policies. Use this to test a policy before writing it.
     policies: Texts,
-    /// What is to be done there: `read`, `list`, `create`, `update`, `patch` or `delete`.
+    /// The operation to check.
+    #[schemars(extend("enum" = ["read", "list", "create", "update", "patch", "delete"], "default" = "read"))]
     operation: String,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Asked {
-    /// Paths, without `/v1/`.
+    /// The API paths to check, without `/v1/`. At most 1,000.
     paths: Vec<String>,
     /// Older name of `paths`.
     path: Vec<String>,
-    /// The token.
+    /// The token to check, for `sys/capabilities`. Defaults to the calling token.
     token: Secret,
-    /// The token's accessor.
+    /// The accessor of the token to check, for `sys/capabilities-accessor`.
     accessor: String,
 }
 
@@ -78,7 +79,9 @@ fn checked(paths: &[String]) -> Result<&[String], Failure> {
         return Err(Failure::bad("paths must be supplied"));
     }
     if paths.len() > MAX_PATHS {
-        return Err(Failure::BadRequest(format!("more than {MAX_PATHS} paths")));
+        return Err(Failure::BadRequest(format!(
+            "cannot check more than {MAX_PATHS} paths in one request"
+        )));
     }
     Ok(paths)
 }
@@ -154,10 +157,10 @@ async fn of_accessor(
     shown(cx, &standing, paths).await
 }
 
-/// What was asked and what decides.
+/// The explanations of access decisions.
 #[derive(Serialize, JsonSchema)]
 struct Explained {
-    /// By path.
+    /// The explanation for each requested path.
     paths: BTreeMap<String, Explanation>,
 }
 

@@ -38,7 +38,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 struct SessionId {
-    /// The ID of the session.
+    /// The ID of the console session.
     id: String,
 }
 

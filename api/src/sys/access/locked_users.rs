@@ -13,37 +13,46 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read ("locked-users",                                             locked, "Users who cannot log in now because of wrong passwords"),
-        write("locked-users/{mount_accessor}/unlock/{+alias_identifier}", unlock, "Lets a user log in again"),
+        read ("locked-users",                                             locked, "Lists the users who are locked out after failed logins"),
+        write("locked-users/{mount_accessor}/unlock/{+alias_identifier}", unlock, "Unlocks a locked-out user"),
     ]
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Of {
-    /// Accessor of an auth method; without it: of all.
+    /// Limits the result to the auth method with this accessor. Empty means all auth methods.
     mount_accessor: String,
 }
 
-/// Vault's form; of the request's namespace alone.
+/// The locked-out users of the request's namespace.
 #[derive(Serialize, JsonSchema)]
 struct Locked {
+    /// The locked-out users by namespace. Contains only the request's namespace.
     by_namespace: [OfNamespace; 1],
+    /// The total number of locked-out users.
     total: usize,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct OfNamespace {
+    /// The ID of the namespace.
     namespace_id: String,
+    /// The path of the namespace. Empty for the root namespace.
     namespace_path: String,
+    /// The number of locked-out users in the namespace.
     counts: usize,
+    /// The locked-out users by auth method.
     mount_accessors: Vec<OfMount>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct OfMount {
+    /// The accessor of the auth method.
     mount_accessor: String,
+    /// The number of locked-out users of the auth method.
     counts: usize,
+    /// The alias names of the locked-out users.
     alias_identifiers: Vec<String>,
 }
 
@@ -82,9 +91,9 @@ async fn locked(cx: At<'_>, Of { mount_accessor }: Of) -> Result<Data<Locked>, F
 
 #[derive(Deserialize, JsonSchema)]
 struct User {
-    /// Accessor of the auth method.
+    /// The accessor of the auth method.
     mount_accessor: String,
-    /// The user's name there.
+    /// The user's alias name in the auth method, such as a username or a role ID.
     alias_identifier: String,
 }
 

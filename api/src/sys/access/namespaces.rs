@@ -33,7 +33,7 @@ const MAX_METADATA: usize = 8 << 10;
 const ID_LEN: usize = 16;
 const KEY_LEN: usize = 24;
 
-const NO_SEAL: &str = "a namespace cannot have a seal of its own";
+const NO_SEAL: &str = "per-namespace seals are not implemented";
 const SEAL: &[Unsupported] = &[
     Unsupported::refused("seal", NO_SEAL),
     Unsupported::refused("pgp_keys", NO_SEAL),
@@ -48,36 +48,40 @@ const SCAN: &[Unsupported] = &[Unsupported::refused(
 /// Policies would not see it, and ignoring it would lock another namespace than the one that is meant.
 const PATH_IN_BODY: &[Unsupported] = &[Unsupported::refused(
     "path",
-    "name the namespace in the URL",
+    "specify the namespace in the URL",
 )];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     vec![
-        list  ("namespaces",                         all,     "The namespaces directly below this one").unsupported(SCAN),
-        read  ("namespaces/{+path}",                 show,    "A namespace"),
-        write ("namespaces/{+path}",                 set,     "Makes a namespace, or replaces its metadata").runs(Leader).unsupported(SEAL),
-        patch ("namespaces/{+path}",                 change,  "Changes some metadata of a namespace").runs(Leader).unsupported(SEAL),
-        delete("namespaces/{+path}",                 remove,  "Deletes a namespace with all that is in it, and revokes its leases").runs(Leader),
-        write ("namespaces/api-lock/lock",           lock,    "Has this namespace, and those below it, refuse all requests").runs(Leader).unsupported(PATH_IN_BODY),
-        write ("namespaces/api-lock/lock/{+path}",   lock,    "The same for a namespace below this one").runs(Leader),
-        write ("namespaces/api-lock/unlock",         unlock,  "Has this namespace answer again").runs(Leader).unsupported(PATH_IN_BODY),
-        write ("namespaces/api-lock/unlock/{+path}", unlock,  "The same for a namespace below this one").runs(Leader),
-        read  ("internal/ui/namespaces",             visible, "The namespaces directly below this one in which the caller may do something").who(Who::Holder),
+        list  ("namespaces",                         all,     "Lists the child namespaces").unsupported(SCAN),
+        read  ("namespaces/{+path}",                 show,    "Reads a child namespace"),
+        write ("namespaces/{+path}",                 set,     "Creates a child namespace, or replaces its custom metadata").runs(Leader).unsupported(SEAL),
+        patch ("namespaces/{+path}",                 change,  "Updates individual keys of a child namespace's custom metadata").runs(Leader).unsupported(SEAL),
+        delete("namespaces/{+path}",                 remove,  "Deletes a child namespace and all its data, and revokes its leases").runs(Leader),
+        write ("namespaces/api-lock/lock",           lock,    "Locks the API of the current namespace and its descendants").runs(Leader).unsupported(PATH_IN_BODY),
+        write ("namespaces/api-lock/lock/{+path}",   lock,    "Locks the API of a descendant namespace and its descendants").runs(Leader),
+        write ("namespaces/api-lock/unlock",         unlock,  "Unlocks the API of the current namespace").runs(Leader).unsupported(PATH_IN_BODY),
+        write ("namespaces/api-lock/unlock/{+path}", unlock,  "Unlocks the API of a descendant namespace").runs(Leader),
+        read  ("internal/ui/namespaces",             visible, "Lists the child namespaces that the calling token has access to").who(Who::Holder),
     ]
 }
 
-/// A namespace as clients see it.
+/// A namespace.
 #[derive(Serialize, JsonSchema)]
 struct Shown {
+    /// User-defined key-value metadata.
     custom_metadata: Texts,
+    /// The ID of the namespace.
     id: String,
+    /// Whether an API lock is set on the namespace itself.
     locked: bool,
-    /// From the root namespace on.
+    /// The full path of the namespace, starting at the root namespace.
     path: String,
-    /// It is being deleted.
+    /// Whether the namespace is being deleted.
     tainted: bool,
+    /// The UUID of the namespace.
     uuid: String,
 }
 
@@ -96,7 +100,9 @@ impl Shown {
 
 #[derive(Serialize, JsonSchema)]
 struct Listed {
+    /// The names of the child namespaces, each with a trailing slash.
     keys: Vec<String>,
+    /// The details of each child namespace, by name.
     key_info: BTreeMap<String, Shown>,
 }
 
@@ -126,7 +132,7 @@ async fn visible(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
 
 #[derive(Deserialize, JsonSchema)]
 struct Named {
-    /// The namespace's name.
+    /// The name of the child namespace.
     path: String,
 }
 
@@ -158,7 +164,7 @@ fn save(
     let was = table.system_of(&system.namespace);
     if was.is_some_and(|was| was.state.tainted) {
         return Err(Failure::bad(
-            "the namespace is being deleted; wait until it is gone",
+            "the namespace is being deleted; wait until the deletion has finished",
         ));
     }
     let metadata = system.state.custom_metadata.iter();
@@ -168,7 +174,7 @@ fn save(
         > MAX_METADATA
     {
         return Err(Failure::BadRequest(format!(
-            "custom_metadata has at most {MAX_METADATA} bytes"
+            "custom_metadata must not exceed {MAX_METADATA} bytes"
         )));
     }
     let written: Vec<_> = others.iter().chain([system]).collect();
@@ -181,9 +187,9 @@ fn save(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Wanted {
-    /// The namespace's name.
+    /// The name of the child namespace.
     path: String,
-    /// Kept with it, for people.
+    /// User-defined key-value metadata, at most 8 KiB. Replaces the existing metadata.
     custom_metadata: Texts,
 }
 
@@ -210,18 +216,20 @@ fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4]
     }
     if !namespaces::is_name(name) {
         return refused(format!(
-            "{name:?} cannot be used as a namespace name: take letters, digits and '_', with '-' and '.' between them"
+            "{name:?} cannot be used as a namespace name: use letters, digits and '_', with '-' and '.' allowed between them"
         ));
     }
     let parent = &cx.engine.namespace;
     let namespace = parent.child(name, made::base62(ID_LEN)?.to_string());
     if namespace.path().len() > MAX_PATH {
         return refused(format!(
-            "the path of a namespace has at most {MAX_PATH} bytes"
+            "the full path of a namespace must not exceed {MAX_PATH} bytes"
         ));
     }
     if table.namespaces.size() >= MAX_NAMESPACES {
-        return refused(format!("there are at most {MAX_NAMESPACES} namespaces"));
+        return refused(format!(
+            "cannot create more than {MAX_NAMESPACES} namespaces"
+        ));
     }
     if let Some(existing) = table.conflict(namespace.path()) {
         return refused(format!(
@@ -243,9 +251,9 @@ fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4]
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Changed {
-    /// The namespace's name.
+    /// The name of the child namespace.
     path: String,
-    /// What is not named stays; `null` removes.
+    /// The metadata keys to change. A `null` value removes a key, and omitted keys are kept.
     custom_metadata: serde_json::Map<String, serde_json::Value>,
 }
 
@@ -301,7 +309,8 @@ fn to_lock(cx: At<'_>, table: &MountTable) -> Result<Mount, Failure> {
 #[derive(Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 struct Key {
-    /// What locking gave out. A token of a namespace above that has `sudo` here needs none.
+    /// The key that was returned when the namespace was locked. Not required for a token that has `sudo` on the unlock path and belongs
+    /// to a namespace that is not locked.
     unlock_key: Secret,
 }
 

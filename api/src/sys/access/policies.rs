@@ -19,20 +19,20 @@ use crate::{
 #[rustfmt::skip]
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
-        list  ("policies/acl/{*name}",              all,                       "Names of all policies, or of those in a folder"),
-        read  ("policies/acl/{*name}",              show,                      "A policy"),
-        write ("policies/acl/{*name}",              change,                    "Makes or changes a policy").changes_rights().unsupported(UNSUPPORTED),
-        delete("policies/acl/{*name}",              delete_policy,             "Deletes a policy: its tokens may no longer do what it gave them").changes_rights(),
-        read  ("policy",                            all_old,                   "Names of all policies; older than policies/acl"),
-        list  ("policy/{*name}",                    all_old,                   "Names of all policies; older than policies/acl"),
-        read  ("policy/{*name}",                    show_old,                  "A policy; older than policies/acl"),
-        write ("policy/{*name}",                    change,                    "Makes or changes a policy; older than policies/acl").also(&[("rules", "policy")]).changes_rights().unsupported(UNSUPPORTED),
-        delete("policy/{*name}",                    delete_policy,             "Deletes a policy; older than policies/acl").changes_rights(),
-        list  ("policies/password",                 names::<PasswordPolicy>,   "Names of all password policies"),
-        read  ("policies/password/{name}",          show_password_policy,      "A password policy"),
-        write ("policies/password/{name}",          change_password_policy,    "Makes or changes a password policy"),
+        list  ("policies/acl/{*name}",              all,                       "Lists the ACL policies, or those under a name prefix that ends at a slash"),
+        read  ("policies/acl/{*name}",              show,                      "Reads an ACL policy"),
+        write ("policies/acl/{*name}",              change,                    "Creates or updates an ACL policy").changes_rights().unsupported(UNSUPPORTED),
+        delete("policies/acl/{*name}",              delete_policy,             "Deletes an ACL policy, which immediately affects all tokens that have it").changes_rights(),
+        read  ("policy",                            all_old,                   "Lists the ACL policies (legacy form of `policies/acl`)"),
+        list  ("policy/{*name}",                    all_old,                   "Lists the ACL policies (legacy form of `policies/acl`)"),
+        read  ("policy/{*name}",                    show_old,                  "Reads an ACL policy (legacy form of `policies/acl`)"),
+        write ("policy/{*name}",                    change,                    "Creates or updates an ACL policy (legacy form of `policies/acl`)").also(&[("rules", "policy")]).changes_rights().unsupported(UNSUPPORTED),
+        delete("policy/{*name}",                    delete_policy,             "Deletes an ACL policy (legacy form of `policies/acl`)").changes_rights(),
+        list  ("policies/password",                 names::<PasswordPolicy>,   "Lists the password policies"),
+        read  ("policies/password/{name}",          show_password_policy,      "Reads a password policy"),
+        write ("policies/password/{name}",          change_password_policy,    "Creates or updates a password policy"),
         delete("policies/password/{name}",          remove::<PasswordPolicy>,  "Deletes a password policy"),
-        read  ("policies/password/{name}/generate", generate,                  "A new password"),
+        read  ("policies/password/{name}/generate", generate,                  "Generates a password from a password policy"),
     ]
 }
 
@@ -47,18 +47,18 @@ const UNSUPPORTED: &[Unsupported] = &[
     Unsupported::refused("expiration", NO_EXPIRY),
     Unsupported::refused("ttl", NO_EXPIRY),
 ];
-const NO_VERSIONS: &str = "policies have no versions";
+const NO_VERSIONS: &str = "policies are not versioned";
 const NO_EXPIRY: &str = "policies do not expire";
 
-/// A policy to be written.
+/// An ACL policy.
 #[derive(Deserialize, JsonSchema)]
 struct Written {
-    /// The name; capitals do not matter.
+    /// The name of the policy. It is converted to lowercase.
     name: String,
-    /// What is allowed, in HCL or JSON; as it is or in base64.
+    /// The policy document in HCL or JSON, optionally base64-encoded.
     #[serde(default)]
     policy: String,
-    /// Whether what stands for `{{identity.…}}` in a path may hold slashes.
+    /// Whether the value of an `{{identity.…}}` template in a rule's path may contain slashes.
     #[serde(default)]
     allow_slashes_in_identity_templates: bool,
 }
@@ -119,7 +119,9 @@ fn require_level_for_ttls(items: &[hcl::Item], active: u32) -> Result<(), Failur
 /// The stored name of a policy. `own/` does not name `own`: a rule for the policies in the folder `own/*` matches that path.
 fn checked_name(name: &str) -> Result<String, Failure> {
     if name.split('/').any(str::is_empty) {
-        return Err(Failure::bad("policy name missing, or with an empty part"));
+        return Err(Failure::bad(
+            "the policy name must not be empty or contain an empty path segment",
+        ));
     }
     Ok(clean_name(name))
 }
@@ -148,6 +150,7 @@ async fn delete_policy(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(),
 
 #[derive(Serialize, JsonSchema)]
 struct Shown {
+    /// The name of the policy.
     name: String,
     #[serde(flatten)]
     policy: StoredPolicy,
@@ -162,8 +165,9 @@ async fn show(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Shown>,
 
 #[derive(Serialize, JsonSchema)]
 struct ShownOld {
+    /// The name of the policy.
     name: String,
-    /// The policy.
+    /// The policy document, as it was written.
     rules: String,
 }
 
@@ -179,8 +183,9 @@ async fn all(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Keys>, F
 
 #[derive(Serialize, JsonSchema)]
 struct AllOld {
+    /// The names of the policies.
     keys: Vec<String>,
-    /// The same.
+    /// The names of the policies; identical to `keys`.
     policies: Vec<String>,
 }
 
@@ -220,12 +225,14 @@ async fn policies(store: &Transaction<'_>, folder: &str) -> Result<Vec<String>, 
 
 #[derive(Deserialize, JsonSchema)]
 struct WrittenPasswordPolicy {
-    /// The name.
+    /// The name of the password policy.
     name: String,
-    /// Length and characters, in HCL or JSON; as it is or in base64.
+    /// The password length and character rules in HCL or JSON, optionally base64-encoded.
     #[serde(default)]
     policy: String,
-    /// `platform` or `seal`. Both use the system's randomness, mixed with the HSM's if entropy augmentation is configured.
+    /// The source of randomness. Both values use the operating system's generator, mixed with the HSM's if entropy augmentation is
+    /// configured.
+    #[schemars(extend("enum" = ["platform", "seal"]))]
     #[serde(default)]
     entropy_source: String,
 }
@@ -243,7 +250,7 @@ async fn change_password_policy(
     let mut entropy_source = written.entropy_source;
     let mut answer = match entropy_source.as_str() {
         "" | "platform" => Answer::default(),
-        "seal" => Answer::default().warn("the HSM contributes to passwords only on nodes whose configuration has entropy \"seal\""),
+        "seal" => Answer::default().warn("the HSM contributes entropy to passwords only on nodes that have an entropy \"seal\" stanza"),
         other => return Err(Failure::listed(&format!("unsupported entropy source {other}"))),
     };
     if !entropy_source.is_empty() && !level::stores_vault_settings(cx) {
@@ -273,7 +280,7 @@ async fn show_password_policy(
 
 #[derive(Serialize, JsonSchema)]
 struct Generated {
-    /// The password; it is not kept.
+    /// The generated password. It is not stored.
     password: Secret,
 }
 

@@ -27,16 +27,16 @@ const TYPE: Unsupported = Unsupported::ignored("type", "the path determines the 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read  ("quotas/config",             config,        "Settings of all quotas").gives::<Config>(),
-        write ("quotas/config",             change_config, "Changes settings of all quotas"),
-        list  ("quotas/rate-limit",         rates,         "Names of all quotas of requests"),
-        read  ("quotas/rate-limit/{name}",  rate,          "A quota of requests"),
-        write ("quotas/rate-limit/{name}",  set_rate,      "Says how many requests a client may send in a time").unsupported(&[TYPE.default_is("rate-limit")]),
-        delete("quotas/rate-limit/{name}",  drop_rate,     "Removes a quota of requests"),
-        list  ("quotas/lease-count",        counts,        "Names of all quotas of leases"),
-        read  ("quotas/lease-count/{name}", count,         "A quota of leases"),
-        write ("quotas/lease-count/{name}", set_count,     "Says how many leases there may be").unsupported(&[TYPE.default_is("lease-count")]),
-        delete("quotas/lease-count/{name}", drop_count,    "Removes a quota of leases"),
+        read  ("quotas/config",             config,        "Reads the global quota configuration").gives::<Config>(),
+        write ("quotas/config",             change_config, "Updates the global quota configuration"),
+        list  ("quotas/rate-limit",         rates,         "Lists the rate limit quotas"),
+        read  ("quotas/rate-limit/{name}",  rate,          "Reads a rate limit quota"),
+        write ("quotas/rate-limit/{name}",  set_rate,      "Creates or replaces a rate limit quota").unsupported(&[TYPE.default_is("rate-limit")]),
+        delete("quotas/rate-limit/{name}",  drop_rate,     "Deletes a rate limit quota"),
+        list  ("quotas/lease-count",        counts,        "Lists the lease count quotas"),
+        read  ("quotas/lease-count/{name}", count,         "Reads a lease count quota"),
+        write ("quotas/lease-count/{name}", set_count,     "Creates or replaces a lease count quota").unsupported(&[TYPE.default_is("lease-count")]),
+        delete("quotas/lease-count/{name}", drop_count,    "Deletes a lease count quota"),
     ]
 }
 
@@ -125,7 +125,7 @@ fn add<T>(
     }
     if all.len() >= MAX_QUOTAS {
         return Err(Failure::BadRequest(format!(
-            "there are at most {MAX_QUOTAS} quotas of a kind"
+            "cannot create more than {MAX_QUOTAS} quotas of one type"
         )));
     }
     all.insert(name, quota);
@@ -147,23 +147,26 @@ fn names<'q, T: 'q>(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewRate {
-    /// The quota's name.
+    /// The name of the quota.
     name: String,
-    /// A namespace, a mount, or something in it; with a `*` at the end, all that begins so; empty: everywhere.
+    /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*` matches a prefix within a mount. Empty
+    /// means a global quota.
     path: String,
-    /// Requests that a client may send in an interval.
+    /// The number of requests that one client address may send per `interval`. Must be positive.
     rate: f64,
-    /// One second, if nobody says.
+    /// The period over which requests are counted.
+    #[schemars(extend("default" = 1))]
     interval: Seconds,
-    /// For so long a client that has sent too many gets nothing.
+    /// How long all requests of a client are rejected after it exceeds the rate. 0 disables blocking.
     block_interval: Seconds,
-    /// For logins with this role only.
+    /// Limits the quota to logins with this role of the auth method in `path`. Empty means all requests.
     role: String,
-    /// Whether a quota for a whole namespace counts in those below it too; if nothing is said, only that for everywhere does.
+    /// Whether a quota on a namespace also applies to its descendants. Defaults to true for a global quota, and to false otherwise.
     inheritable: Option<bool>,
-    /// What requests are counted by. Only `ip`, the default, is supported.
+    /// How requests are grouped for counting. Only grouping by client address is supported.
+    #[schemars(extend("enum" = ["ip"], "default" = "ip"))]
     group_by: String,
-    /// Must be 0: it applies only to grouping by entity, which is not supported.
+    /// Must be 0. It applies only to grouping by entity, which is not supported.
     secondary_rate: f64,
 }
 
@@ -182,15 +185,26 @@ impl NewRate {
 
 #[derive(Serialize, JsonSchema)]
 struct ShownRate {
+    /// Always `rate-limit`.
     r#type: &'static str,
+    /// The name of the quota.
     name: String,
+    /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*` matches a prefix within a mount. Empty
+    /// means a global quota.
     path: String,
+    /// The number of requests that one client address may send per `interval`. Must be positive.
     rate: f64,
+    /// The period over which requests are counted, in seconds.
     interval: Seconds,
+    /// How long all requests of a client are rejected after it exceeds the rate, in seconds. 0 disables blocking.
     block_interval: Seconds,
+    /// Limits the quota to logins with this role of the auth method in `path`. Empty means all requests.
     role: String,
+    /// Whether a quota on a namespace also applies to its descendants.
     inheritable: bool,
+    /// How requests are grouped for counting. Always `ip`.
     group_by: &'static str,
+    /// Always 0, because grouping by entity is not supported.
     secondary_rate: u8,
 }
 
@@ -250,25 +264,31 @@ async fn drop_rate(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct NewCount {
-    /// The quota's name.
+    /// The name of the quota.
     name: String,
-    /// A namespace or a mount; empty: everywhere.
+    /// The namespace or mount that the quota applies to. Empty means a global quota.
     path: String,
-    /// Leases that there may be. In a cluster there may be some more for a second or so.
+    /// The maximum number of leases. Must be positive. A cluster can exceed it for about a second.
     max_leases: usize,
-    /// Not possible yet.
+    /// Must be empty: lease count quotas for a role are not supported.
     role: String,
-    /// Whether a quota for a whole namespace counts in those below it too; if nothing is said, only that for everywhere does.
+    /// Whether a quota on a namespace also applies to its descendants. Defaults to true for a global quota, and to false otherwise.
     inheritable: Option<bool>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct ShownCount {
+    /// Always `lease-count`.
     r#type: &'static str,
+    /// The name of the quota.
     name: String,
+    /// The namespace or mount that the quota applies to. Empty means a global quota.
     path: String,
+    /// The maximum number of leases.
     max_leases: usize,
+    /// Always empty: lease count quotas for a role are not supported.
     role: String,
+    /// Whether a quota on a namespace also applies to its descendants.
     inheritable: bool,
 }
 
@@ -299,12 +319,14 @@ async fn set_count(cx: At<'_>, new: NewCount) -> Result<(), Failure> {
         return Err(Failure::bad("'max_leases' is invalid"));
     }
     if !new.role.is_empty() {
-        return Err(Failure::bad("a quota of leases cannot be for a role"));
+        return Err(Failure::bad("role is not supported for lease count quotas"));
     }
     let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
     let scope = scope(&mounts, &new.path, "")?;
     if !scope.inside.is_empty() {
-        return Err(Failure::bad("a quota of leases is for a whole mount"));
+        return Err(Failure::bad(
+            "the path of a lease count quota must be a namespace or a mount, not a path within a mount",
+        ));
     }
     let count = Count {
         inheritable: new.inheritable.unwrap_or(scope == Scope::default()),

@@ -19,7 +19,7 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("mfa/validate", validate, "Gives the token of a login that has waited for its second factor").for_anybody(),
+        write("mfa/validate", validate, "Completes a login that requires MFA, and returns its token").for_anybody(),
     ]
 }
 
@@ -94,13 +94,13 @@ pub(crate) async fn demands(
     Ok(demands)
 }
 
-/// A second factor.
+/// The MFA credentials for a pending login.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Ask {
-    /// What the login's answer has as `mfa_requirement.mfa_request_id`.
+    /// The `mfa_requirement.mfa_request_id` of the login response.
     mfa_request_id: String,
-    /// By a method's id, the code that somebody's app shows, in a list.
+    /// A map from MFA method ID to a list that contains the TOTP code.
     mfa_payload: BTreeMap<String, Vec<Secret>>,
 }
 
@@ -113,7 +113,9 @@ async fn validate(cx: At<'_>, ask: Ask) -> Result<Result<Answer, Failure>, Failu
     let (storage, now) = (core.storage(), cx.now());
     let mounts = core.mounts().current(storage).await?;
     let identities = mounts.of(&cx.engine.namespace).get("identity/");
-    let identities = identities.ok_or(Failure::Internal("no identity store".to_owned()))?;
+    let identities = identities.ok_or(Failure::Internal(
+        "the identity mount is missing".to_owned(),
+    ))?;
     let rows = MountRows::new(storage, identities);
     let store = Transaction::new(&rows);
     let invalid = || Failure::bad("invalid request ID");
@@ -130,7 +132,7 @@ async fn validate(cx: At<'_>, ask: Ask) -> Result<Result<Answer, Failure>, Failu
     if demands.is_empty() {
         // Any code would pass.
         return Err(Failure::bad(
-            "no MFA enforcement applies to this login any more; log in again",
+            "no MFA enforcement applies to this login; log in again",
         ));
     }
     let verdict = identity::check(&store, &demands, &who.entity.id, &ask.mfa_payload, now).await?;

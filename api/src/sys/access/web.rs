@@ -30,14 +30,14 @@ const ALWAYS_ALLOWED: [&str; 10] = [
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
-        read  ("config/cors",                cors,        "Which other sites' pages may send requests").sudo(),
-        write ("config/cors",                enable,      "Lets pages of other sites send requests").sudo()
+        read  ("config/cors",                cors,        "Reads the CORS configuration").sudo(),
+        write ("config/cors",                enable,      "Enables CORS and replaces its configuration").sudo()
             .unsupported(&[Unsupported::ignored("enable", "a write enables CORS, and a delete disables it").default_is("true")]),
-        delete("config/cors",                disable,     "Lets no other sites' pages send requests").sudo(),
-        list  ("config/ui/headers",          headers,     "Headers that pages under `/ui` have besides the usual ones").sudo(),
-        read  ("config/ui/headers/{header}", header,      "A header of the pages under `/ui`").sudo(),
-        write ("config/ui/headers/{header}", set_header,  "Gives the pages under `/ui` a header").sudo(),
-        delete("config/ui/headers/{header}", drop_header, "Takes a header off the pages under `/ui`").sudo(),
+        delete("config/cors",                disable,     "Disables CORS").sudo(),
+        list  ("config/ui/headers",          headers,     "Lists the custom response headers of the console").sudo(),
+        read  ("config/ui/headers/{header}", header,      "Reads a custom response header of the console").sudo(),
+        write ("config/ui/headers/{header}", set_header,  "Sets a custom response header of the console").sudo(),
+        delete("config/ui/headers/{header}", drop_header, "Deletes a custom response header of the console").sudo(),
     ]
 }
 
@@ -52,11 +52,12 @@ async fn cors(cx: Cx<'_, impl Sync>, (): ()) -> Result<AtTop<Cors>, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Wanted {
-    /// As `https://example.com`; `*` alone: all.
+    /// The origins that may send cross-origin requests, such as `https://example.com`. A single `*` allows all origins.
     allowed_origins: Vec<String>,
-    /// Request headers that they may set, besides Vault's.
+    /// The request headers to allow in addition to the standard Vault headers.
     allowed_headers: Vec<String>,
-    /// Whether browsers send what they know of the user; not for all origins.
+    /// Whether browsers may send credentials, such as cookies and client certificates, with cross-origin requests. Cannot be combined
+    /// with the origin `*`.
     allow_credentials: bool,
 }
 
@@ -68,9 +69,9 @@ async fn enable(cx: Cx<'_, impl Sync>, wanted: Wanted) -> Result<(), Failure> {
     } else if is_for_all && origins.len() > 1 {
         "to allow all origins the '*' must be the only value for allowed_origins"
     } else if is_for_all && wanted.allow_credentials {
-        "allow_credentials needs origins by their names"
+        "allow_credentials cannot be combined with the wildcard origin '*'"
     } else if !wanted.allowed_headers.iter().all(|name| is_header(name)) {
-        "an allowed header is no name of a header"
+        "allowed_headers contains an invalid header name"
     } else {
         let mut web = stored(cx).await?;
         let allowed = ALWAYS_ALLOWED.into_iter().map(str::to_owned);
@@ -118,18 +119,20 @@ async fn headers(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<Keys>, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Header {
-    /// The header's name.
+    /// The name of the HTTP header.
     header: String,
-    /// Its values.
+    /// The values of the header. Required for a write.
     values: Vec<String>,
-    /// Whether all values are shown, and not the first alone.
+    /// Whether a read returns all values in `values`, instead of the first one in `value`.
     multivalue: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Values {
+    /// The first value of the header. Omitted if `multivalue` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
+    /// All values of the header. Present only if `multivalue` is set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     values: Vec<String>,
 }
@@ -159,13 +162,13 @@ async fn set_header(cx: Cx<'_, impl Sync>, wanted: Header) -> Result<Answer, Fai
         return Err(Failure::bad("header and values must be specified"));
     }
     if !wanted.values.iter().all(is_value) {
-        return Err(Failure::bad("a value cannot stand in a header"));
+        return Err(Failure::bad("values contains an invalid header value"));
     }
     let mut web = stored(cx).await?;
     web.headers.insert(name.clone(), wanted.values);
     if web.headers.len() > MAX_HEADERS {
         return Err(Failure::BadRequest(format!(
-            "there are at most {MAX_HEADERS} headers"
+            "cannot set more than {MAX_HEADERS} custom headers"
         )));
     }
     cx.store.put("", &web)?;

@@ -24,18 +24,18 @@ pub(crate) const RESPONSE: &str = "response";
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("wrapping/wrap",   wrap,   "Wraps what is sent"),
-        write("wrapping/unwrap", unwrap, "Gives out what is wrapped, once").who(Who::Holder),
+        write("wrapping/wrap",   wrap,   "Wraps the request body in a response-wrapping token"),
+        write("wrapping/unwrap", unwrap, "Returns a wrapped response and revokes its wrapping token").who(Who::Holder),
         write("wrapping/rewrap", rewrap, "Moves a wrapped response to a new wrapping token with the same TTL"),
-        write("wrapping/lookup", lookup, "When and where something was wrapped").who(Who::Visitor).only_reads(),
-        read ("wrapping/lookup", lookup, "When and where something was wrapped").who(Who::Visitor),
+        write("wrapping/lookup", lookup, "Returns the creation path, creation time and TTL of a wrapping token").who(Who::Visitor).only_reads(),
+        read ("wrapping/lookup", lookup, "Returns the creation path, creation time and TTL of a wrapping token").who(Who::Visitor),
     ]
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Asked {
-    /// The wrapping token; by default the caller's.
+    /// The wrapping token. Defaults to the calling token.
     token: Secret,
 }
 
@@ -95,7 +95,7 @@ async fn take(cx: At<'_>, holder: &Caller) -> Result<Text, Failure> {
         .await?
         .ok_or_else(invalid)?;
     let wrapped: Wrapped = strongroom_kit::record::decode(&found.value)
-        .map_err(|_| Failure::Internal("a wrapped answer is malformed".to_owned()))?;
+        .map_err(|_| Failure::Internal("the stored wrapped response is malformed".to_owned()))?;
     let mut batch = Batch::default();
     // Only one can have it, and nobody once the token has been revoked.
     batch.check(&path, Expect::ModIndex(found.mod_index));
@@ -143,11 +143,14 @@ async fn rewrap(cx: At<'_>, asked: Asked) -> Result<Answer, Failure> {
     Ok(Answer::default())
 }
 
-/// When and where something was wrapped.
+/// The properties of a wrapping token.
 #[derive(Serialize, JsonSchema)]
 struct Found {
+    /// The path of the request whose response was wrapped.
     creation_path: String,
+    /// When the wrapping token was created, in RFC 3339 format.
     creation_time: Option<String>,
+    /// The TTL of the wrapping token at creation, in seconds.
     creation_ttl: u64,
 }
 
@@ -164,7 +167,8 @@ async fn lookup(cx: At<'_>, asked: Asked) -> Result<Data<Found>, Failure> {
 /// What is stored in the cubbyhole for `answer`, a whole one.
 pub(crate) fn wrapped(answer: &[u8]) -> Result<Text, Failure> {
     let text = String::from_utf8(answer.trim_ascii_end().to_vec());
-    let text = text.map_err(|_| Failure::Internal("an answer is no text".to_owned()))?;
+    let text =
+        text.map_err(|_| Failure::Internal("the response to wrap is not valid UTF-8".to_owned()))?;
     answer::text(&Wrapped {
         response: text.into(),
     })

@@ -21,9 +21,9 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 
 #[derive(Serialize, JsonSchema)]
 struct Status {
-    /// The level that the cluster runs at.
+    /// The feature level that the cluster runs at.
     active: u32,
-    /// The highest level that every node supports. Equal to `active` while a node does not respond.
+    /// The highest feature level that every node supports. Equal to `active` while a node is unreachable.
     possible: u32,
     /// Whether `possible` is higher than `active`.
     can_finalize: bool,
@@ -33,17 +33,17 @@ struct Status {
 
 #[derive(Serialize, JsonSchema)]
 struct MemberStatus {
-    /// The node's `node_id`.
+    /// The `node_id` of the node.
     node_id: String,
     /// The version that the node last announced.
     version: String,
-    /// Whether the node responded just now. If not, its levels are `null`.
+    /// Whether the node responded to this check. If not, its levels are `null`.
     reachable: bool,
-    /// The lowest level that the node supports.
+    /// The lowest feature level that the node supports.
     min_level: Option<u32>,
-    /// The highest level that the node supports.
+    /// The highest feature level that the node supports.
     max_level: Option<u32>,
-    /// The level on record in the node's data directory. A version that does not support it cannot start there.
+    /// The feature level recorded in the node's data directory. A version that does not support it cannot start there.
     recorded_level: Option<u32>,
 }
 
@@ -74,7 +74,7 @@ async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct FinalizeRequest {
-    /// The level to raise the cluster to. Defaults to the highest level that the leader supports.
+    /// The feature level to raise the cluster to. Defaults to the highest level that the leader supports.
     level: Option<u32>,
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Data, Endpoint, Failure, Where, duration, read, write};
+use strongroom_kit::{Any, Data, Endpoint, Failure, Seconds, Where, duration, read, write};
 
 use crate::{
     message::fields::boolean,
@@ -30,16 +30,16 @@ const LEAST_CONTACT: u64 = 1;
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     vec![
-        write("step-down",                            step_down,            "Hands leadership to another node").runs(Leader).sudo().once(),
-        write("storage/raft/bootstrap/challenge",     join_challenge,       "Asks a node that wants to join to prove itself").for_anybody().runs(Leader),
+        write("step-down",                            step_down,            "Transfers leadership to another node").runs(Leader).sudo().once(),
+        write("storage/raft/bootstrap/challenge",     join_challenge,       "Issues a challenge to a joining node (used between nodes)").for_anybody().runs(Leader),
         // It gives out a Raft id that is never used twice: the joiner starts over with a new challenge.
-        write("storage/raft/bootstrap/answer",        join_answer,          "Takes in a node that has proved itself").for_anybody().runs(Leader).once(),
-        write("storage/raft/remove-peer",             remove_peer,          "Takes a node out of the cluster").runs(Leader),
-        write("storage/raft/promote",                 promote,              "Lets a node vote").runs(Leader),
-        write("storage/raft/demote",                  demote,               "Takes a node's vote").runs(Leader),
-        read ("storage/raft/autopilot/configuration", autopilot_config,     "Settings of what the leader does by itself"),
-        write("storage/raft/autopilot/configuration", set_autopilot_config, "Changes settings of what the leader does by itself").runs(Leader),
-        read ("storage/raft/autopilot/state",         autopilot_state,      "How the leader sees the nodes").runs(Leader),
+        write("storage/raft/bootstrap/answer",        join_answer,          "Verifies a joining node's answer to its challenge, and adds the node to the cluster (used between nodes)").for_anybody().runs(Leader).once(),
+        write("storage/raft/remove-peer",             remove_peer,          "Removes a node from the cluster").runs(Leader),
+        write("storage/raft/promote",                 promote,              "Promotes a non-voter to a voter").runs(Leader),
+        write("storage/raft/demote",                  demote,               "Demotes a voter to a non-voter").runs(Leader),
+        read ("storage/raft/autopilot/configuration", autopilot_config,     "Reads the autopilot configuration"),
+        write("storage/raft/autopilot/configuration", set_autopilot_config, "Updates the autopilot configuration; omitted fields keep their values").runs(Leader),
+        read ("storage/raft/autopilot/state",         autopilot_state,      "Returns the health of the cluster and of each node, as seen by autopilot").runs(Leader),
     ]
 }
 
@@ -53,10 +53,11 @@ async fn join_answer(cx: At<'_>, asked: AnswerRequest) -> Result<Data<JoinGrant>
     Ok(Data(grant))
 }
 
-/// The step-down; `to` is our extension.
+/// A leadership transfer.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct StepDown {
+    /// The `node_id` of the node that should become the leader. If empty, the leader chooses one. Vault does not have this field.
     to: String,
 }
 
@@ -79,7 +80,7 @@ async fn step_down(cx: At<'_>, wanted: StepDown) -> Result<(), Failure> {
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Peer {
-    /// The node's name.
+    /// The `node_id` of the node.
     server_id: String,
 }
 
@@ -108,15 +109,22 @@ async fn change_peer(cx: At<'_>, peer: Peer, change: PeerChange) -> Result<(), F
     Ok(())
 }
 
-/// Durations are texts, as Go writes them.
+/// The autopilot configuration.
 #[derive(Serialize, JsonSchema)]
 struct Autopilot {
+    /// Whether dead nodes are removed from the cluster automatically.
     cleanup_dead_servers: bool,
+    /// How long a node must be unreachable to count as dead, as a duration string.
     dead_server_last_contact_threshold: String,
+    /// Whether automated upgrade migration is disabled, so that nodes of a newer version are treated like all others.
     disable_upgrade_migration: bool,
+    /// How long a node can be unreachable before it is unhealthy, as a duration string.
     last_contact_threshold: String,
+    /// How many log entries a node can be behind the leader before it is unhealthy.
     max_trailing_logs: u64,
+    /// The minimum number of voters that must remain when dead nodes are removed.
     min_quorum: u64,
+    /// How long a new node must be healthy before it becomes a voter, as a duration string.
     server_stabilization_time: String,
 }
 
@@ -134,8 +142,36 @@ async fn autopilot_config(cx: At<'_>, (): ()) -> Result<Data<Autopilot>, Failure
     }))
 }
 
-/// What is not named stays.
-async fn set_autopilot_config(cx: At<'_>, _: strongroom_kit::Any) -> Result<(), Failure> {
+/// The autopilot settings to change. Omitted fields keep their values.
+#[derive(JsonSchema)]
+#[expect(
+    dead_code,
+    reason = "for the documentation: `changed` takes the fields as they are sent"
+)]
+struct AutopilotRequest {
+    /// Whether dead nodes are removed from the cluster automatically. Requires a `min_quorum` of at least 3.
+    #[schemars(extend("default" = false))]
+    cleanup_dead_servers: Option<bool>,
+    /// How long a node must be unreachable to count as dead. At least 1 minute.
+    #[schemars(extend("default" = 86_400))]
+    dead_server_last_contact_threshold: Option<Seconds>,
+    /// Whether automated upgrade migration is disabled, so that nodes of a newer version are treated like all others.
+    #[schemars(extend("default" = false))]
+    disable_upgrade_migration: Option<bool>,
+    /// How long a node can be unreachable before it is unhealthy. At least 1 second.
+    #[schemars(extend("default" = 10))]
+    last_contact_threshold: Option<Seconds>,
+    /// How many log entries a node can be behind the leader before it is unhealthy.
+    #[schemars(extend("default" = 1000))]
+    max_trailing_logs: Option<u64>,
+    /// The minimum number of voters that must remain when dead nodes are removed.
+    min_quorum: Option<u64>,
+    /// How long a new node must be healthy before it becomes a voter.
+    #[schemars(extend("default" = 10))]
+    server_stabilization_time: Option<Seconds>,
+}
+
+async fn set_autopilot_config(cx: At<'_>, _: Any<(), AutopilotRequest>) -> Result<(), Failure> {
     let (sys, storage) = (cx.engine, cx.engine.core()?.storage());
     let (known, expect) = AutopilotConfig::load(storage).await?;
     let config = changed(known, cx.request.fields).map_err(Failure::BadRequest)?;
@@ -165,7 +201,7 @@ fn changed(
         Some(value) => value
             .as_u64()
             .or_else(|| value.as_str().and_then(|text| text.parse().ok()))
-            .ok_or_else(|| format!("{name} must be a whole number, not negative")),
+            .ok_or_else(|| format!("{name} must be a non-negative integer")),
     };
     let time = |name: &str, known: u64| match fields.get(name) {
         None | Some(Value::Null) => Ok(known),

@@ -27,22 +27,23 @@ const TRIAL: Duration = Duration::from_secs(15);
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read("nodes", all, "How all nodes are, each as it says itself"),
-        read("nodes/{name}", one, "How a node is, as it says itself"),
-        read("nodes/{name}/unseal-trial", unseal_trial, "Has a node try whether it could unseal itself now"),
-        read("nodes/{name}/restart-check", restart_check, "Refuses if it is not safe to restart or drain a node now"),
+        read("nodes", all, "Returns the health report of every node"),
+        read("nodes/{name}", one, "Returns the health report of one node"),
+        read("nodes/{name}/unseal-trial", unseal_trial, "Tests whether a node could auto-unseal if it were restarted"),
+        read("nodes/{name}/restart-check", restart_check, "Checks whether it is safe to restart or drain a node, and returns an error with the reasons if it is not"),
     ]
 }
 
 #[derive(Deserialize, JsonSchema)]
 struct Which {
-    /// Its `node_id`.
+    /// The `node_id` of the node.
     name: String,
 }
 
-/// By name.
+/// The health reports of all nodes.
 #[derive(Serialize, JsonSchema)]
 struct All {
+    /// The health report of each node, by `node_id`. The entry of an unreachable node has only `error`.
     nodes: BTreeMap<String, Said>,
 }
 
@@ -104,13 +105,13 @@ async fn all(cx: At<'_>, (): ()) -> Result<Data<All>, Failure> {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct Trial {
-    /// Why the node could not unseal itself; `null`: it could, or operators do that.
+    /// Why the node could not auto-unseal. `null` if it could, or if it is unsealed manually.
     obstacle: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Restart {
-    /// Always: else the answer is an error, with the reasons.
+    /// Always true. If a restart is not safe, the response is an error that lists the reasons.
     safe: bool,
 }
 
@@ -127,10 +128,10 @@ async fn trial(cx: At<'_>, name: &str) -> Result<Trial, String> {
         return serde_json::from_value(said).map_err(|error| error.to_string());
     }
     if node.is_leaving() {
-        return Err("it is stopping".to_owned());
+        return Err("the node is shutting down".to_owned());
     }
     if node.storage_damage().is_some() {
-        return Err("its storage is damaged".to_owned());
+        return Err("the node's storage is damaged".to_owned());
     }
     let obstacle = if node.seal_status().recovery_seal {
         node.try_unseal().await
@@ -169,20 +170,20 @@ fn objections(
     let serving: Vec<_> = others.iter().flatten().collect();
     match own {
         Err(why) => reasons.push(format!(
-            "nobody knows whether it could unseal itself: {why}"
+            "cannot determine whether it could auto-unseal: {why}"
         )),
         Ok(Trial {
             obstacle: Some(why),
         }) => reasons.push(format!("it would stay sealed: {why}")),
         Ok(_) if !others.is_empty() && serving.iter().all(|other| other.obstacle.is_some()) => {
-            reasons.push("it is the last node that could unseal itself".to_owned());
+            reasons.push("it is the last node that could auto-unseal".to_owned());
         }
         Ok(_) => {}
     }
     // With one or two voters no restart keeps a quorum: waiting helps only while another one is away.
     if serving.len() <= voters / 2 && serving.len() < others.len() {
         reasons.push(format!(
-            "only {} of {voters} voters would be left, which is no quorum",
+            "only {} of {voters} voters would be left, which is not a quorum",
             serving.len()
         ));
     }
@@ -205,8 +206,15 @@ async fn ask(cx: At<'_>, name: &str, below: &str, patience: Duration) -> Result<
     let answer = answer.map_err(|error| error.to_string())?;
     match answer.status() {
         StatusCode::OK => {}
-        StatusCode::SERVICE_UNAVAILABLE => return Err("it is sealed, or just starting".to_owned()),
-        status => return Err(format!("it answers with status {}", status.as_u16())),
+        StatusCode::SERVICE_UNAVAILABLE => {
+            return Err("the node is sealed or still starting".to_owned());
+        }
+        status => {
+            return Err(format!(
+                "the node responded with status {}",
+                status.as_u16()
+            ));
+        }
     }
     let body: Value = serde_json::from_slice(answer.body()).map_err(|error| error.to_string())?;
     Ok(body.get("data").cloned().unwrap_or_default())

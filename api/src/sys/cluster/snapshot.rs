@@ -16,10 +16,10 @@ const VERIFY: &str = "storage/raft/snapshot-verify";
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read (SAVE,   save,    "All data, encrypted, as a file").with_effects(),
-        write(SAVE,   restore, "Replaces all data by those of a file").with_effects(),
-        write(FORCE,  restore, "Restores a snapshot without verifying its sealed checksums, and without the proof of members that cannot be asked").with_effects(),
-        write(VERIFY, restore, "Runs all checks of a restore and changes nothing; with `?force=true`, those of a forced restore").with_effects(),
+        read (SAVE,   save,    "Downloads an encrypted snapshot of all data").with_effects(),
+        write(SAVE,   restore, "Restores a snapshot, which replaces all data").with_effects(),
+        write(FORCE,  restore, "Restores a snapshot without verifying its sealed checksums, and without confirmation from unreachable nodes").with_effects(),
+        write(VERIFY, restore, "Runs the checks of a restore without changing anything; with `?force=true`, runs those of a forced restore").with_effects(),
     ]
 }
 

@@ -98,7 +98,7 @@ pub async fn schedules(core: &Core) -> Result<Vec<(String, Schedule, Outcome)>, 
         match (schedule, get(storage, OUTCOMES, &name).await) {
             (Err(error @ StorageError::Malformed(_)), _)
             | (_, Err(error @ StorageError::Malformed(_))) => {
-                tracing::warn!(%error, "a snapshot schedule is skipped");
+                tracing::warn!(%error, "skipping an unreadable snapshot schedule");
             }
             (schedule, outcome) => {
                 if let Some(schedule) = schedule? {
@@ -148,11 +148,11 @@ async fn get<T: serde::de::DeserializeOwned>(
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        listing("storage/raft/snapshot-auto/config",         list,   "Names of all schedules of snapshots").sudo(),
-        reading("storage/raft/snapshot-auto/config/{name}", read,   "A schedule of snapshots").sudo(),
-        writing("storage/raft/snapshot-auto/config/{name}", write,  "Makes or changes a schedule of snapshots").runs(Where::Leader).sudo(),
-        removal("storage/raft/snapshot-auto/config/{name}", delete, "Removes a schedule of snapshots").runs(Where::Leader).sudo(),
-        reading("storage/raft/snapshot-auto/status/{name}", status, "What came of a schedule of snapshots"),
+        listing("storage/raft/snapshot-auto/config",         list,   "Lists the automated snapshot schedules").sudo(),
+        reading("storage/raft/snapshot-auto/config/{name}", read,   "Reads an automated snapshot schedule").sudo(),
+        writing("storage/raft/snapshot-auto/config/{name}", write,  "Creates or replaces an automated snapshot schedule").runs(Where::Leader).sudo(),
+        removal("storage/raft/snapshot-auto/config/{name}", delete, "Deletes an automated snapshot schedule").runs(Where::Leader).sudo(),
+        reading("storage/raft/snapshot-auto/status/{name}", status, "Returns the result of a schedule's last snapshot and the time of its next one"),
     ]
 }
 
@@ -185,7 +185,7 @@ async fn write(cx: At<'_>, given: Parameters) -> Result<(), Failure> {
     let known = storage.list(CONFIGS).await?;
     if known.len() >= MAX_SCHEDULES && !known.contains(&name) {
         return Err(bad(format!(
-            "there are {MAX_SCHEDULES} schedules already; remove one first"
+            "cannot create more than {MAX_SCHEDULES} snapshot schedules; delete one first"
         )));
     }
     let schedule = checked(given, cx.request.fields)?;
@@ -238,31 +238,37 @@ fn check_name(name: &str) -> Result<(), Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.len() > MAX_NAME || !name.chars().all(plain) || name.starts_with('.') {
         return Err(bad(format!(
-            "a schedule's name is up to {MAX_NAME} letters, digits, '-', '_' and '.'"
+            "a schedule name must consist of at most {MAX_NAME} letters, digits, '-', '_' and '.', and must not start with '.'"
         )));
     }
     Ok(())
 }
 
-/// Parameters as they come; those of other kinds of storage are named so that they can be refused.
+/// An automated snapshot schedule.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(extend("required" = ["interval", "path_prefix", "storage_type"]))]
 struct Parameters {
-    /// The schedule's name.
+    /// The name of the schedule.
     name: String,
-    /// How often, such as `1h`.
+    /// The time between snapshots, from 1 second to 366 days. Required.
+    #[schemars(extend("format" = "duration"))]
     interval: Value,
-    /// How many are kept; by default one.
+    /// The number of snapshots to keep. Older ones are deleted.
+    #[schemars(extend("type" = "integer", "default" = 1))]
     retain: Value,
-    /// An absolute directory, on every node.
+    /// The absolute path of the directory that the leader writes snapshots to. It must be usable on every node. Required.
     path_prefix: String,
-    /// What the files' names start with.
+    /// The prefix of the snapshot file names.
+    #[schemars(extend("default" = "vault-snapshot"))]
     file_prefix: Option<String>,
-    /// Must be `local`.
+    /// Where snapshots are stored. Required. Only local directories are supported.
+    #[schemars(extend("enum" = ["local"]))]
     storage_type: String,
-    /// Bytes that all of them may take together; 0: no limit.
+    /// The maximum total size of the schedule's snapshots, in bytes. 0 means no limit.
+    #[schemars(extend("type" = "integer"))]
     local_max_space: Value,
-    /// Not supported.
+    /// Must be false: loading snapshots automatically is not supported.
     autoload_enabled: bool,
 }
 
@@ -272,8 +278,7 @@ fn checked(given: Parameters, fields: &Map<String, Value>) -> Result<Schedule, F
         "" => return Err(bad("storage_type must be set; \"local\" is supported")),
         other => {
             return Err(bad(format!(
-                "storage_type {other:?} is not supported; use \"local\" with a directory that is copied or mounted from \
-                 elsewhere"
+                "storage_type {other:?} is not supported; use \"local\" with a network mount, or copy the files from the directory"
             )));
         }
     }
@@ -286,7 +291,7 @@ fn checked(given: Parameters, fields: &Map<String, Value>) -> Result<Schedule, F
         .find(|name| foreign.iter().any(|prefix| name.starts_with(prefix)))
     {
         return Err(bad(format!(
-            "{name} does not go with storage_type \"local\""
+            "{name} cannot be used with storage_type \"local\""
         )));
     }
     let interval = duration::seconds(&given.interval)
@@ -310,7 +315,9 @@ fn checked(given: Parameters, fields: &Map<String, Value>) -> Result<Schedule, F
         || file_prefix.starts_with('.')
         || file_prefix.contains('/')
     {
-        return Err(bad("file_prefix must be the start of a file's name"));
+        return Err(bad(
+            "file_prefix must be 1 to 128 bytes long, and must not start with '.' or contain '/'",
+        ));
     }
     Ok(Schedule {
         interval,

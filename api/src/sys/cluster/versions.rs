@@ -21,7 +21,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![list(
         "version-history",
         history,
-        "Versions that have led the cluster, and since when",
+        "Lists the versions that have run as the cluster's leader",
     )]
 }
 
@@ -72,15 +72,19 @@ async fn all(store: &Transaction<'_>) -> Result<Vec<(String, Led)>, Failure> {
 
 #[derive(Serialize, JsonSchema)]
 struct History {
+    /// The versions, oldest first.
     keys: Vec<String>,
+    /// The details of each version.
     key_info: BTreeMap<String, Info>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Info {
+    /// The preceding version. `null` for the first one.
     previous_version: Option<String>,
+    /// When a node of this version first became the leader, in RFC 3339 format.
     timestamp_installed: Option<String>,
-    /// Known of the version that answers.
+    /// The build date. `null` except for the version of the responding node.
     build_date: Option<String>,
 }
 

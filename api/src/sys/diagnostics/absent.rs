@@ -47,25 +47,35 @@ async fn profile(_: At<'_>, _: Any) -> Result<(), Failure> {
 struct ActivityRequest {
     /// The start of the period, in RFC 3339 format or as seconds since the Unix epoch.
     start_time: String,
-    /// The end of the period, in the same format. Defaults to now.
+    /// The end of the period, in RFC 3339 format or as seconds since the Unix epoch. Defaults to the current time.
     end_time: String,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
 struct ActivityResponse {
+    /// The start of the period, in RFC 3339 format.
     start_time: String,
+    /// The end of the period, in RFC 3339 format.
     end_time: String,
+    /// Always empty, because clients are not counted.
     by_namespace: Vec<Value>,
+    /// Always empty, because clients are not counted.
     months: Vec<Value>,
+    /// The client counts, which are always 0.
     total: ClientCounts,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
 struct ClientCounts {
+    /// Always 0.
     acme_clients: u64,
+    /// Always 0.
     clients: u64,
+    /// Always 0.
     entity_clients: u64,
+    /// Always 0.
     non_entity_clients: u64,
+    /// Always 0.
     secret_syncs: u64,
 }
 

@@ -13,49 +13,68 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![read(
         "host-info",
         host_info,
-        "The machine that this node runs on",
+        "Returns CPU, memory and operating system information about this node's host",
     )]
 }
 
 #[derive(Serialize, JsonSchema)]
 struct HostInfo {
+    /// The logical CPUs of the host.
     cpu: Vec<Cpu>,
+    /// The host name, uptime and kernel.
     host: Host,
+    /// The memory of the host, in bytes.
     memory: Memory,
+    /// When the information was collected, in RFC 3339 format.
     timestamp: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Cpu {
+    /// The index of the logical CPU.
     cpu: usize,
+    /// The CPU vendor.
     vendor_id: String,
+    /// The CPU model.
     model_name: String,
+    /// The clock frequency, in MHz.
     mhz: f64,
 }
 
 #[derive(Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 struct Host {
+    /// The host name.
     hostname: String,
-    /// Seconds.
+    /// The time since the host booted, in seconds.
     uptime: u64,
-    /// Seconds since the Unix epoch.
+    /// When the host booted, in seconds since the Unix epoch.
     boot_time: u64,
+    /// The operating system.
     os: &'static str,
+    /// The kernel release.
     kernel_version: String,
+    /// The CPU architecture.
     kernel_arch: &'static str,
 }
 
-/// Bytes.
+/// Memory statistics, in bytes.
 #[derive(Debug, PartialEq, Serialize, JsonSchema)]
 struct Memory {
+    /// The total memory, in bytes.
     total: u64,
+    /// The memory available without swapping, in bytes.
     available: u64,
+    /// The unused memory, in bytes.
     free: u64,
+    /// The memory used for block device buffers, in bytes.
     buffers: u64,
+    /// The memory used for the page cache, in bytes.
     cached: u64,
+    /// The total swap space, in bytes.
     swaptotal: u64,
+    /// The unused swap space, in bytes.
     swapfree: u64,
 }
 
@@ -80,9 +99,7 @@ async fn host_info(cx: At<'_>, (): ()) -> Result<Data<HostInfo>, Failure> {
 
 async fn kernel_says(file: &str) -> Result<String, Failure> {
     let text = tokio::fs::read_to_string(format!("/proc/{file}")).await;
-    text.map_err(|error| {
-        Failure::Unavailable(format!("the kernel's file {file} cannot be read: {error}"))
-    })
+    text.map_err(|error| Failure::Unavailable(format!("failed to read /proc/{file}: {error}")))
 }
 
 /// `name : value`, a line each.

@@ -13,12 +13,12 @@ use crate::sys::{At, Sys};
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read  ("loggers",        all,   "From which level on each part of this node logs"),
-        write ("loggers",        set,   "Has all parts of this node log from a level on").only_reads().with_effects(),
-        delete("loggers",        reset, "Has all parts of this node log as configured").only_reads().with_effects(),
-        read  ("loggers/{name}", one,   "From which level on a part of this node logs"),
-        write ("loggers/{name}", set,   "Has a part of this node log from a level on").only_reads().with_effects(),
-        delete("loggers/{name}", reset, "Has a part of this node log as configured").only_reads().with_effects(),
+        read  ("loggers",        all,   "Returns the log level of each logger on this node"),
+        write ("loggers",        set,   "Sets the log level of all loggers on this node until it restarts").only_reads().with_effects(),
+        delete("loggers",        reset, "Resets all loggers on this node to the configured log level").only_reads().with_effects(),
+        read  ("loggers/{name}", one,   "Returns the log level of one logger on this node"),
+        write ("loggers/{name}", set,   "Sets the log level of one logger on this node until it restarts").only_reads().with_effects(),
+        delete("loggers/{name}", reset, "Resets one logger on this node to the configured log level").only_reads().with_effects(),
     ]
 }
 
@@ -40,9 +40,10 @@ async fn one(cx: At<'_>, Name { name }: Name) -> Result<Data<Levels>, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Wanted {
-    /// The part.
+    /// The name of the logger, as listed by `sys/loggers`.
     name: String,
-    /// `trace`, `debug`, `info`, `warn` or `error`.
+    /// The log level to set. Required.
+    #[schemars(extend("enum" = ["trace", "debug", "info", "warn", "error"]))]
     level: String,
 }
 

@@ -17,7 +17,7 @@ pub(crate) const PATH: &str = "sys/metrics";
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         // A use of the token is committed from this node: the leader would respond with its own metrics.
-        read("metrics", metrics, "Metrics of this node, for Prometheus or as JSON").with_effects(),
+        read("metrics", metrics, "Returns this node's metrics in JSON or Prometheus format").with_effects(),
     ]
 }
 
@@ -27,8 +27,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     reason = "for the documentation: `response` reads the query"
 )]
 struct MetricsRequest {
-    /// `prometheus`, or empty for JSON.
-    format: String,
+    /// The output format: `prometheus`, or empty for JSON.
+    format: Option<String>,
 }
 
 async fn metrics(cx: At<'_>, _: Any<(), MetricsRequest>) -> Result<Answer, Failure> {

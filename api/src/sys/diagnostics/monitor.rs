@@ -41,9 +41,11 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct MonitorRequest {
-    /// `trace`, `debug`, `info` (the default), `warn` or `error`. Independent of the node's own log level.
+    /// The lowest level of the messages to stream. Independent of the node's own log level.
+    #[schemars(extend("enum" = ["trace", "debug", "info", "warn", "error"], "default" = "info"))]
     log_level: String,
-    /// `standard` (the default) or `json`.
+    /// The format of the log lines.
+    #[schemars(extend("enum" = ["standard", "json"], "default" = "standard"))]
     log_format: String,
 }
 

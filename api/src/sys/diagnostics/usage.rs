@@ -17,37 +17,40 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::sys) fn counters() -> Vec<Endpoint<Sys>> {
     vec![
-        read("internal/counters/tokens",   tokens,    "How many service tokens there are"),
-        read("internal/counters/entities", entities,  "How many entities there are"),
+        read("internal/counters/tokens",   tokens,    "Returns the number of service tokens"),
+        read("internal/counters/entities", entities,  "Returns the number of entities"),
     ]
 }
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read("internal/counters/requests", requests,  "Nothing: Vault has removed it").unlisted(),
-        read("in-flight-req",              in_flight, "What this node is waiting for, for whom, and since when"),
+        read("internal/counters/requests", requests,  "Returns an error: Vault has removed this endpoint").unlisted(),
+        read("in-flight-req",              in_flight, "Lists the requests in flight on this node"),
     ]
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Counters<T> {
+    /// The counts for the request's namespace.
     counters: T,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Tokens {
+    /// The number of service tokens.
     service_tokens: Total,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Entities {
+    /// The number of entities.
     entities: Total,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Total {
-    /// A million stands for more, too.
+    /// The count, capped at 1,000,000.
     total: usize,
 }
 
@@ -90,9 +93,13 @@ async fn requests(_: At<'_>, (): ()) -> Result<(), Failure> {
 
 #[derive(Serialize, JsonSchema)]
 struct InFlight {
+    /// When the request was received, in RFC 3339 format.
     start_time: Option<String>,
+    /// The address of the client.
     client_remote_address: String,
+    /// The URL path of the request.
     request_path: String,
+    /// The HTTP method of the request.
     request_method: String,
 }
 

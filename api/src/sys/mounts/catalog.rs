@@ -23,13 +23,13 @@ const MOST_MOUNTS: usize = 200;
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read  ("plugins/catalog",                    all,      "All engines and auth methods there are"),
-        list  ("plugins/catalog/{type}",             of_type,  "Names of all engines, or auth methods").sudo(),
-        read  ("plugins/catalog/{type}/{name}",      one,      "An engine, or auth method").sudo(),
-        write ("plugins/catalog/{type}/{name}",      register, "Nothing: there are no plugins").sudo().unlisted(),
-        delete("plugins/catalog/{type}/{name}",      register, "Nothing: there are no plugins").sudo().unlisted(),
-        read  ("experiments",                        trials,   "What can be tried before it is ready: nothing"),
-        read  ("internal/specs/openapi",             openapi,  "All endpoints of the mounts that the caller may see, as an OpenAPI document").who(Who::Visitor)
+        read  ("plugins/catalog",                    all,      "Lists all built-in auth methods, database plugins and secrets engines"),
+        list  ("plugins/catalog/{type}",             of_type,  "Lists the built-in plugins of one type").sudo(),
+        read  ("plugins/catalog/{type}/{name}",      one,      "Reads the catalog entry of a built-in plugin").sudo(),
+        write ("plugins/catalog/{type}/{name}",      register, "Returns an error: external plugins are not supported").sudo().unlisted(),
+        delete("plugins/catalog/{type}/{name}",      register, "Returns an error: external plugins are not supported").sudo().unlisted(),
+        read  ("experiments",                        trials,   "Lists the experimental features, of which there are none"),
+        read  ("internal/specs/openapi",             openapi,  "Returns an OpenAPI document for the mounts that the calling token has access to").who(Who::Visitor)
             .unsupported(&[Unsupported::ignored("context", "operation IDs have no suffix")]),
     ]
 }
@@ -50,18 +50,27 @@ fn catalog() -> [(&'static str, Vec<&'static str>); 3] {
 
 #[derive(Serialize, JsonSchema)]
 struct Catalog {
+    /// The names of the auth methods.
     auth: Vec<&'static str>,
+    /// The names of the database plugins.
     database: Vec<&'static str>,
+    /// The names of the secrets engines.
     secret: Vec<&'static str>,
+    /// The details of every plugin.
     detailed: Vec<Plugin>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Plugin {
+    /// Always true: every plugin is built in.
     builtin: bool,
+    /// Always `supported`.
     deprecation_status: &'static str,
+    /// The name of the plugin.
     name: &'static str,
+    /// The plugin type: `auth`, `database` or `secret`.
     r#type: &'static str,
+    /// The version of the plugin.
     version: &'static str,
 }
 
@@ -88,9 +97,10 @@ async fn all(_: At<'_>, (): ()) -> Result<Data<Catalog>, Failure> {
 
 #[derive(Deserialize, JsonSchema)]
 struct Which {
-    /// `auth`, `database` or `secret`.
+    /// The plugin type.
+    #[schemars(extend("enum" = ["auth", "database", "secret"]))]
     r#type: String,
-    /// The name.
+    /// The name of the plugin.
     #[serde(default)]
     name: String,
 }
@@ -107,15 +117,22 @@ async fn of_type(_: At<'_>, which: Which) -> Result<Data<Keys>, Failure> {
     Keys::of(names.collect())
 }
 
-/// What of it means something; clients expect all of it.
+/// The catalog entry of a built-in plugin.
 #[derive(Serialize, JsonSchema)]
 struct Shown {
+    /// Always `null` for a built-in plugin.
     args: Option<Vec<String>>,
+    /// Always true: every plugin is built in.
     builtin: bool,
+    /// Always empty for a built-in plugin.
     command: &'static str,
+    /// Always `supported`.
     deprecation_status: &'static str,
+    /// The name of the plugin.
     name: &'static str,
+    /// Always empty for a built-in plugin.
     sha256: &'static str,
+    /// The version of the plugin.
     version: &'static str,
 }
 
@@ -135,13 +152,15 @@ async fn one(_: At<'_>, which: Which) -> Result<Data<Shown>, Failure> {
 
 async fn register(_: At<'_>, _: strongroom_kit::Any<Which>) -> Result<(), Failure> {
     Err(Failure::bad(
-        "there are no plugins: every engine and auth method is built in",
+        "external plugins are not supported: every secrets engine and auth method is built in",
     ))
 }
 
 #[derive(Default, Serialize, JsonSchema)]
 struct Trials {
+    /// Always empty: there are no experimental features.
     available_experiments: Vec<String>,
+    /// Always empty: there are no experimental features.
     enabled: Vec<String>,
 }
 
@@ -152,7 +171,7 @@ async fn trials(_: At<'_>, (): ()) -> Result<Data<Trials>, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Form {
-    /// Whether paths have a parameter where mounts can be enabled elsewhere.
+    /// Whether mount paths are replaced by parameters, such as `{kv_mount_path}`.
     generic_mount_paths: bool,
 }
 
@@ -183,7 +202,9 @@ async fn openapi(cx: At<'_>, form: Form) -> Result<Plain<Map<String, Value>>, Fa
         Some(rows.map(move |row| (path.clone(), tag, row)))
     });
     let Value::Object(document) = reference::openapi(rows.flatten()) else {
-        return Err(Failure::Internal("a document is no object".to_owned()));
+        return Err(Failure::Internal(
+            "the OpenAPI document is not a JSON object".to_owned(),
+        ));
     };
     Ok(Plain(document))
 }

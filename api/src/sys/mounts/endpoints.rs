@@ -34,80 +34,97 @@ const REMOVE_BATCH: usize = 500;
 /// Vault too reads the version only from `config`.
 const ENABLE: &[Unsupported] = &[Unsupported::ignored(
     "plugin_version",
-    "every engine and auth method is built in",
+    "every secrets engine and auth method is built in",
 )];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     vec![
-        read  ("mounts",                      engines,       "All secrets engines"),
-        read  ("mounts/{*path}/tune",         tuning,        "Settings of a mount"),
-        write ("mounts/{*path}/tune",         tune,          "Changes settings of a mount").runs(Leader),
-        read  ("mounts/{+path}",              engine,        "A secrets engine"),
+        read  ("mounts",                      engines,       "Lists the enabled secrets engines"),
+        read  ("mounts/{*path}/tune",         tuning,        "Reads the tunable settings of a mount"),
+        write ("mounts/{*path}/tune",         tune,          "Tunes the settings of a mount").runs(Leader),
+        read  ("mounts/{+path}",              engine,        "Reads the configuration of a secrets engine mount"),
         write ("mounts/{+path}",              enable,        "Enables a secrets engine").runs(Leader).unsupported(ENABLE),
-        delete("mounts/{+path}",              disable,       "Disables a secrets engine and removes all it has stored").runs(Leader),
-        read  ("auth",                        methods,       "All auth methods"),
-        read  ("auth/{*path}/tune",           auth_tuning,   "Settings of an auth method").sudo(),
-        write ("auth/{*path}/tune",           auth_tune,     "Changes settings of an auth method").runs(Leader).sudo(),
-        read  ("auth/{+path}",                method,        "An auth method").sudo(),
+        delete("mounts/{+path}",              disable,       "Disables a secrets engine, revokes its leases and deletes all its data").runs(Leader),
+        read  ("auth",                        methods,       "Lists the enabled auth methods"),
+        read  ("auth/{*path}/tune",           auth_tuning,   "Reads the tunable settings of an auth method").sudo(),
+        write ("auth/{*path}/tune",           auth_tune,     "Tunes the settings of an auth method").runs(Leader).sudo(),
+        read  ("auth/{+path}",                method,        "Reads the configuration of an auth method mount").sudo(),
         write ("auth/{+path}",                enable_auth,   "Enables an auth method").runs(Leader).sudo().unsupported(ENABLE),
-        delete("auth/{+path}",                disable_auth,  "Disables an auth method and ends its tokens").runs(Leader).sudo(),
-        read  ("internal/ui/mounts",          ui_all,        "Mounts that the caller may see").who(Who::Visitor),
-        read  ("internal/ui/mounts/{+path}",  ui_one,        "The mount that a path lies in").who(Who::Holder),
+        delete("auth/{+path}",                disable_auth,  "Disables an auth method, revokes its tokens and deletes all its data").runs(Leader).sudo(),
+        read  ("internal/ui/mounts",          ui_all,        "Lists the mounts that are visible to the caller").who(Who::Visitor),
+        read  ("internal/ui/mounts/{+path}",  ui_one,        "Returns the mount that contains a path").who(Who::Holder),
     ]
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
 pub(super) struct AtPath {
-    /// The mount's path.
+    /// The path of the mount.
     path: String,
 }
 
-/// What an enable can say.
+/// A secrets engine or auth method to enable.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[expect(
     dead_code,
     reason = "for the documentation: `mount_fields` takes them as they are sent"
 )]
+#[schemars(extend("required" = ["path", "type"]))]
 pub(super) struct Wanted {
-    /// `kv`, `approle` and so on.
+    /// The path of the mount.
+    path: String,
+    /// The type of the secrets engine or auth method, such as `kv` or `approle`.
     r#type: String,
-    /// Deprecated name of `type`.
+    /// Older name of `type`.
     plugin_name: String,
-    /// For people.
+    /// A human-readable description of the mount.
     description: String,
-    /// Of the engine; `version` for one.
+    /// Options of the mount's type, such as `version` for `kv`.
     options: BTreeMap<String, String>,
-    /// Whether the HSM wraps what it stores for users.
+    /// Whether the mount's secrets are also encrypted by the HSM (seal wrap).
     seal_wrap: bool,
-    /// Means nothing here: there is one cluster.
+    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
     local: bool,
-    /// Means nothing here.
+    /// Stored for compatibility with Vault. It has no effect.
     external_entropy_access: bool,
-    /// Settings that can be changed later.
+    /// The tunable settings of the mount.
     config: MountConfig,
 }
 
-/// A mount as clients see it.
+/// A mount.
 #[derive(Clone, Serialize, JsonSchema)]
 struct Described {
+    /// The accessor of the mount, which identifies it in aliases and templated policies.
     accessor: String,
+    /// The tunable settings of the mount.
     config: MountConfig,
+    /// Always `supported`. Omitted for the mounts that always exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     deprecation_status: Option<&'static str>,
+    /// A human-readable description of the mount.
     description: String,
+    /// Stored for compatibility with Vault. It has no effect.
     external_entropy_access: bool,
+    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
     local: bool,
+    /// Options of the mount's type, such as `version` for `kv`.
     options: Option<BTreeMap<String, String>>,
+    /// Always empty for a built-in plugin.
     plugin_version: &'static str,
+    /// The version of the built-in plugin.
     running_plugin_version: &'static str,
+    /// Always empty for a built-in plugin.
     running_sha256: &'static str,
+    /// Whether the mount's secrets are also encrypted by the HSM (seal wrap).
     seal_wrap: bool,
-    /// `converting`: not all values have followed a change of `seal_wrap` yet; `disabled`: by `disable_sealwrap`.
+    /// `converting` while stored values are being converted after a change of `seal_wrap`, or `disabled` if `disable_sealwrap` is set.
+    /// Otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     seal_wrap_state: Option<&'static str>,
+    /// The type of the secrets engine or auth method.
     r#type: String,
+    /// The UUID of the mount.
     uuid: String,
 }
 
@@ -173,17 +190,22 @@ async fn methods(cx: At<'_>, (): ()) -> Result<AtTop<All>, Failure> {
     )))
 }
 
-/// What somebody without a token may know of a mount whose owner said so.
+/// A mount with `listing_visibility` set to `unauth`, as shown to unauthenticated clients.
 #[derive(Serialize, JsonSchema)]
 struct Visible {
+    /// A human-readable description of the mount.
     description: String,
+    /// Options of the mount's type, such as `version` for `kv`.
     options: Option<BTreeMap<String, String>>,
+    /// The type of the secrets engine or auth method.
     r#type: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Both<T> {
+    /// The auth methods, by path.
     auth: BTreeMap<String, T>,
+    /// The secrets engines, by path.
     secret: BTreeMap<String, T>,
 }
 
@@ -219,6 +241,7 @@ async fn ui_all(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
 struct Located {
     #[serde(flatten)]
     mount: Described,
+    /// The path of the mount.
     path: String,
 }
 
@@ -298,7 +321,7 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
         check_place(sys, table, mount.local_path())?;
         match table.conflict(&mount.path) {
             None if table.has_accessor_of(&mount) => Err(MountError::Refused(
-                "another mount has the accessor that was generated; try again".to_owned(),
+                "the generated accessor is already used by another mount; try again".to_owned(),
             )),
             None => {
                 table
@@ -316,7 +339,7 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
     core.mounts()
         .change(core.storage(), &sys.request_id, sys.deadline, decide)
         .await?;
-    tracing::info!(kind = %mount.kind, seal_wrap = mount.seal_wrap, "an engine was enabled");
+    tracing::info!(kind = %mount.kind, seal_wrap = mount.seal_wrap, "enabled a mount");
     Ok(level::warn_of_dropped(
         about_seal_wrap(sys, mount.seal_wrap),
         &dropped,
@@ -336,7 +359,7 @@ fn about_seal_wrap(sys: &Sys, is_wanted: bool) -> Answer {
     let seal = sys.node.seal_status().seal_type;
     if is_wanted && seal != "pkcs11" {
         return Answer::default().warn(format!(
-            "seal wrap is not active: no HSM protects the keys of this cluster (seal type {seal}); it will be when one does"
+            "seal wrap is not active: this cluster has no HSM seal (seal type {seal}); it takes effect after a migration to one"
         ));
     }
     Answer::default()
@@ -412,7 +435,7 @@ async fn remove(cx: At<'_>, path: &str) -> Result<(), Failure> {
     mounts.change(storage, &id, sys.deadline, forget).await?;
     // What was routed before the mount went out of routing, and written after its data was removed.
     remove_data(sys, mount).await?;
-    tracing::info!(kind = %mount.kind, "an engine was disabled");
+    tracing::info!(kind = %mount.kind, "disabled a mount");
     Ok(())
 }
 
@@ -517,7 +540,7 @@ async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
             .rights
             .is_some_and(|rights| rights.has(strongroom_kit::Rights::SUDO));
         if mount.seal_wrap && !tuned.seal_wrap && !is_sudo {
-            let why = "turning seal_wrap off needs the capability sudo on this path";
+            let why = "disabling seal_wrap requires the sudo capability on this path";
             return Err(MountError::Refused(why.to_owned()));
         }
         let change = if tuned.is_versioned() && !mount.is_versioned() {

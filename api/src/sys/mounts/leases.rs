@@ -37,17 +37,17 @@ const PATIENCE_MS: u64 = 60_000;
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     vec![
-        read ("leases",                         irrevocable,   "What could not be revoked").sudo(),
-        read ("leases/count",                   count,         "How much could not be revoked").sudo(),
-        write("leases/lookup",                  lookup,        "Until when a lease is valid").only_reads(),
-        list ("leases/lookup/{*prefix}",        found,         "Leases under a path").sudo(),
-        write("leases/renew",                   renew,         "Gives a lease more time").runs(Leader),
-        write("leases/renew/{*url_lease_id}",   renew,         "Gives a lease more time").runs(Leader),
-        write("leases/revoke",                  revoke,        "Ends a lease").runs(Leader),
-        write("leases/revoke/{*url_lease_id}",  revoke,        "Ends a lease").runs(Leader),
-        write("leases/revoke-prefix/{*prefix}", revoke_prefix, "Ends all leases under a path").runs(Leader).sudo(),
-        write("leases/revoke-force/{*prefix}",  revoke_force,  "The same, whatever the engines say").runs(Leader).sudo(),
-        write("leases/tidy",                    tidy,          "Clears away what ended leases have left, which happens by itself too").runs(Leader).sudo(),
+        read ("leases",                         irrevocable,   "Lists the expired or revoked leases whose secrets could not be revoked yet").sudo(),
+        read ("leases/count",                   count,         "Counts the expired or revoked leases whose secrets could not be revoked yet").sudo(),
+        write("leases/lookup",                  lookup,        "Returns the expiration time and other properties of a lease").only_reads(),
+        list ("leases/lookup/{*prefix}",        found,         "Lists the leases under a prefix").sudo(),
+        write("leases/renew",                   renew,         "Renews a lease").runs(Leader),
+        write("leases/renew/{*url_lease_id}",   renew,         "Renews the lease whose ID is in the path").runs(Leader),
+        write("leases/revoke",                  revoke,        "Revokes a lease").runs(Leader),
+        write("leases/revoke/{*url_lease_id}",  revoke,        "Revokes the lease whose ID is in the path").runs(Leader),
+        write("leases/revoke-prefix/{*prefix}", revoke_prefix, "Revokes all leases and tokens under a prefix").runs(Leader).sudo(),
+        write("leases/revoke-force/{*prefix}",  revoke_force,  "Revokes all leases and tokens under a prefix, ignoring errors from secrets engines").runs(Leader).sudo(),
+        write("leases/tidy",                    tidy,          "Starts a cleanup of expired leases, which also runs automatically").runs(Leader).sudo(),
         write("renew",                          renew,         "Older name of `leases/renew`").runs(Leader),
         write("renew/{*url_lease_id}",          renew,         "Older name of `leases/renew`").runs(Leader),
         write("revoke",                         revoke,        "Older name of `leases/revoke`").runs(Leader),
@@ -60,13 +60,14 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct OfLease {
-    /// The lease.
+    /// The ID of the lease.
     lease_id: String,
-    /// The same, in the path.
+    /// The ID of the lease, as part of the URL. An alternative to `lease_id`.
     url_lease_id: String,
-    /// Time that it shall get.
+    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the lease's default TTL.
     increment: Seconds,
-    /// Whether to answer only when it is done; true if nothing is said.
+    /// Whether a revocation waits until the secrets are revoked. If false, they are revoked in the background.
+    #[schemars(extend("default" = true))]
     sync: Option<bool>,
 }
 
@@ -78,7 +79,7 @@ impl OfLease {
             (id, "") | ("", id) => stored_id(sys, id).await,
             (in_path, in_body) if in_path == in_body => stored_id(sys, in_path).await,
             _ => Err(Failure::bad(
-                "the path and lease_id name different leases; give only one of them",
+                "the path and lease_id name different leases; specify only one of them",
             )),
         }
     }
@@ -130,9 +131,10 @@ async fn own_debts(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Prefix {
-    /// Path, as of a mount or a role.
+    /// The lease ID prefix, such as the path of a mount or `database/creds/my-role`.
     prefix: String,
-    /// Whether to answer only when it is done; true if nothing is said.
+    /// Whether a revocation waits until the secrets are revoked. If false, they are revoked in the background.
+    #[schemars(extend("default" = true))]
     sync: Option<bool>,
 }
 
@@ -152,12 +154,19 @@ async fn leased(core: &Core, lease: &str, now_ms: u64) -> Result<Option<(String,
 
 #[derive(Serialize, JsonSchema)]
 struct Lease {
+    /// The ID of the lease.
     id: String,
+    /// When the lease was issued, in RFC 3339 format.
     issue_time: Option<String>,
+    /// When the lease expires, in RFC 3339 format.
     expire_time: Option<String>,
+    /// When the lease was last renewed, in RFC 3339 format. `null` if it was never renewed.
     last_renewal: Option<String>,
+    /// The path of the request that created the lease.
     path: String,
+    /// Whether the lease can be renewed.
     renewable: bool,
+    /// The remaining TTL, in seconds.
     ttl: u64,
 }
 
@@ -426,7 +435,7 @@ pub(super) async fn settle_mount(sys: &Sys, mount: &Mount) -> Result<(), Failure
     let settled = leases::settle_now(core, &debts, false, clock).await;
     settled.map_err(|error| {
         Failure::BadRequest(format!(
-            "the mount answers no more, but cannot be removed yet: failed to revoke what it has given out: {error}; try again, or give it up with sys/leases/revoke-force/{}",
+            "the mount is disabled, but cannot be removed yet: failed to revoke its leases: {error}; try again, or discard the leases with sys/leases/revoke-force/{}",
             mount.local_path().trim_end_matches('/')
         ))
     })
@@ -444,9 +453,10 @@ async fn tidy(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Kind {
-    /// `irrevocable`, which is all there is to ask for.
+    /// The type of leases to report. Required.
+    #[schemars(extend("enum" = ["irrevocable"]))]
     r#type: String,
-    /// How many are shown at most; `none`: all.
+    /// The maximum number of leases to list, or `none` for all. Defaults to 10,000. Ignored when counting.
     limit: String,
 }
 
@@ -459,18 +469,22 @@ impl Kind {
     }
 }
 
-/// What has ended and could not be revoked. The server goes on trying.
+/// The leases whose secrets could not be revoked. The server keeps retrying.
 #[derive(Serialize, JsonSchema)]
 struct Irrevocable {
+    /// The number of leases in `leases`.
     lease_count: usize,
+    /// The leases whose secrets could not be revoked, oldest first. The server keeps retrying.
     leases: Vec<Left>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Left {
+    /// The error of the last revocation attempt.
     error: String,
+    /// The ID of the lease.
     lease_id: String,
-    /// The mount's accessor.
+    /// The accessor of the mount that issued the lease.
     mount_id: String,
 }
 
@@ -490,7 +504,7 @@ async fn left(cx: At<'_>, most: usize) -> Result<Vec<Left>, Failure> {
     let left = debts.into_iter().map(|debt| Left {
         mount_id: accessor(&debt.mount).to_owned(),
         error: if debt.error.is_empty() {
-            "waits for its turn".to_owned()
+            "revocation is queued and has not been attempted yet".to_owned()
         } else {
             debt.error
         },
@@ -520,16 +534,18 @@ async fn irrevocable(cx: At<'_>, kind: Kind) -> Result<Answer, Failure> {
         leases,
     })?;
     Ok(if is_cut_off {
-        answer.warn("there may be more; use limit=none to see all of them")
+        answer.warn("the list may be incomplete; use limit=none to list all leases")
     } else {
         answer
     })
 }
 
-/// By the mount's accessor.
+/// The number of leases whose secrets could not be revoked.
 #[derive(Default, Serialize, JsonSchema)]
 struct Count {
+    /// The total number of leases whose secrets could not be revoked.
     lease_count: usize,
+    /// The number of leases whose secrets could not be revoked, by mount accessor.
     counts: BTreeMap<String, usize>,
 }
 

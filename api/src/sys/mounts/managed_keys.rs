@@ -22,20 +22,20 @@ use crate::{
 };
 
 const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::ignored("allow_replace_key", "a key in an HSM is never replaced"),
-    Unsupported::ignored("allow_store_key", "no key is imported into an HSM"),
+    Unsupported::ignored("allow_replace_key", "keys in the HSM are never replaced"),
+    Unsupported::ignored("allow_store_key", "keys are never imported into the HSM"),
     Unsupported::ignored("max_parallel", "set it in the kms_library stanza"),
 ];
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        list  ("managed-keys/pkcs11",                  names::<Record>, "Names of the keys in an HSM that engines can use"),
-        read  ("managed-keys/pkcs11/{name}",           show,            "A managed key, without its PIN").gives::<Shown>(),
-        write ("managed-keys/pkcs11/{name}",           register,        "Registers a key in an HSM, or has one made there").sudo().runs(Where::Leader).unsupported(UNSUPPORTED),
-        delete("managed-keys/pkcs11/{name}",           remove,          "Forgets a managed key; it stays in the HSM").sudo(),
-        write ("managed-keys/pkcs11/{name}/test/sign", test_sign,       "Has the key sign random bytes, and verifies the signature").only_reads(),
-        write ("managed-keys/pkcs11/{name}/test/encrypt", test_encrypt, "Has an AES key encrypt random bytes, and decrypt them").only_reads(),
+        list  ("managed-keys/pkcs11",                  names::<Record>, "Lists the PKCS#11 managed keys"),
+        read  ("managed-keys/pkcs11/{name}",           show,            "Reads a managed key's configuration, without the PIN").gives::<Shown>(),
+        write ("managed-keys/pkcs11/{name}",           register,        "Registers an HSM key as a managed key, optionally generating it, or updates its configuration").sudo().runs(Where::Leader).unsupported(UNSUPPORTED),
+        delete("managed-keys/pkcs11/{name}",           remove,          "Deletes a managed key's configuration; the key remains in the HSM").sudo(),
+        write ("managed-keys/pkcs11/{name}/test/sign", test_sign,       "Tests a managed key by signing random data and verifying the signature").only_reads(),
+        write ("managed-keys/pkcs11/{name}/test/encrypt", test_encrypt, "Tests an AES managed key by encrypting and decrypting random data").only_reads(),
     ]
 }
 
@@ -56,7 +56,7 @@ async fn register(cx: At<'_>, change: Change<Settings>) -> Result<(), Failure> {
     });
     let mut settings = change.onto(before)?;
     if settings.pin.reveal().is_empty() {
-        let no_pin = || Failure::bad("pin must be set, unless nothing but any_mount changes");
+        let no_pin = || Failure::bad("pin is required unless only any_mount changes");
         let mut record = old.ok_or_else(no_pin)?;
         record.settings.any_mount = settings.any_mount;
         settings.pin = record.settings.pin.clone();
@@ -67,7 +67,7 @@ async fn register(cx: At<'_>, change: Change<Settings>) -> Result<(), Failure> {
     }
     if settings.pin.reveal() == REDACTED {
         return Err(Failure::bad(
-            "pin is what a read shows in its place; give the PIN, or leave it out",
+            "pin is the placeholder that a read returns; specify the real PIN, or omit the field",
         ));
     }
     let public = settings
@@ -75,7 +75,7 @@ async fn register(cx: At<'_>, change: Change<Settings>) -> Result<(), Failure> {
         .await?;
     if old.is_some_and(|old| old.public != public) {
         return Err(Failure::bad(
-            "this name stands for another key; register the new one under another name",
+            "this name is already registered for a different key; register the new key under another name",
         ));
     }
     let id = id_of(name, &public);
@@ -97,15 +97,19 @@ const REDACTED: &str = "redacted";
 
 #[derive(Serialize, JsonSchema)]
 struct Shown {
+    /// The name of the managed key.
     name: String,
-    /// For `managed_key_id`.
+    /// The ID of the managed key, for use as `managed_key_id`.
     #[serde(rename = "UUID")]
     id: String,
+    /// Always `pkcs11`.
     #[serde(rename = "type")]
     kind: &'static str,
-    /// `SubjectPublicKeyInfo`, or the fingerprint of an AES key, in base64.
+    /// The public key as a base64-encoded `SubjectPublicKeyInfo`, or the base64-encoded fingerprint of an AES key.
     public_key: String,
+    /// Always false: keys in the HSM are never replaced.
     allow_replace_key: bool,
+    /// Always false: keys are never imported into the HSM.
     allow_store_key: bool,
     #[serde(flatten)]
     settings: Settings,
@@ -159,7 +163,7 @@ async fn remove(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
         .find(|mount| lists(mount, &name, &record.id))
     {
         return Err(Failure::BadRequest(format!(
-            "the key is in allowed_managed_keys of {}; take it out there first",
+            "the key is in allowed_managed_keys of {}; remove it from that mount first",
             mount.path
         )));
     }
@@ -171,11 +175,12 @@ async fn remove(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct TestSign {
-    /// The key's name.
+    /// The name of the managed key.
     name: String,
-    /// Whether RSA signs by PSS.
+    /// Whether an RSA key signs with PSS instead of PKCS#1 v1.5.
     use_pss: bool,
-    /// `sha2-256` (the default), `sha2-384` or `sha2-512`.
+    /// The hash algorithm of the test signature.
+    #[schemars(extend("enum" = ["sha2-256", "sha2-384", "sha2-512"], "default" = "sha2-256"))]
     hash_algorithm: Option<String>,
 }
 
@@ -201,13 +206,17 @@ async fn test_encrypt(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
         settings, public, ..
     } = cx.store.need(&name).await?;
     if public.key_type != KmsKeyType::Aes {
-        return Err(Failure::bad("a key pair only signs"));
+        return Err(Failure::bad(
+            "only AES managed keys can encrypt; use test/sign for a key pair",
+        ));
     }
     let (kms, key) = (cx.engine.core()?.kms()?, settings.key()?);
     let plaintext = made::bytes(MAX_PLAINTEXT)?;
     let sealed = kms.encrypt(&key, &public, &plaintext, &[]).await?;
     if kms.decrypt(&key, &public, &sealed, &[]).await? != Some(plaintext) {
-        return Err(Failure::bad("the HSM does not decrypt what it encrypts"));
+        return Err(Failure::bad(
+            "the HSM failed to decrypt the data that it encrypted",
+        ));
     }
     Ok(())
 }

@@ -29,22 +29,26 @@ const NOT_MOUNTABLE: [&str; 5] = ["system", "cubbyhole", "identity", "token", "n
 
 type Fields = Map<String, Value>;
 
-/// What a tune can say.
+/// The settings to change on a mount. Omitted fields keep their values.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[expect(
     dead_code,
     reason = "for the documentation: the fields are taken as they are sent"
 )]
+#[schemars(extend("required" = ["path"]))]
 pub(super) struct Tuning {
-    /// Whether the HSM wraps what it stores for users; what is there follows. Turning it off needs `sudo`.
+    /// The path of the mount.
+    path: String,
+    /// Whether the mount's secrets are also encrypted by the HSM (seal wrap). Existing values are converted in the background.
+    /// Disabling it requires `sudo`.
     seal_wrap: bool,
-    /// For people.
+    /// A human-readable description of the mount.
     description: String,
-    /// Of the engine; what is not named stays.
+    /// Options of the mount's type, such as `version` for `kv`. Omitted keys keep their values.
     options: BTreeMap<String, String>,
-    /// Must be empty or a built-in version.
+    /// Must be empty or a built-in version, which contains `+builtin`.
     plugin_version: String,
-    /// The other settings.
+    /// The other tunable settings.
     #[serde(flatten)]
     config: MountConfig,
 }
@@ -55,7 +59,7 @@ fn refused<T>(why: impl Into<String>) -> Result<T, ApiError> {
 
 fn wrong_type<T>(field: &str, wanted: &str) -> Result<T, ApiError> {
     refused(format!(
-        "Field validation failed: error converting input for field \"{field}\": {wanted} is wanted"
+        "Field validation failed: error converting input for field \"{field}\": expected {wanted}"
     ))
 }
 
@@ -69,10 +73,10 @@ pub(super) fn is_reserved(path: &str) -> bool {
 pub(super) fn checked_path(path: &str) -> Result<String, ApiError> {
     let bare = path.trim_end_matches('/');
     if bare.is_empty() || bare.len() > MAX_PATH {
-        return refused(format!("a mount path has 1 to {MAX_PATH} bytes"));
+        return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
     }
     if bare.split('/').any(|segment| segment.trim().is_empty()) {
-        return refused("a mount path has no empty segment");
+        return refused("a mount path must not contain an empty segment");
     }
     if is_reserved(bare) {
         return refused(format!("cannot mount \"{bare}/\""));
@@ -84,10 +88,10 @@ pub(super) fn checked_path(path: &str) -> Result<String, ApiError> {
 pub(super) fn checked_auth_path(path: &str) -> Result<String, ApiError> {
     let bare = path.trim_end_matches('/');
     if bare.is_empty() || bare.len() > MAX_PATH {
-        return refused(format!("a mount path has 1 to {MAX_PATH} bytes"));
+        return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
     }
     if bare.split('/').any(|segment| segment.trim().is_empty()) {
-        return refused("a mount path has no empty segment");
+        return refused("a mount path must not contain an empty segment");
     }
     Ok([AUTH, bare, "/"].concat())
 }
@@ -209,7 +213,7 @@ fn option_pairs(pairs: &Value) -> Result<Texts, ApiError> {
     }
     let Options { options } = Options::take(&[Sent::json("options", pairs)], &mut Vec::new())?;
     if options.len() > MAX_ENTRIES {
-        return wrong_type("options", "a shorter list");
+        return wrong_type("options", "at most 256 entries");
     }
     Ok(options)
 }
@@ -246,7 +250,7 @@ pub(super) fn tune(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
     check_tunable(mount, fields)?;
     if let Some(on) = flag(fields, "seal_wrap")?.filter(|on| *on != mount.seal_wrap) {
         if !mount.may_change_seal_wrap() {
-            return refused("seal_wrap of this mount cannot be changed");
+            return refused("seal_wrap cannot be changed on this mount");
         }
         mount.set_seal_wrap(on);
     }
@@ -489,7 +493,7 @@ fn list(fields: &Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
         Some(_) => return wrong_type(name, "a list of strings"),
     };
     if list.len() > MAX_ENTRIES {
-        return wrong_type(name, "a shorter list");
+        return wrong_type(name, "at most 256 entries");
     }
     Ok(Some(list))
 }

@@ -12,8 +12,8 @@ use crate::sys::{At, Sys};
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("plugins/reload/backend",       reload,      "Reloads mounts, or all mounts of a plugin; built-in plugins are always up to date").only_reads().gives::<ReloadResponse>(),
-        write("plugins/reload/{type}/{name}", reload_type, "Reloads all mounts of a plugin of one type; built-in plugins are always up to date").only_reads().gives::<ReloadResponse>(),
+        write("plugins/reload/backend",       reload,      "Reloads the given mounts, or all mounts of a plugin; has no effect, because all plugins are built in").only_reads().gives::<ReloadResponse>(),
+        write("plugins/reload/{type}/{name}", reload_type, "Reloads all mounts of a plugin of one type; has no effect, because all plugins are built in").only_reads().gives::<ReloadResponse>(),
         read ("plugins/runtimes/catalog",     runtimes,    "Lists the runtimes for external plugins, of which there are none"),
         list ("plugins/runtimes/catalog",     runtimes,    "Lists the runtimes for external plugins, of which there are none").sudo(),
     ]
@@ -22,27 +22,29 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct ReloadRequest {
-    /// The name of a plugin. Cannot be combined with `mounts`.
+    /// The name of the plugin to reload. Cannot be combined with `mounts`.
     plugin: String,
-    /// Mount paths. Those of auth methods begin with `auth/`.
+    /// The paths of the mounts to reload. Paths of auth methods begin with `auth/`. Cannot be combined with `plugin`.
     mounts: Vec<String>,
-    /// `global` for all nodes, or empty for this one.
+    /// The scope of the reload: `global` for all nodes, or empty for this node.
     scope: String,
 }
 
 #[derive(Deserialize, JsonSchema)]
 struct ReloadTypeRequest {
-    /// `auth`, `database`, `secret`, or `unknown` for any.
+    /// The plugin type. `unknown` matches any type.
+    #[schemars(extend("enum" = ["auth", "database", "secret", "unknown"]))]
     r#type: String,
     /// The name of the plugin.
     name: String,
-    /// `global` for all nodes, or empty for this one.
+    /// The scope of the reload: `global` for all nodes, or empty for this node.
     #[serde(default)]
     scope: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct ReloadResponse {
+    /// A generated ID for the reload.
     reload_id: String,
 }
 
@@ -81,7 +83,7 @@ async fn reload_type(cx: At<'_>, request: ReloadTypeRequest) -> Result<Answer, F
         "secret" => is_mounted(cx, name, Some(false)).await?,
         "unknown" => is_mounted(cx, name, None).await?,
         "database" => {
-            let hint = "to reopen a database connection, write to reset/NAME of its mount";
+            let hint = "to reopen a database connection, write to reset/NAME on its mount";
             return Ok(response(&request.scope, false)?.warn(hint));
         }
         _ => return Err(Failure::unsupported_path()),
@@ -118,12 +120,13 @@ fn response(scope: &str, is_found: bool) -> Result<Answer, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct RuntimesRequest {
-    /// `container`, or empty for all types.
+    /// The runtime type to list: `container`, or empty for all types.
     r#type: String,
 }
 
 #[derive(Default, Serialize, JsonSchema)]
 struct RuntimesResponse {
+    /// Always empty: external plugins are not supported.
     runtimes: Vec<Value>,
 }
 

@@ -20,25 +20,28 @@ use crate::{
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("remount",                       remount, "Moves an engine or auth method to another path").runs(Where::Leader).sudo(),
-        read ("remount/status/{migration_id}", status,  "How a move went"),
+        write("remount",                       remount, "Moves a secrets engine or auth method to another path, and revokes its leases and tokens").runs(Where::Leader).sudo(),
+        read ("remount/status/{migration_id}", status,  "Returns the status of a mount move"),
     ]
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Move {
-    /// Path of today.
+    /// The current path of the mount. The path of an auth method begins with `auth/`.
     from: String,
-    /// Path that it shall have.
+    /// The new path of the mount. The path of an auth method begins with `auth/`.
     to: String,
 }
 
-/// How a move went.
+/// The result of a mount move.
 #[derive(Serialize, Deserialize, JsonSchema)]
 struct Moved {
+    /// The previous path of the mount.
     source_mount: String,
+    /// The new path of the mount.
     target_mount: String,
+    /// Always `success`, because a move finishes before `sys/remount` responds.
     status: String,
 }
 
@@ -48,6 +51,7 @@ impl Kept for Moved {
 
 #[derive(Serialize, JsonSchema)]
 struct Started {
+    /// The ID of the move, for `sys/remount/status`.
     migration_id: String,
 }
 
@@ -140,13 +144,15 @@ async fn is_done(storage: &Storage, mut id: RequestId) -> Result<bool, Failure> 
 
 #[derive(Deserialize, JsonSchema)]
 struct Which {
-    /// As the move's answer had it.
+    /// The ID of the move, as returned by `sys/remount`.
     migration_id: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Status {
+    /// The ID of the move, as returned by `sys/remount`.
     migration_id: String,
+    /// The source, target and status of the move.
     migration_info: Moved,
 }
 

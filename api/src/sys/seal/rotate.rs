@@ -22,17 +22,17 @@ use crate::{
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use strongroom_kit::Where::Leader;
     vec![
-        write("rotate",                rotate,        "Replaces the barrier key; what older ones have encrypted stays readable").runs(Leader).sudo(),
-        write("rotate/keyring",        rotate,        "The same").runs(Leader).sudo(),
-        read ("rotate/config",         config,        "When the barrier key is replaced by itself"),
-        write("rotate/config",         change_config, "Changes when the barrier key is replaced by itself"),
-        read ("rotate/keyring/config", config,        "The same as rotate/config"),
-        write("rotate/keyring/config", change_config, "The same as rotate/config"),
-        write("rotate/seal",           rotate_seal,   "Replaces the key in the HSM; old ones open what they have wrapped").runs(Leader).sudo(),
-        delete("rotate/seal",          cancel_seal,   "Cancels a change of the seal key that has not taken over yet").runs(Leader).sudo(),
-        write("rotate/cluster-ca",     rotate_ca,     "Replaces the CA that nodes know one another by").runs(Leader).sudo(),
-        read ("sealwrap/rewrap",       rewrapping,    "Which keys there are, and what old ones still protect").runs(Leader).sudo(),
-        write("sealwrap/rewrap",       begin,         "Looks for everything that old keys protect, and encrypts it anew").runs(Leader).sudo(),
+        write("rotate",                rotate,        "Rotates the barrier encryption key; data encrypted with older keys remains readable").runs(Leader).sudo(),
+        write("rotate/keyring",        rotate,        "Rotates the barrier encryption key (alias of `rotate`)").runs(Leader).sudo(),
+        read ("rotate/config",         config,        "Reads the automatic rotation settings of the barrier key"),
+        write("rotate/config",         change_config, "Updates the automatic rotation settings of the barrier key"),
+        read ("rotate/keyring/config", config,        "Reads the automatic rotation settings of the barrier key (alias of `rotate/config`)"),
+        write("rotate/keyring/config", change_config, "Updates the automatic rotation settings of the barrier key (alias of `rotate/config`)"),
+        write("rotate/seal",           rotate_seal,   "Rotates the seal key in the HSM; older keys remain in use for decryption").runs(Leader).sudo(),
+        delete("rotate/seal",          cancel_seal,   "Cancels a seal key change whose new key is not active yet").runs(Leader).sudo(),
+        write("rotate/cluster-ca",     rotate_ca,     "Rotates the CA that authenticates nodes to each other").runs(Leader).sudo(),
+        read ("sealwrap/rewrap",       rewrapping,    "Returns the progress of the rewrap and the status of the seal and barrier keys").runs(Leader).sudo(),
+        write("sealwrap/rewrap",       begin,         "Starts a rewrap, which re-encrypts all values that are protected by older keys").runs(Leader).sudo(),
     ]
 }
 
@@ -47,13 +47,13 @@ async fn rotate(cx: At<'_>, _: Any) -> Result<(), Failure> {
 
 #[derive(Serialize, JsonSchema)]
 struct Shown {
-    /// Whether it is.
+    /// Whether the barrier key is rotated automatically.
     enabled: bool,
-    /// After this time, as Go prints it; 0: time does not matter.
+    /// The key age that triggers a rotation, as a duration string. 0 disables rotation by age.
     interval: Value,
-    /// After so many values.
+    /// The number of encryptions that triggers a rotation.
     max_operations: u64,
-    /// An old key is forgotten so long after it was replaced, once nothing that is stored needs it.
+    /// How long a replaced key is kept, as a duration string. It is deleted after that time, once no stored value needs it.
     retire_after: Value,
 }
 
@@ -109,65 +109,69 @@ async fn cancel_seal(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
     })
 }
 
-/// Vault's fields, and which keys there are.
+/// The status of the rewrap and of the keys.
 #[derive(Serialize, JsonSchema)]
 struct Rewrapping {
+    /// The number of stored values that the current or last rewrap has handled.
     entries: Entries,
-    /// Whether values are being looked at, or are about to be.
+    /// Whether a rewrap is running or about to start.
     is_running: bool,
-    /// Whether the active keys protect everything, and every node has confirmed that it is configured for them.
+    /// Whether all values are protected by the active keys, and every node has confirmed that it is configured for them.
     fully_wrapped: bool,
-    /// When the last scan of all values began.
+    /// When the last rewrap started, in RFC 3339 format.
     started: Option<String>,
-    /// When it was over.
+    /// When the last rewrap finished, in RFC 3339 format.
     ended: Option<String>,
-    /// The encryption keys on record, as in `sys/sealwrap/keys`.
+    /// The recorded seal encryption keys, in the format of `sys/sealwrap/keys`.
     seal_keys: Vec<PhysicalKey>,
-    /// The first 100 values that `entries.failed` counts.
+    /// The first 100 of the values that could not be read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unreadable: Vec<UnreadableValue>,
+    /// The barrier keys in the keyring, oldest first.
     barrier_keys: Vec<BarrierKey>,
-    /// Nodes that still need an older key of the HSM to unseal themselves, or earlier unseal keys.
+    /// The nodes that still need an older seal key, or earlier unseal keys, to unseal.
     nodes_behind: Vec<String>,
-    /// Why a new seal key has not taken over yet, or which nodes are unreachable or configured for other keys.
+    /// Why a new seal key is not active yet, or which nodes are unreachable or configured for other keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     waits_for: Option<String>,
-    /// When the break-glass key last got the cluster a new seal key.
+    /// When the break-glass key was last used to move the cluster to a new seal key, in RFC 3339 format.
     #[serde(skip_serializing_if = "Option::is_none")]
     break_glass_used: Option<String>,
 }
 
-/// Stored values.
+/// Counts of stored values.
 #[derive(Serialize, JsonSchema)]
 struct Entries {
-    /// That cannot be read.
+    /// The number of values that could not be read.
     failed: u64,
-    /// That were looked at.
+    /// The number of values that were checked.
     processed: u64,
-    /// That were encrypted anew.
+    /// The number of values that were re-encrypted.
     succeeded: u64,
 }
 
 /// A value that could not be re-encrypted.
 #[derive(Serialize, JsonSchema)]
 struct UnreadableValue {
-    /// Identifies it to `sys/sealwrap/discard`.
+    /// The ID of the value, for `sys/sealwrap/discard`.
     id: String,
-    /// Path of the mount that it belongs to; `null`: none.
+    /// The path of the mount that the value belongs to. `null` if it belongs to none.
     mount: Option<String>,
-    /// Its storage path, within the mount if there is one. Base64 of the stored key if the name is damaged too.
+    /// The storage path of the value, relative to its mount if it has one. The base64-encoded storage key if the name is damaged too.
     path: String,
-    /// Version of the seal key that wraps it.
+    /// The version of the seal key that wraps the value.
     seal_key_version: Option<u32>,
-    /// Why it could not be re-encrypted.
+    /// Why the value could not be re-encrypted.
     error: String,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct BarrierKey {
+    /// The term (version) of the key.
     term: u32,
+    /// When the key was installed, in RFC 3339 format.
     install_time: Option<String>,
-    /// Whether it encrypts new values.
+    /// Whether this key encrypts new values.
     active: bool,
 }
 

@@ -22,9 +22,9 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 
 #[derive(Serialize, JsonSchema)]
 struct KeysResponse {
-    /// One entry for each physical key, the oldest first.
+    /// One entry for each physical key, oldest first.
     keys: Vec<PhysicalKey>,
-    /// What `may_destroy` does not cover.
+    /// A reminder of the snapshots that `may_destroy` does not account for.
     note: &'static str,
 }
 

@@ -12,8 +12,8 @@ use crate::{
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
         // It changes nothing that is stored, and is about the node that is asked: so it counts as a read.
-        write("seal",                   seal,            "Has this node forget its keys until it is started again").only_reads().with_effects().sudo(),
-        read ("config/state/sanitized", configuration,   "The configuration of this node, without secrets"),
+        write("seal",                   seal,            "Seals this node, which removes the keys from its memory").only_reads().with_effects().sudo(),
+        read ("config/state/sanitized", configuration,   "Returns this node's configuration, without secrets"),
     ]
 }
 

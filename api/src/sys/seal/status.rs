@@ -22,17 +22,17 @@ use crate::{
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::{Here, Leader};
     vec![
-        read ("init",                        initialized,        "Whether there is a cluster").for_anybody().runs(Here),
-        write("init",                        init,               "Makes a new cluster").for_anybody().runs(Here),
-        read ("seal-status",                 seal_status,        "How this node's keys are protected, and whether they are open").for_anybody().runs(Here),
-        read ("seal-backend-status",         backend_status,     "Whether this node could unseal itself again now").for_anybody().runs(Here),
-        read ("health",                      health,             "What this node is, by the status of the answer").for_anybody().runs(Here).answers_head(),
-        read ("leader",                      leader,             "Who leads").for_anybody().runs(Here),
-        write("unseal",                      unseal,             "Takes an unseal key, if operators unseal this node").for_anybody().runs(Here),
-        write("storage/raft/join",           join,               "Has this node join a cluster").for_anybody().runs(Here),
-        read ("ha-status",                   ha_status,          "All nodes").runs(Leader),
-        read ("key-status",                  key_status,         "The active barrier key"),
-        read ("storage/raft/configuration",  raft_configuration, "Who takes part in replication").runs(Leader),
+        read ("init",                        initialized,        "Returns whether the cluster is initialized").for_anybody().runs(Here),
+        write("init",                        init,               "Initializes a new cluster, and returns its key shares and initial root token").for_anybody().runs(Here),
+        read ("seal-status",                 seal_status,        "Returns the seal status of this node").for_anybody().runs(Here),
+        read ("seal-backend-status",         backend_status,     "Returns the health of each seal, and whether this node could auto-unseal after a restart").for_anybody().runs(Here),
+        read ("health",                      health,             "Returns the health of this node, with an HTTP status code for load balancers").for_anybody().runs(Here).answers_head(),
+        read ("leader",                      leader,             "Returns the address of the leader, and whether this node is the leader").for_anybody().runs(Here),
+        write("unseal",                      unseal,             "Submits an unseal key share to this node").for_anybody().runs(Here),
+        write("storage/raft/join",           join,               "Joins this node to an existing cluster").for_anybody().runs(Here),
+        read ("ha-status",                   ha_status,          "Lists the nodes of the cluster with their addresses and versions").runs(Leader),
+        read ("key-status",                  key_status,         "Returns the term, installation time and encryption count of the active barrier key"),
+        read ("storage/raft/configuration",  raft_configuration, "Lists the Raft peers and whether each is a voter").runs(Leader),
     ]
 }
 
@@ -48,30 +48,38 @@ fn shown(status: SealStatus) -> SealStatus {
     }
 }
 
-/// How what protects the keys is. Vault's names, and ours for what an operator wants to know before a restart.
+/// The health of this node's seals.
 #[derive(Serialize, JsonSchema)]
 struct Backends {
+    /// Whether the node is unsealed and its last check of the seals found no failure.
     healthy: bool,
+    /// Since when a seal has been failing, in RFC 3339 format. Omitted if none is.
     #[serde(skip_serializing_if = "Option::is_none")]
     unhealthy_since: Option<String>,
+    /// The health of each seal.
     backends: Vec<Backend>,
-    /// Whether every seal opens everything that is stored, and every node has confirmed that it is configured for the active keys.
+    /// Whether every seal can decrypt all stored values, and every node has confirmed that it is configured for the active keys.
     fully_wrapped: bool,
-    /// Whether this node, if it were started anew, would unseal itself; `null`: it has not tried yet.
+    /// Whether this node could auto-unseal after a restart. `null` until the first check.
     could_unseal: Option<bool>,
-    /// When it was tried last.
+    /// When the node last checked whether it could auto-unseal, in RFC 3339 format.
     tried: Option<String>,
-    /// Why it could not.
+    /// Why the node could not auto-unseal, and the errors of individual seals.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Backend {
+    /// The name of the seal, or its type if there is only one.
     name: String,
+    /// Whether the node is unsealed and the seal passed its last check.
     healthy: bool,
+    /// Always true.
     configured: bool,
+    /// Always false.
     disabled: bool,
+    /// Since when the seal has been failing, in RFC 3339 format. Omitted if it is not failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     unhealthy_since: Option<String>,
 }
@@ -85,7 +93,7 @@ async fn backend_status(cx: At<'_>, (): ()) -> Result<Plain<Backends>, Failure> 
     let (could_unseal, mut warnings) = match &tried {
         _ if status.sealed => (Some(false), status.warnings),
         _ if !status.recovery_seal => {
-            let why = "operators have to unseal this node, with their shares";
+            let why = "this node must be unsealed manually with unseal key shares";
             (Some(false), vec![why.to_owned()])
         }
         Some(tried) => (
@@ -156,11 +164,11 @@ async fn initialized(cx: At<'_>, (): ()) -> Result<Plain<Value>, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Unseal {
-    /// A share of the unseal key, hexadecimal or base64.
+    /// One unseal key share, in hexadecimal or base64. Required unless `reset` is set.
     key: Secret,
-    /// Forgets the shares that were given so far.
+    /// Whether to discard the shares submitted so far.
     reset: bool,
-    /// Whether the share is meant for a change of the seal.
+    /// Whether the share is submitted for a seal migration.
     migrate: bool,
 }
 
@@ -275,25 +283,29 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
     }))
 }
 
-/// What an initialization gives out, once.
+/// The result of an initialization. It is returned only once.
 #[derive(Serialize, JsonSchema)]
 struct NewKeys {
-    /// Unseal keys, hexadecimal; none if the nodes unseal themselves.
+    /// The unseal key shares, in hexadecimal. Empty with auto-unseal.
     keys: Vec<Secret>,
+    /// The unseal key shares, in base64. Empty with auto-unseal.
     keys_base64: Vec<Secret>,
-    /// Only if the nodes unseal themselves.
+    /// The recovery key shares, in hexadecimal. Present only with auto-unseal.
     #[serde(skip_serializing_if = "Option::is_none")]
     recovery_keys: Option<Vec<Secret>>,
+    /// The recovery key shares, in base64. Present only with auto-unseal.
     #[serde(skip_serializing_if = "Option::is_none")]
     recovery_keys_base64: Option<Vec<Secret>>,
-    /// Only if they were asked for.
+    /// The break-glass key shares, in base64. Present only if `break_glass_shares` was set.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     break_glass_keys_base64: Vec<Secret>,
+    /// The initial root token. If `root_token_pgp_key` was set, it is encrypted with that key and base64-encoded.
     root_token: Secret,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Joined {
+    /// Whether the node has joined the cluster.
     joined: bool,
 }
 
@@ -314,7 +326,7 @@ impl InitRequest {
         let checked = match (shares, threshold, owners) {
             (0, 0, 0) => Ok(None),
             (_, 0 | 1, _) => {
-                Err("threshold must be at least two: nobody may get round the seal alone")
+                Err("threshold must be at least two, so that no single person can bypass the seal")
             }
             (_, _, 1..) if u32::try_from(owners) != Ok(shares) => {
                 Err("count mismatch between number of provided PGP keys and number of shares")
@@ -385,26 +397,41 @@ fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<()
     Ok(())
 }
 
-/// Statuses that a load balancer wants instead of the usual ones.
+/// Overrides of the HTTP status codes, for load balancers.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Codes {
+    /// The status code for the leader.
+    #[schemars(extend("default" = "200"))]
     activecode: String,
-    /// For a node whose storage is damaged. Defaults to the code of a sealed node.
+    /// The status code for a node whose storage is damaged. Defaults to `sealedcode`.
     damagedcode: String,
+    /// Accepted for compatibility with Vault. It has no effect, because there are no DR secondaries.
     drsecondarycode: String,
+    /// The status code for a node that has no leader, or that is waiting to be promoted during an upgrade.
+    #[schemars(extend("default" = "474"))]
     haunhealthycode: String,
+    /// Accepted for compatibility with Vault. It has no effect, because no node reports itself as a performance standby.
     performancestandbycode: String,
-    /// Means nothing here: every node reads.
+    /// Accepted for compatibility with Vault. It has no effect, because no node reports itself as a performance standby.
     #[serde(rename = "perfstandbyok")]
     _perfstandbyok: String,
+    /// The status code for a node that was removed from the cluster.
+    #[schemars(extend("default" = "530"))]
     removedcode: String,
+    /// The status code for a node that is sealed or shutting down.
+    #[schemars(extend("default" = "503"))]
     sealedcode: String,
+    /// The status code for a follower (standby).
+    #[schemars(extend("default" = "429"))]
     standbycode: String,
-    /// Whether a follower is as good as the leader.
+    /// Whether a follower returns `activecode` instead of `standbycode`. Any value except a false one enables it.
     standbyok: Option<String>,
-    /// For a node that serves and could not unseal itself again now; else that does not matter.
+    /// The status code for an unsealed node that could not auto-unseal after a restart. If empty, that condition does not affect the
+    /// status.
     sealunhealthycode: String,
+    /// The status code for a node that is not initialized.
+    #[schemars(extend("default" = "501"))]
     uninitcode: String,
 }
 
@@ -511,19 +538,27 @@ async fn leader(cx: At<'_>, (): ()) -> Result<Plain<LeaderStatus>, Failure> {
 
 #[derive(Serialize, JsonSchema)]
 struct HaStatus {
-    /// Vault documents `Nodes`, bao sends `nodes`; Go's clients read either.
+    /// The nodes of the cluster.
     nodes: Vec<HaNode>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct HaNode {
+    /// The host name of the node.
     hostname: String,
+    /// The API address of the node.
     api_address: String,
+    /// The cluster address of the node.
     cluster_address: String,
+    /// Whether the node is the leader.
     active_node: bool,
+    /// When the leader last heard from the node, in RFC 3339 format.
     last_echo: Option<String>,
+    /// The Strongroom version of the node.
     version: String,
+    /// The version that autopilot uses for the node in upgrade migrations.
     upgrade_version: String,
+    /// The redundancy zone of the node. Omitted if it has none.
     #[serde(skip_serializing_if = "String::is_empty")]
     redundancy_zone: String,
 }
@@ -565,10 +600,11 @@ async fn raft_configuration(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value
 
 #[derive(Serialize, JsonSchema)]
 struct ActiveKey {
-    /// Which barrier key it is, from 1.
+    /// The term (version) of the active barrier key, starting at 1.
     term: u32,
+    /// When the key was installed, in RFC 3339 format.
     install_time: String,
-    /// Values that it has encrypted.
+    /// The number of encryptions performed with the key.
     encryptions: u64,
 }
 

@@ -36,33 +36,35 @@ use crate::{
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Create {
-    /// The token's value. Needs `sudo`. By default it is generated.
+    /// A custom token ID. Requires `sudo`, and must not contain a period. Generated if empty.
     id: Secret,
-    /// The token's policies; by default the caller's. A string is one name, commas included.
+    /// The token's policies. Defaults to those of the calling token. A string is treated as one name and is not split at commas.
     policies: Vec<String>,
-    /// Metadata, which is stored with the token and written to audit devices.
+    /// Key-value metadata, which is stored with the token and included in audit records.
     meta: Option<Texts>,
-    /// Creates an orphan. Needs `sudo`. Ignored with a role.
+    /// Whether to create an orphan token. Requires `sudo`. Ignored with a role.
     no_parent: bool,
-    /// Leaves out the policy `default`.
+    /// Whether to omit the `default` policy.
     no_default_policy: bool,
-    /// A name for people to recognize the token by.
+    /// A human-readable name for the token. It is prefixed with `token-`.
     display_name: String,
-    /// How many requests the token can make; 0: unlimited.
+    /// The maximum number of requests that the token can make. 0 means unlimited.
     num_uses: i64,
     /// Whether the token can be renewed.
+    #[schemars(extend("default" = true))]
     renewable: Option<bool>,
-    /// How long the token is valid unless it is renewed.
+    /// The initial TTL of the token. 0 uses the mount's default lease TTL, or no expiration for a root token.
     ttl: Seconds,
-    /// Deprecated name of `ttl`.
+    /// Older name of `ttl`.
     lease: Seconds,
-    /// A limit on the token's lifetime that no renewal can exceed.
+    /// A hard limit on the token's lifetime, which renewals cannot exceed. 0 means no such limit.
     explicit_max_ttl: Seconds,
-    /// Creates a periodic token, whose TTL each renewal resets to this. Needs `sudo`.
+    /// Creates a periodic token, whose TTL is reset to this value at each renewal. Requires `sudo`. 0 means not periodic.
     period: Seconds,
-    /// `service` or `batch`.
+    /// The token type. Defaults to the role's type, or to `service`.
+    #[schemars(extend("enum" = ["service", "batch"]))]
     r#type: String,
-    /// The alias of the entity that the token belongs to. The role must allow it.
+    /// The name of the entity alias to associate the token with. Requires a role that lists it in `allowed_entity_aliases`.
     entity_alias: String,
 }
 
@@ -402,7 +404,8 @@ async fn identity_policies(sys: &Sys, entity_id: &str) -> Result<Vec<String>, Fa
     }
     let mounts = sys.mounts().await?;
     let mount = mounts.of(&sys.namespace).get("identity/");
-    let mount = mount.ok_or_else(|| Failure::Internal("no identity store".to_owned()))?;
+    let mount =
+        mount.ok_or_else(|| Failure::Internal("the identity mount is missing".to_owned()))?;
     let rows = MountRows::new(sys.core()?.storage(), mount);
     let store = Transaction::new(&rows);
     let Some(standing) = identity::standing(&store, entity_id).await? else {

@@ -34,28 +34,28 @@ const TOGETHER: usize = 200;
 #[rustfmt::skip]
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
     use Where::Leader;
-    Endpoints::new("token", "Tokens: who has one is let in", [
-        list  ("accessors",          all_accessors,   "Accessors of all tokens").sudo(),
-        write ("create",             create,          "Makes a token below the caller's").runs(Leader).atomic(),
-        write ("create-orphan",      create,          "Makes a token that has no parent").runs(Leader).atomic(),
-        write ("create/{role_name}", create,          "Makes a token as a role says").runs(Leader).atomic(),
-        read  ("lookup",             lookup,          "What there is to know about the caller's token"),
-        write ("lookup",             lookup,          "What there is to know about a token").only_reads(),
-        write ("lookup-accessor",    lookup_accessor, "The same, for who knows its accessor").only_reads(),
-        read  ("lookup-self",        lookup_self,     "What there is to know about the caller's token"),
-        write ("lookup-self",        lookup_self,     "What there is to know about the caller's token").only_reads(),
-        write ("renew",              renew,           "Gives a token more time").runs(Leader).atomic(),
-        write ("renew-accessor",     renew_accessor,  "The same, for who knows its accessor").runs(Leader).atomic(),
-        write ("renew-self",         renew_self,      "Gives the caller's token more time").runs(Leader).atomic(),
-        write ("revoke",             revoke,          "Ends a token and all below it").runs(Leader).atomic(),
-        write ("revoke-accessor",    revoke_accessor, "The same, for who knows its accessor").runs(Leader).atomic(),
-        write ("revoke-orphan",      revoke_orphan,   "Ends a token; those below it stay, without a parent").runs(Leader).sudo(),
-        write ("revoke-self",        revoke_self,     "Ends the caller's token and all below it").runs(Leader).atomic(),
-        list  ("roles",              names::<TokenRole>,  "Names of all token roles"),
-        read  ("roles/{name}",       roles::show,         "Settings of a token role"),
-        write ("roles/{name}",       roles::change,       "Makes or changes a token role").creates_unless(exists::<TokenRole>).also(roles::ALIASES),
-        delete("roles/{name}",       remove::<TokenRole>, "Removes a token role; its tokens cannot be renewed any more"),
-        write ("tidy",               tidy,            "Clears away what ended tokens have left, which happens by itself too").runs(Leader),
+    Endpoints::new("token", "Token auth method: creates, looks up, renews and revokes tokens", [
+        list  ("accessors",          all_accessors,   "Lists the accessors of all service tokens").sudo(),
+        write ("create",             create,          "Creates a child token of the calling token").runs(Leader).atomic(),
+        write ("create-orphan",      create,          "Creates an orphan token, which has no parent").runs(Leader).atomic(),
+        write ("create/{role_name}", create,          "Creates a token with the settings of a token role").runs(Leader).atomic(),
+        read  ("lookup",             lookup,          "Returns the properties of the calling token"),
+        write ("lookup",             lookup,          "Returns the properties of a token").only_reads(),
+        write ("lookup-accessor",    lookup_accessor, "Returns the properties of the token with an accessor").only_reads(),
+        read  ("lookup-self",        lookup_self,     "Returns the properties of the calling token"),
+        write ("lookup-self",        lookup_self,     "Returns the properties of the calling token").only_reads(),
+        write ("renew",              renew,           "Renews a token").runs(Leader).atomic(),
+        write ("renew-accessor",     renew_accessor,  "Renews the token with an accessor").runs(Leader).atomic(),
+        write ("renew-self",         renew_self,      "Renews the calling token").runs(Leader).atomic(),
+        write ("revoke",             revoke,          "Revokes a token and all its child tokens").runs(Leader).atomic(),
+        write ("revoke-accessor",    revoke_accessor, "Revokes the token with an accessor and all its child tokens").runs(Leader).atomic(),
+        write ("revoke-orphan",      revoke_orphan,   "Revokes a token and turns its child tokens into orphans").runs(Leader).sudo(),
+        write ("revoke-self",        revoke_self,     "Revokes the calling token and all its child tokens").runs(Leader).atomic(),
+        list  ("roles",              names::<TokenRole>,  "Lists the token roles"),
+        read  ("roles/{name}",       roles::show,         "Reads a token role"),
+        write ("roles/{name}",       roles::change,       "Creates or updates a token role").creates_unless(exists::<TokenRole>).also(roles::ALIASES),
+        delete("roles/{name}",       remove::<TokenRole>, "Deletes a token role, after which its tokens cannot be renewed"),
+        write ("tidy",               tidy,            "Starts a cleanup of expired and revoked tokens, which also runs automatically").runs(Leader),
     ])
 });
 
@@ -66,41 +66,65 @@ pub(super) fn still_there(known: &Remembered, batch: &mut Batch) {
     }
 }
 
-/// A token in answers.
+/// The properties of a token.
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Described {
+    /// The accessor of the token. Empty for a batch token.
     accessor: String,
+    /// The CIDR blocks that the token can be used from. Omitted if it is not restricted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     bound_cidrs: Vec<String>,
+    /// When the token was created, in seconds since the Unix epoch.
     creation_time: u64,
+    /// The TTL of the token at creation, in seconds.
     creation_ttl: u64,
+    /// The display name of the token.
     display_name: String,
+    /// The ID of the token's entity. Empty if it has none.
     entity_id: String,
+    /// When the token expires, in RFC 3339 format. `null` if it does not expire.
     expire_time: Option<String>,
+    /// The hard limit on the token's lifetime, in seconds. 0 means no such limit.
     explicit_max_ttl: u64,
+    /// The token. Empty in a lookup by accessor.
     id: Secret,
+    /// The policies that the token gets from its entity and the entity's groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     identity_policies: Vec<String>,
+    /// When the token was issued, in RFC 3339 format. Omitted if it does not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     issue_time: Option<String>,
+    /// When the token was last renewed, in RFC 3339 format.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_renewal: Option<String>,
+    /// When the token was last renewed, in seconds since the Unix epoch.
     #[serde(skip_serializing_if = "Option::is_none")]
     last_renewal_time: Option<u64>,
+    /// The key-value metadata of the token.
     meta: Option<Texts>,
+    /// The path of the token's namespace. Omitted in the root namespace.
     #[serde(skip_serializing_if = "String::is_empty")]
     namespace_path: String,
+    /// The number of remaining uses. 0 means unlimited, and -1 that this lookup was the last use.
     num_uses: i64,
+    /// Whether the token has no parent.
     orphan: bool,
+    /// The path of the request that created the token.
     path: String,
+    /// The period of a periodic token, in seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     period: Option<u64>,
+    /// The policies attached directly to the token.
     policies: Vec<String>,
+    /// Whether the token can be renewed. Omitted if it does not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     renewable: Option<bool>,
+    /// The token role that the token was created with.
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<String>,
+    /// The remaining TTL, in seconds. 0 if the token does not expire.
     ttl: u64,
+    /// The token type: `service` or `batch`.
     r#type: &'static str,
 }
 
@@ -143,18 +167,18 @@ pub(crate) fn described(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct OfToken {
-    /// The token.
+    /// The token to look up, renew or revoke. Ignored by the `-self` endpoints.
     token: Secret,
-    /// Time that it shall get.
+    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's default TTL.
     increment: Seconds,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct OfAccessor {
-    /// The token's accessor.
+    /// The accessor of the token to look up, renew or revoke.
     accessor: String,
-    /// Time that it shall get.
+    /// For a renewal, the requested TTL, counted from the time of the request. 0 uses the token's default TTL.
     increment: Seconds,
 }
 

@@ -34,7 +34,9 @@ impl Core {
             .route(&entry.path)
             .filter(|(mount, _)| !mount.tainted);
         let Some((mount, _)) = found else {
-            return Err(ApiError::bad("the auth method that made the token is gone"));
+            return Err(ApiError::bad(
+                "the auth method that issued the token has been disabled",
+            ));
         };
         mount.check_supported()?;
         let Some(table) = mount.engine().filter(|_| mount.is_auth()) else {
@@ -106,7 +108,9 @@ impl Core {
     ) -> Result<(String, Batch), ApiError> {
         let mounts = self.mounts().current(self.storage()).await?;
         let found = mounts.of(namespace).get("identity/");
-        let identities = found.ok_or(ApiError::Internal("no identity store".to_owned()))?;
+        let identities = found.ok_or(ApiError::Internal(
+            "the identity mount is missing".to_owned(),
+        ))?;
         let rows = MountRows::new(self.storage(), identities);
         let store = Transaction::new(&rows);
         let alias = strongroom_kit::Alias {

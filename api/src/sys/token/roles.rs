@@ -19,37 +19,39 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
     ("period", "token_period"),
 ];
 
-/// A role.
+/// A token role.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct TokenRole {
-    /// Policies that tokens may have; none: those that the caller has.
+    /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty, tokens inherit the calling token's
+    /// policies by default.
     pub(super) allowed_policies: Vec<String>,
-    /// The same as patterns with `*`.
+    /// Glob patterns, with `*` as a wildcard, of the policies that tokens may have.
     pub(super) allowed_policies_glob: Vec<String>,
-    /// Policies that tokens may not have.
+    /// The policies that tokens must not have.
     pub(super) disallowed_policies: Vec<String>,
-    /// The same as patterns with `*`.
+    /// Glob patterns, with `*` as a wildcard, of the policies that tokens must not have.
     pub(super) disallowed_policies_glob: Vec<String>,
-    /// Names that a caller may give to whose token it is.
+    /// The entity alias names that may be given as `entity_alias`. `*` is a wildcard.
     pub(super) allowed_entity_aliases: Option<Vec<String>>,
-    /// Whether tokens have no parent.
+    /// Whether tokens are created as orphans, without a parent.
     pub(super) orphan: bool,
     /// Whether tokens can be renewed.
     pub(super) renewable: bool,
-    /// Added to the path that says where a token was made: what ends a role's tokens by prefix.
+    /// A suffix for the creation path of tokens, so that they can be revoked together with `sys/leases/revoke-prefix`.
     pub(super) path_suffix: String,
-    /// Networks that tokens may be used from; none: all.
+    /// The CIDR blocks that tokens can be used from. Empty means any address.
     pub(super) token_bound_cidrs: Vec<String>,
-    /// The longest that a token can be valid, whatever else is said; 0: no such limit.
+    /// A hard limit on the lifetime of tokens, which renewals cannot exceed. 0 means no such limit.
     pub(super) token_explicit_max_ttl: Seconds,
-    /// Leaves the policy `default` out.
+    /// Whether to omit the `default` policy from tokens.
     pub(super) token_no_default_policy: bool,
-    /// Requests that a token is good for; 0: any number.
+    /// The maximum number of requests that a token can make. 0 means unlimited.
     pub(super) token_num_uses: u64,
-    /// Each renewal gives a token so much, without an end; 0: not periodic.
+    /// Makes tokens periodic: each renewal resets their TTL to this value. 0 means not periodic.
     pub(super) token_period: Seconds,
-    /// `service`, `batch`, `default-service` or `default-batch`.
+    /// The type of the tokens. With `default-service` and `default-batch`, a request can choose the other type.
+    #[schemars(extend("enum" = ["service", "batch", "default-service", "default-batch"]))]
     pub(super) token_type: String,
 }
 
@@ -226,29 +228,48 @@ fn is_path_suffix(suffix: &str) -> bool {
         && !suffix.contains("..")
 }
 
-/// A role as it is shown: with the older names of what has two.
+/// A token role.
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Shown {
+    /// The name of the role.
     name: String,
+    /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty, tokens inherit the calling token's
+    /// policies by default.
     allowed_policies: Vec<String>,
+    /// Glob patterns, with `*` as a wildcard, of the policies that tokens may have.
     allowed_policies_glob: Vec<String>,
+    /// The policies that tokens must not have.
     disallowed_policies: Vec<String>,
+    /// Glob patterns, with `*` as a wildcard, of the policies that tokens must not have.
     disallowed_policies_glob: Vec<String>,
+    /// The entity alias names that may be given as `entity_alias`. `*` is a wildcard.
     allowed_entity_aliases: Option<Vec<String>>,
+    /// Whether tokens are created as orphans, without a parent.
     orphan: bool,
+    /// Whether tokens can be renewed.
     renewable: bool,
+    /// A suffix for the creation path of tokens, so that they can be revoked together with `sys/leases/revoke-prefix`.
     path_suffix: String,
+    /// Older name of `token_explicit_max_ttl`.
     explicit_max_ttl: Seconds,
+    /// Older name of `token_period`.
     period: Seconds,
+    /// Older name of `token_bound_cidrs`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     bound_cidrs: Vec<String>,
+    /// The CIDR blocks that tokens can be used from. Empty means any address.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     token_bound_cidrs: Vec<String>,
+    /// A hard limit on the lifetime of tokens, which renewals cannot exceed. 0 means no such limit.
     token_explicit_max_ttl: Seconds,
+    /// Whether to omit the `default` policy from tokens.
     token_no_default_policy: bool,
+    /// The maximum number of requests that a token can make. 0 means unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     token_num_uses: Option<u64>,
+    /// Makes tokens periodic: each renewal resets their TTL to this value. 0 means not periodic.
     token_period: Seconds,
+    /// The type of the tokens: `service`, `batch`, `default-service` or `default-batch`.
     token_type: String,
 }
 

@@ -39,17 +39,17 @@ const WHAT: &str = "root generation";
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     let all = vec![
-        read  ("generate-root-token/attempt", shown,      "How far the generation of a root token is"),
-        write ("generate-root-token/attempt", begin,      "Begins to generate a root token").once(),
-        delete("generate-root-token/attempt", cancel,     "Ends it"),
-        write ("generate-root-token/update",  add,        "Takes a recovery share").once(),
-        read  ("generate-root/attempt",       shown_old,  "How far the generation of a root token is"),
-        write ("generate-root/attempt",       begin_old,  "Begins to generate a root token").once(),
-        delete("generate-root/attempt",       cancel,     "Ends it"),
-        write ("generate-root/update",        add_old,    "Takes a recovery share").once(),
+        read  ("generate-root-token/attempt", shown,      "Returns the progress of the current root token generation"),
+        write ("generate-root-token/attempt", begin,      "Starts a root token generation").once(),
+        delete("generate-root-token/attempt", cancel,     "Cancels the current root token generation"),
+        write ("generate-root-token/update",  add,        "Submits a recovery or unseal key share; the last required share returns the encoded root token").once(),
+        read  ("generate-root/attempt",       shown_old,  "Returns the progress of the current root token generation"),
+        write ("generate-root/attempt",       begin_old,  "Starts a root token generation").once(),
+        delete("generate-root/attempt",       cancel,     "Cancels the current root token generation"),
+        write ("generate-root/update",        add_old,    "Submits a recovery or unseal key share; the last required share returns the encoded root token").once(),
     ];
     let mut all: Vec<_> = all.into_iter().map(|endpoint| endpoint.for_either().runs(Leader)).collect();
-    all.push(write("decode-token", decode, "Takes the one-time password off a new root token").for_anybody().only_reads());
+    all.push(write("decode-token", decode, "Decodes an encoded root token with its one-time password").for_anybody().only_reads());
     all
 }
 
@@ -169,33 +169,40 @@ async fn add_old(cx: At<'_>, given: Share) -> Result<Plain<Shown>, Failure> {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Begin {
-    /// One-time password, as long as a token; else the server makes one.
+    /// The one-time password that encodes the new token, `otp_length` characters long. If both this and `pgp_key` are empty, the server
+    /// generates one.
     otp: Secret,
-    /// Public PGP key in base64, which the token will be encrypted by, without a password.
+    /// A base64-encoded PGP public key that encrypts the new token. Ignored if `otp` is set.
     pgp_key: String,
-    /// Whether all other root tokens shall end when there is the new one, with everything that was made with them.
+    /// Whether all other root tokens, and their child tokens and leases, are revoked when the new token is generated.
     revoke_others: bool,
 }
 
-/// What an answer says of the attempt.
+/// The status of a root token generation.
 #[derive(Default, Serialize, JsonSchema)]
 struct Shown {
+    /// Whether a root token generation is in progress.
     started: bool,
-    /// Empty: there is none.
+    /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in progress.
     nonce: String,
+    /// The number of shares submitted so far.
     progress: usize,
+    /// The number of shares required.
     required: usize,
+    /// Whether the root token has been generated.
     complete: bool,
-    /// Only in older answers.
+    /// Older name of `encoded_token`, returned only by `sys/generate-root`.
     #[serde(skip_serializing_if = "Option::is_none")]
     encoded_root_token: Option<String>,
-    /// The new token under the password, or encrypted by the PGP key.
+    /// The new root token, encoded with the one-time password or encrypted with the PGP key. Empty until the generation is complete.
     encoded_token: String,
+    /// The fingerprint of the PGP key. Empty if a one-time password is used.
     pgp_fingerprint: String,
-    /// Only in the answer to who had the server choose it.
+    /// The one-time password that the server generated. Returned only once, when the attempt is started.
     otp: Secret,
+    /// The required length of a one-time password.
     otp_length: usize,
-    /// Whether all other root tokens will have ended when there is the new one.
+    /// Whether all other root tokens, and their child tokens and leases, are revoked when the new token is generated.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     revoke_others: bool,
 }
@@ -240,11 +247,11 @@ async fn make_token(
     // An id of its own for each token: under a used one, another token than this would be in the storage.
     let id = sys.request_id.fresh();
     storage.commit(batch, &id, sys.deadline).await?;
-    tracing::info!("recovery shares have generated a root token");
+    tracing::info!("generated a root token from recovery shares");
     if wanted.revoke_others {
         let own = token::id(storage.barrier(), &token);
         let ended = token::end_other_roots(core, &own, sys.deadline).await?;
-        tracing::info!("recovery shares have ended the {ended} other root tokens");
+        tracing::info!("root token generation revoked {ended} other root tokens");
     }
     Ok(Some(hidden))
 }
@@ -252,14 +259,15 @@ async fn make_token(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Encoded {
-    /// As the last share gave it.
+    /// The encoded root token that was returned for the last share.
     encoded_token: Secret,
-    /// The one-time password.
+    /// The one-time password of the root token generation.
     otp: Secret,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Decoded {
+    /// The decoded root token.
     token: Secret,
 }
 
@@ -284,7 +292,8 @@ async fn decode(_: At<'_>, given: Encoded) -> Result<Data<Decoded>, Failure> {
     }
     let bytes = hidden.iter().zip(password.bytes());
     let token = String::from_utf8(bytes.map(|(a, b)| a ^ b).collect());
-    let token = token.map_err(|_| Failure::bad("the one-time password is another one"))?;
+    let token =
+        token.map_err(|_| Failure::bad("the one-time password does not match encoded_token"))?;
     Ok(Data(Decoded {
         token: token.into(),
     }))

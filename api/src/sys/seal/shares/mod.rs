@@ -116,8 +116,7 @@ async fn enter(cx: At<'_>) -> Result<bool, Failure> {
         let path = format!("sys/{}", cx.request.path);
         let option = Kind::of(&path).map_or("", Kind::option);
         return Err(Failure::DeniedBecause(format!(
-            "permission denied: without a valid token, this listener does not take recovery shares; one on a loopback address \
-             does, or one with {option} = false"
+            "permission denied: this listener does not accept recovery shares without a valid token; use a listener on a loopback address, or one with {option} = false"
         )));
     }
     Ok(with_token)
@@ -133,7 +132,7 @@ async fn needed(cx: At<'_>) -> Result<usize, Failure> {
 async fn needed_to_begin(cx: At<'_>) -> Result<usize, Failure> {
     match needed(cx).await? {
         0 => Err(Failure::bad(
-            "this cluster has no recovery shares yet: whoever has sudo on sys/rotate/recovery/init can make some there",
+            "this cluster has no recovery shares yet: generate them at sys/rotate/recovery/init, which requires sudo",
         )),
         needed => Ok(needed),
     }
@@ -153,13 +152,13 @@ pub(super) fn sharing(shares: u32, threshold: u32) -> Result<Sharing, &'static s
     }
 }
 
-/// The body that shares come in.
+/// A key share.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Share {
-    /// A share, hexadecimal or base64.
+    /// One recovery or unseal key share, in hexadecimal or base64.
     key: Secret,
-    /// The attempt's.
+    /// The nonce of the attempt, or of its verification.
     nonce: String,
 }
 
@@ -205,8 +204,7 @@ impl<Wanted> State<Wanted> {
         match &self.attempt {
             Some(attempt) if attempt.is_protected() && !with_token => {
                 Err(Failure::DeniedBecause(format!(
-                    "permission denied: the {what} in progress was started with a token, and takes requests with a token only; \
-                     without one, start again when nothing has come for ten minutes"
+                    "permission denied: the {what} in progress was started with a token and requires one; without a token, start a new attempt after ten minutes of inactivity"
                 )))
             }
             Some(_) | None => Ok(()),
@@ -239,7 +237,7 @@ impl<Wanted> State<Wanted> {
     fn open(&mut self, nonce: &str, what: &str) -> Result<&mut Attempt<Wanted>, Failure> {
         let Some(attempt) = &mut self.attempt else {
             return Err(Failure::BadRequest(format!(
-                "no {what} in progress: none was started, or another node leads since; start it again"
+                "no {what} in progress: none was started, or the leader has changed; start it again"
             )));
         };
         if nonce != attempt.collected.nonce {
@@ -249,7 +247,7 @@ impl<Wanted> State<Wanted> {
             )));
         }
         if self.refused.is_some_and(|when| when.elapsed() < PAUSE) {
-            let why = "wrong shares were given a moment ago; try again";
+            let why = "incorrect shares were submitted less than a second ago; try again";
             return Err(Failure::RateLimited(why.to_owned()));
         }
         attempt.touched = Instant::now();
@@ -270,9 +268,9 @@ impl<Wanted> State<Wanted> {
                 self.refused = Some(Instant::now());
                 // Carried out again, this share would be the first of the next set.
                 cx.engine.mark_changed();
-                tracing::warn!("recovery shares were given that do not make up the recovery key");
+                tracing::warn!("the submitted shares do not reconstruct the recovery key");
                 Err(Failure::BadRequest(format!(
-                    "{what} aborted: the shares do not make up the recovery key; at least one is wrong, and all must be given again"
+                    "{what} aborted: the shares do not reconstruct the recovery key; at least one is incorrect, and all must be submitted again"
                 )))
             }
             Err(error) => {

@@ -45,20 +45,20 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
     let of = |[init, update, verify]: [&'static str; 3]| {
         let all = [
-            read  (init,   shown,         "How far it is").gives::<Shown>(),
-            write (init,   begin,         "Begins to replace the shares, or the root key").once().gives::<Shown>()
+            read  (init,   shown,         "Returns the progress of the current rekey").gives::<Shown>(),
+            write (init,   begin,         "Starts a rekey, which replaces the key shares; with auto-unseal, paths without `recovery` replace the root key instead").once().gives::<Shown>()
                 .unsupported(&[Unsupported::ignored("nonce", "the server generates the nonce")]),
-            delete(init,   cancel,        "Ends it"),
-            write (update, add,           "Takes a share; with the last one, gives out the new ones").once().gives::<Shown>(),
-            read  (verify, verified,      "How far the verification of the new shares is").gives::<Verification>(),
-            write (verify, verify_one,    "Takes a new share; with the last one, all of them count").once().gives::<Verification>(),
-            delete(verify, verify_again,  "Begins the verification anew").once().gives::<Verification>(),
+            delete(init,   cancel,        "Cancels the current rekey"),
+            write (update, add,           "Submits a current key share; the last required share completes the rekey and returns any new shares").once().gives::<Shown>(),
+            read  (verify, verified,      "Returns the progress of the verification of the new key shares").gives::<Verification>(),
+            write (verify, verify_one,    "Submits a new key share for verification; the last required share activates the new shares").once().gives::<Verification>(),
+            delete(verify, verify_again,  "Restarts the verification of the new key shares").once().gives::<Verification>(),
         ];
         all.map(|endpoint| endpoint.for_either().runs(Leader))
     };
     let backup = |path| [
-        read  (path, backup,        "The new shares, each encrypted by its owner's PGP key"),
-        delete(path, forget_backup, "Forgets them"),
+        read  (path, backup,        "Returns the backup of the PGP-encrypted key shares"),
+        delete(path, forget_backup, "Deletes the backup of the PGP-encrypted key shares"),
     ];
     let mut all = Vec::new();
     all.extend(of(["rotate/recovery/init",    "rotate/recovery/update",    "rotate/recovery/verify"]));
@@ -69,7 +69,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     all.extend(backup("rotate/root/backup"));
     all.extend(backup("rekey/recovery-key-backup"));
     all.extend(backup("rekey/backup"));
-    all.push(write("rotate/root", rotate_root_key, "Replaces the root key, without shares").runs(Leader).sudo());
+    all.push(write("rotate/root", rotate_root_key, "Rotates the root key, without requiring key shares").runs(Leader).sudo());
     all
 }
 
@@ -130,46 +130,55 @@ fn reply<T: Serialize + JsonSchema + Send + 'static>(
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Begin {
-    /// How many new shares there shall be.
+    /// The number of new shares to generate, from 1 to 255.
     secret_shares: u32,
-    /// How many of them will be needed.
+    /// The number of new shares required to reconstruct the key. At least 2 if there is more than one share.
     secret_threshold: u32,
-    /// Public PGP keys in base64, one for each share, which it will be encrypted by.
+    /// Base64-encoded PGP public keys, one for each new share. Each share is returned encrypted with its key.
     pgp_keys: Vec<String>,
-    /// Whether the encrypted shares are also kept here.
+    /// Whether the server stores a backup of the PGP-encrypted shares. Requires `pgp_keys`.
     backup: bool,
-    /// Whether the old shares stay valid until enough new ones have come back.
+    /// Whether the new shares must be verified. The old shares remain valid until a threshold of new ones has been submitted.
     require_verification: bool,
-    /// Older clients send it.
+    /// Ignored. Accepted for compatibility with older clients.
     #[serde(rename = "stored_shares")]
     _stored_shares: u32,
 }
 
-/// What an answer says of the attempt, and the new shares.
+/// The status of a rekey, and the new shares once it is complete.
 #[derive(Default, Serialize, JsonSchema)]
 struct Shown {
-    /// Empty: there is none.
+    /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in progress.
     nonce: String,
+    /// Whether a rekey is in progress.
     started: bool,
-    /// How many of the new shares will be needed.
+    /// The number of new shares required to reconstruct the key.
     t: u32,
-    /// How many there will be.
+    /// The number of new shares.
     n: u32,
+    /// The number of shares submitted so far.
     progress: usize,
+    /// The number of shares required.
     required: usize,
+    /// The fingerprints of the PGP keys that encrypt the new shares. `null` if there are none.
     pgp_fingerprints: Option<Vec<String>>,
+    /// Whether the server stores a backup of the PGP-encrypted shares.
     backup: bool,
+    /// Whether the new shares must be verified before they become valid.
     verification_required: bool,
-    /// What a new share is to come back with.
+    /// The nonce that must be sent with each new share during verification.
     #[serde(skip_serializing_if = "String::is_empty")]
     verification_nonce: String,
+    /// Whether the rekey is complete. Omitted until the last required share is submitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     complete: Option<bool>,
-    /// The new shares, hexadecimal.
+    /// The new shares, in hexadecimal. Returned only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     keys: Option<Vec<Secret>>,
+    /// The new shares, in base64. Returned only once.
     #[serde(skip_serializing_if = "Option::is_none")]
     keys_base64: Option<Vec<Secret>>,
+    /// Warnings, such as which nodes still need the old unseal keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -384,7 +393,7 @@ async fn nodes_behind(cx: At<'_>) -> Vec<String> {
         return Vec::new();
     }
     vec![format!(
-        "the OLD unseal keys still unseal {}, and the new ones do not: keep both until nodes_behind of sys/sealwrap/rewrap is empty",
+        "the OLD unseal keys still unseal {}, and the new ones do not: keep both until nodes_behind in sys/sealwrap/rewrap is empty",
         behind.join(", ")
     )]
 }
@@ -485,16 +494,23 @@ async fn rotate_root_key(cx: At<'_>, (): ()) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How far the verification is.
+/// The status of the verification of new shares.
 #[derive(Default, Serialize, JsonSchema)]
 struct Verification {
+    /// The nonce that must be sent with each new share during verification.
     nonce: String,
+    /// Whether a verification is in progress.
     started: bool,
+    /// The number of new shares required to reconstruct the key.
     t: u32,
+    /// The number of new shares.
     n: u32,
+    /// The number of new shares submitted so far.
     progress: usize,
+    /// Whether the verification is complete. Omitted until the last required share is submitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     complete: Option<bool>,
+    /// Warnings, such as which nodes still need the old unseal keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }
@@ -516,7 +532,7 @@ impl Verification {
 
 fn not_begun(what: &str) -> Failure {
     Failure::BadRequest(format!(
-        "no {what} configuration found: none was started, or another node leads since, and the old shares are valid"
+        "no {what} configuration found: none was started, or the leader has changed; the old shares are valid"
     ))
 }
 
@@ -578,7 +594,7 @@ async fn verify_one(cx: At<'_>, given: Share) -> Result<Answer, Failure> {
         new.collected = Collection::new();
         cx.engine.mark_changed();
         return Err(Failure::BadRequest(format!(
-            "{} verification failed: the shares do not make up the new key; at least one is wrong, and all must be given again",
+            "{} verification failed: the shares do not reconstruct the new key; at least one is incorrect, and all must be submitted again",
             asked.what
         )));
     }
@@ -596,13 +612,14 @@ async fn verify_one(cx: At<'_>, given: Share) -> Result<Answer, Failure> {
     reply(cx, done)
 }
 
-/// Shares that PGP keys have encrypted, kept for their owners.
+/// A backup of PGP-encrypted key shares.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 struct Backup {
-    /// Of the attempt that they come from.
+    /// The nonce of the rekey that generated the shares.
     nonce: String,
-    /// By fingerprint of the owner's key, hexadecimal.
+    /// The encrypted shares in hexadecimal, by PGP key fingerprint.
     keys: BTreeMap<String, Vec<String>>,
+    /// The encrypted shares in base64, by PGP key fingerprint.
     keys_base64: BTreeMap<String, Vec<String>>,
 }
 
@@ -637,7 +654,8 @@ impl Backup {
     }
 
     fn put(&self, cx: At<'_>, batch: &mut Batch) -> Result<(), Failure> {
-        let json = serde_json::to_vec(self).map_err(|_| Failure::bad("the backup is no JSON"))?;
+        let json = serde_json::to_vec(self)
+            .map_err(|_| Failure::bad("failed to encode the key share backup as JSON"))?;
         let path = format!("sys/{}/{}", Self::FOLDER, Self::name(cx.request.path));
         batch.put(path, json, Layer::Barrier);
         Ok(())
