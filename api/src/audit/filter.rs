@@ -316,17 +316,20 @@ mod tests {
                 "not operation == list and not not mount_type == kv",
                 Ok(true),
             ),
-            ("", Err("something is missing at the end")),
+            ("", Err("unexpected end of the expression")),
             ("mount_type = kv", Err("expected == or !=")),
             (
                 "mount_type kv",
                 Err(r#"expected ==, !=, contains or not contains after "mount_type""#),
             ),
-            ("mount_type ==", Err("a value is missing at the end")),
+            (
+                "mount_type ==",
+                Err("expected a value at the end of the expression"),
+            ),
             ("mount_type == )", Err(r#"expected a value instead of ")""#)),
-            ("mount_type == kv kv", Err(r#""kv" is not expected there"#)),
-            ("(mount_type == kv", Err("a parenthesis is not closed")),
-            (r#"path == "a"#, Err("a quote is not closed")),
+            ("mount_type == kv kv", Err(r#"unexpected "kv""#)),
+            ("(mount_type == kv", Err("missing closing parenthesis")),
+            (r#"path == "a"#, Err("unterminated quoted string")),
             (
                 "type == kv",
                 Err(

@@ -247,7 +247,7 @@ mod tests {
             (
                 "file",
                 r#"{"file_path":"a","prefix":"a\nb"}"#,
-                "a prefix has at most 32 characters of printable ASCII",
+                "prefix must be at most 32 printable ASCII characters",
             ),
             (
                 "file",

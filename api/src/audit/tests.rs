@@ -128,7 +128,7 @@ async fn the_chain_goes_on_across_rotation_and_restarts() {
     let files = [first, second, third, log.clone()];
     assert_eq!(
         check(&files[..3]).to_string().split(". ").next().unwrap(),
-        "140 records, 1 to 140, all as they were written"
+        "140 records, 1 to 140, all intact"
     );
     write_many(&audit([file(&log)]), 1).await;
     let report = check(&files[..4]);
@@ -294,7 +294,7 @@ async fn only_logs_are_written_to() {
     fs::write(&path, "ssh-ed25519 AAAA\n").unwrap();
     let refused = file(&path).try_out(&Table::default()).await.unwrap_err();
     assert!(
-        refused.ends_with("for writing: the file holds something else than audit records"),
+        refused.ends_with("for writing: the file contains data other than audit records"),
         "{refused}"
     );
     let refused = file(folder.path())

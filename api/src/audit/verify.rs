@@ -41,7 +41,7 @@ pub enum What {
     },
     /// A new chain begins: the device did not find what it wrote before.
     Restarted,
-    /// From this line to that are no records with hashes: others wrote them, or they were cut off when the server was killed or the disk full.
+    /// From this line to that are not hash-chained records: others wrote them, or they were cut off when the server was killed or the disk full.
     Foreign {
         /// The last such line.
         to: u64,
@@ -270,18 +270,21 @@ mod tests {
             ),
             (
                 vec![file(&[3, 4]), file(&[0, 1])],
-                "1:1: a new chain begins here; nothing says what came before it",
+                "1:1: a new chain starts here, and is not linked to the preceding records",
             ),
-            (vec![file(&[1, 1])], "0:2: record 2 stands after record 2"),
-            (vec![changed.into_bytes()], "0:2: this line was changed"),
+            (
+                vec![file(&[1, 1])],
+                "0:2: record 2 is out of order: it follows record 2",
+            ),
+            (vec![changed.into_bytes()], "0:2: this line was modified"),
             (
                 vec![[file(&[0, 1]), other, file(&[3])].concat()],
-                "0:4: this line follows another record than the one before it, which was put there",
+                "0:4: this line does not chain to the preceding record, which was replaced",
             ),
-            (vec![cut], "0:2: this line is no whole record"),
+            (vec![cut], "0:2: this line is not a complete record"),
             (
                 vec![b"a\n\nb\n".to_vec(), file(&[0])],
-                "0:1: lines 1 to 3 are no records with hashes",
+                "0:1: lines 1 to 3 are not hash-chained records",
             ),
         ] {
             let files = files.iter().enumerate();

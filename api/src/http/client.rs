@@ -204,7 +204,7 @@ mod tests {
                 0,
                 false,
                 &["unknown"],
-                Err("name an address"),
+                Err("not an IP address"),
             ),
             ("10.0.0.9/32", 0, false, &["::ffff:1.2.3.4"], Ok("1.2.3.4")),
             ("10.0.0.9/32", 0, false, &["2001:db8::1"], Ok("2001:db8::1")),

@@ -237,12 +237,12 @@ mod tests {
             (
                 "for signatures",
                 include_str!("../../tests/vectors/pgp/signs.txt"),
-                Err("no valid part for encryption"),
+                Err("no valid encryption key"),
             ),
-            ("a name", "keybase:hashicorp", Err("not looked up")),
-            ("no base64", "zz", Err("not base64")),
-            ("something else", "aGVsbG8=", Err("no public key")),
-            ("nothing", "", Err("no public key")),
+            ("a name", "keybase:hashicorp", Err("Keybase names")),
+            ("no base64", "zz", Err("not valid base64")),
+            ("something else", "aGVsbG8=", Err("not a PGP public key")),
+            ("nothing", "", Err("not a PGP public key")),
         ] {
             match (PgpKey::parse(text, NOW_MS), outcome) {
                 (Ok(key), Ok(want)) => assert_eq!(key.fingerprint(), want, "{name}"),

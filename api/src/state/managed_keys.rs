@@ -203,7 +203,7 @@ impl ManagedKeys for OfMount<'_> {
             key_type: match key.public.key_type {
                 KmsKeyType::Rsa(bits) => KeyType::Rsa(bits),
                 KmsKeyType::Ec(bits) => KeyType::Ec(bits),
-                KmsKeyType::Aes => return Err(Failure::bad("an AES managed key cannot sign")),
+                KmsKeyType::Aes => return Err(Failure::bad("an AES key does not sign")),
             },
             public: key.public.der.clone(),
             signer: Box::new(key),
@@ -235,7 +235,7 @@ impl OfMount<'_> {
         }
         let refused = || {
             Failure::bad(
-                "the managed key does not exist, or is not in this mount's allowed_managed_keys",
+                "there is no such managed key, or it is not in this mount's allowed_managed_keys",
             )
         };
         let system = self

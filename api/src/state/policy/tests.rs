@@ -59,7 +59,7 @@ fn what_is_wrong_is_said_with_its_line() {
         ),
         (
             r#"path "{{time.now}}" {}"#,
-            r#"path "{{time.now}}": paths that depend on the time are not supported on line 1"#,
+            r#"path "{{time.now}}": time templates are not supported in paths on line 1"#,
         ),
         (
             r#"path "a" { min_wrapping_ttl = "1h" max_wrapping_ttl = "1m" }"#,
@@ -67,7 +67,7 @@ fn what_is_wrong_is_said_with_its_line() {
         ),
         (
             r#"path "a" { max_wrapping_ttl = "9ms" }"#,
-            r#"path "a": max_wrapping_ttl must be at least a second on line 1"#,
+            r#"path "a": max_wrapping_ttl must be at least 1s on line 1"#,
         ),
         (
             r#"path "a" { mfa_methods = ["x"] }"#,
@@ -261,7 +261,7 @@ fn a_decision_is_explained() {
         };
     let want = Explanation {
         allowed: false,
-        reason: "the most specific path that matches does not give read".to_owned(),
+        reason: "the most specific matching path does not grant read".to_owned(),
         capabilities: vec!["list", "sudo"],
         decided_by: vec![
             ruling("b", 1, "a/b/*", &["list"], ""),
@@ -270,7 +270,7 @@ fn a_decision_is_explained() {
                 3,
                 "a/b/*",
                 &["sudo"],
-                "has conditions on parameters or wrapping",
+                "has parameter or wrapping constraints",
             ),
         ],
         passed_over: vec![
@@ -282,7 +282,7 @@ fn a_decision_is_explained() {
             1,
             "{{identity.entity.name}}",
             &["deny"],
-            "nothing is known for {{identity.entity.name}}",
+            "{{identity.entity.name}} has no value for this token",
         )],
     };
     assert_eq!(acl.explain("a/b/c", Operation::Read), want);
@@ -292,19 +292,19 @@ fn a_decision_is_explained() {
             "a/x",
             Operation::Read,
             true,
-            "allowed by the most specific path that matches",
+            "allowed by the most specific matching path",
         ),
         (
             "a/b/c/",
             Operation::List,
             true,
-            "allowed if parameters and wrapping are as the rules want them",
+            "allowed if the request meets the parameter and wrapping constraints",
         ),
         (
             "a/x",
             Operation::Write,
             false,
-            "the most specific path that matches does not give update, nor create",
+            "the most specific matching path does not grant update or create",
         ),
     ] {
         let answer = acl.explain(path, operation);

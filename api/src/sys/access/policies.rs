@@ -363,7 +363,7 @@ mod tests {
                 Delete,
                 "policies/acl/web/",
                 json!({}),
-                bad("policy name missing, or with an empty part"),
+                bad("the policy name must not be empty or contain an empty path segment"),
             ),
             (Delete, "policies/acl/team/a b", json!({}), Ok(Value::Null)),
             (Delete, "policy/web", json!({}), Ok(Value::Null)),
@@ -415,7 +415,7 @@ mod tests {
                 Write,
                 "policies/acl/a//b",
                 written,
-                bad("policy name missing, or with an empty part"),
+                bad("the policy name must not be empty or contain an empty path segment"),
             ),
             (
                 Write,

@@ -183,7 +183,7 @@ fn objections(
     // With one or two voters no restart keeps a quorum: waiting helps only while another one is away.
     if serving.len() <= voters / 2 && serving.len() < others.len() {
         reasons.push(format!(
-            "only {} of {voters} voters would be left, which is not a quorum",
+            "only {} of {voters} voters would be left, so there would be no quorum",
             serving.len()
         ));
     }
