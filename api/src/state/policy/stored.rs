@@ -56,7 +56,7 @@ impl StoredPolicy {
 
 /// What every token may do unless somebody says otherwise: Vault's rules.
 const DEFAULT: &str = r#"
-# A token may look at itself, renew and revoke itself
+# Look up, renew and revoke the calling token
 path "auth/token/lookup-self" {
     capabilities = ["read"]
 }
@@ -67,7 +67,7 @@ path "auth/token/revoke-self" {
     capabilities = ["update"]
 }
 
-# ... ask what it may do
+# Check the capabilities of the calling token
 path "sys/capabilities-self" {
     capabilities = ["update"]
 }
@@ -75,7 +75,7 @@ path "sys/internal/ui/resultant-acl" {
     capabilities = ["read"]
 }
 
-# ... look at the entity it belongs to
+# Read the entity of the calling token
 path "identity/entity/id/{{identity.entity.id}}" {
     capabilities = ["read"]
 }
@@ -83,7 +83,7 @@ path "identity/entity/name/{{identity.entity.name}}" {
     capabilities = ["read"]
 }
 
-# ... look at and renew a lease whose id it knows. Old clients use the second path
+# Look up and renew a lease by its ID. sys/renew is for older clients
 path "sys/leases/renew" {
     capabilities = ["update"]
 }
@@ -94,12 +94,12 @@ path "sys/leases/lookup" {
     capabilities = ["update"]
 }
 
-# ... keep things in its own cubbyhole
+# Use the cubbyhole of the calling token
 path "cubbyhole/*" {
     capabilities = ["create", "read", "update", "delete", "list"]
 }
 
-# ... wrap values, and look at and unwrap what was wrapped for it
+# Wrap data, and look up and unwrap response-wrapping tokens
 path "sys/wrapping/wrap" {
     capabilities = ["update"]
 }
@@ -110,7 +110,7 @@ path "sys/wrapping/unwrap" {
     capabilities = ["update"]
 }
 
-# ... hash values
+# Hash data
 path "sys/tools/hash" {
     capabilities = ["update"]
 }
@@ -118,7 +118,7 @@ path "sys/tools/hash/*" {
     capabilities = ["update"]
 }
 
-# ... log in to applications that trust this server (OpenID Connect)
+# Log in to applications that use this server as their OIDC provider
 path "identity/oidc/provider/+/authorize" {
     capabilities = ["read", "update"]
 }

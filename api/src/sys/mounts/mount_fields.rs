@@ -555,7 +555,7 @@ mod tests {
             ("{}", "backend type must be specified as a string"),
             (
                 r#"{"type":"kv","seal_wrap":"maybe"}"#,
-                "Field validation failed: error converting input for field \"seal_wrap\": a boolean is wanted",
+                "Field validation failed: error converting input for field \"seal_wrap\": expected a boolean",
             ),
             (
                 r#"{"type":"kv","config":{"default_lease_ttl":"zzz"}}"#,
