@@ -127,7 +127,7 @@ async fn autopilots_settings_are_kept_and_checked() {
         ),
         (
             r#"{"max_trailing_logs":-1}"#,
-            "max_trailing_logs must be a whole number",
+            "max_trailing_logs must be a non-negative integer",
         ),
         (
             r#"{"cleanup_dead_servers":"perhaps"}"#,

@@ -142,7 +142,9 @@ async fn wrong_shares_are_told_apart_at_the_threshold_only() {
     let refused = caller.give(nonce, 2).await;
     assert_eq!(refused.code(), 400);
     assert!(
-        refused.error().contains("do not make up the recovery key"),
+        refused
+            .error()
+            .contains("do not reconstruct the recovery key"),
         "{refused:?}"
     );
     assert_eq!(
@@ -289,7 +291,7 @@ async fn an_attempt_ends_when_another_node_leads() {
     let lost = caller.give(&nonce, 2).await;
     assert!(
         lost.error()
-            .contains("another node leads since; start it again"),
+            .contains("the leader has changed; start it again"),
         "{lost:?}"
     );
 }

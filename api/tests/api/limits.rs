@@ -303,7 +303,7 @@ async fn what_passes_says_when_to_try_again() {
             Fault::NoRoom,
             503,
             Some("1"),
-            "the disk of the leader is nearly full; it takes no writes until there is room",
+            "the disk of the leader is nearly full; writes are rejected until space is freed",
         ),
         (
             Fault::TooLarge,

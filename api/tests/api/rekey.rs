@@ -175,7 +175,7 @@ async fn old_shares_are_valid_until_new_ones_have_come_back() {
     let mixed = [new[0].clone(), old()[0].clone()];
     let refused = caller.give("verify", &first, &mixed).await;
     assert!(
-        refused.error().contains("do not make up the new key"),
+        refused.error().contains("do not reconstruct the new key"),
         "{refused:?}"
     );
     let second = caller.done("GET", "verify", json!({})).await["nonce"].clone();
@@ -221,10 +221,7 @@ async fn another_leader_knows_of_nothing_and_the_old_shares_stay() {
     ] {
         let lost = caller.give(action, nonce, &shares(&last)[..1]).await;
         assert_eq!(lost.code(), 400);
-        assert!(
-            lost.error().contains("another node leads since"),
-            "{lost:?}"
-        );
+        assert!(lost.error().contains("the leader has changed"), "{lost:?}");
     }
     assert!(caller.is_valid(&old()).await);
 
@@ -259,7 +256,7 @@ async fn each_share_for_its_owner() {
         ),
         (
             json!({ "secret_shares": 1, "secret_threshold": 1, "pgp_keys": ["keybase:x"] }),
-            "not looked up",
+            "Keybase names",
         ),
         (
             json!({ "secret_shares": 1, "secret_threshold": 1, "backup": true }),

@@ -134,7 +134,7 @@ fn a_full_disk() {
         "this node should not lead",
         "a restore was refused",
         "No space left",
-        "a request was not carried out",
+        "a request could not be completed",
         "syncing the Raft log failed",
         // What is still under way when the log has failed.
         "openraft::",
@@ -493,7 +493,7 @@ fn a_slow_disk_and_one_that_fails() {
         "this node should not lead",
         "syncing the Raft log failed",
         "storage failed",
-        "a request was not carried out",
+        "a request could not be completed",
         // What is still under way when the log has failed.
         "openraft::",
         "flushing the state at shutdown failed",

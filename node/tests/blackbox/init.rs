@@ -343,7 +343,7 @@ fn two_nodes_at_once_never_make_two_clusters() {
                 503 => {
                     refused += 1;
                     let why = answer.text();
-                    let known = ["initialize one node only", "a join is in progress"];
+                    let known = ["initialize only one node", "a join is in progress"];
                     assert!(known.iter().any(|known| why.contains(known)), "{why}");
                 }
                 other => panic!("{other}: {}", answer.text()),

@@ -268,7 +268,7 @@ fn check_transit_versions(at: At<'_>) {
     at.run(&make);
     let existing = json!({"allow_generate_key": false, "key_id": "0x07", "token_label": "other", "pin": OTHER_PIN});
     at.put(&path("next"), &settings("next", existing.clone()));
-    at.refuses(&path("rsa"), &settings("next", existing), "another key");
+    at.refuses(&path("rsa"), &settings("next", existing), "a different key");
     let next = json!({"managed_key_name": "next"});
     at.refuses("rsa-transit/keys/k/rotate", &next, "allowed_managed_keys");
     at.put(&path("next"), &json!({"any_mount": true}));
@@ -310,7 +310,7 @@ fn check_who_may(at: At<'_>) {
         &settings("x", json!({"library": softhsm_module()})),
         "no kms_library",
     );
-    at.refuses(&path("rsa"), &json!({"key_label": "x"}), "pin must be set");
+    at.refuses(&path("rsa"), &json!({"key_label": "x"}), "pin is required");
 
     let client = at.0.client(1);
     let allow = |keys: &str| {

@@ -386,7 +386,7 @@ fn the_last_node_that_could_unseal_is_not_to_be_drained() {
     says(2, 400, "it would stay sealed");
     says(3, 200, "safe");
     cluster.token(3).take_away();
-    says(1, 400, "the last node that could unseal");
+    says(1, 400, "the last node that could auto-unseal");
     cluster.token(2).give_back();
     says(1, 200, "safe");
     cluster.kill9(3);

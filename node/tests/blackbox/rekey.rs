@@ -133,7 +133,7 @@ fn shares_are_replaced_and_never_lost() {
     }
     // The leader was killed between taking the last share and answering.
     let expected = [
-        "recovery shares were given that do not make up",
+        "the submitted shares do not reconstruct",
         "the outcome of this request is unknown",
     ];
     cluster.assert_logs_clean(&[STARTING, NODES_AWAY, &expected]);

@@ -254,5 +254,5 @@ fn load_balancers_name_their_clients() {
     // It is read: what names no address is refused.
     let odd = cluster.client(1).with_header("X-Forwarded-For", "nobody");
     let refused = odd.get("sys/mounts").expect(400);
-    assert!(refused.text().contains("does not name an address"));
+    assert!(refused.text().contains("is not an IP address"));
 }

@@ -97,13 +97,15 @@ fn recovery_shares_replace_a_lost_root_token() {
     assert_eq!(cell(&root(&[&nonce, &wrong]).ok(), "Progress"), "1/2");
     let refused = root(&[&nonce, &shares[0]]).expect(2);
     assert!(
-        refused.stderr.contains("do not make up the recovery key"),
+        refused
+            .stderr
+            .contains("do not reconstruct the recovery key"),
         "{}",
         refused.all()
     );
     // After wrong shares, none are accepted for a second.
     let given = machine::wait_for("a share to be accepted", Duration::from_secs(60), || {
-        Some(root(&[&nonce, &shares[0]])).filter(|given| !given.stderr.contains("a moment ago"))
+        Some(root(&[&nonce, &shares[0]])).filter(|given| !given.stderr.contains("a second ago"))
     });
     assert_eq!(cell(&given.ok(), "Progress"), "1/2");
     let client = cluster.anonymous(open).with_token(&made[0]);
@@ -137,7 +139,7 @@ fn recovery_shares_replace_a_lost_root_token() {
             .get("sys/mounts")
             .expect(403);
     }
-    let warned = "recovery shares were given that do not make up";
+    let warned = "the submitted shares do not reconstruct";
     cluster.assert_logs_clean(&[STARTING, NODES_AWAY, &[warned]]);
 }
 

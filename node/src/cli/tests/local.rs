@@ -166,7 +166,7 @@ fn audit_logs_are_verified() {
         (
             "x\n",
             2,
-            ":1: this line is no whole record\nThere are no records.\n",
+            ":1: this line is not a complete record\nThere are no records.\n",
         ),
     ] {
         std::fs::write(&file, text).unwrap();
