@@ -41,7 +41,7 @@ pub enum What {
     },
     /// A new chain begins: the device did not find what it wrote before.
     Restarted,
-    /// From this line to that are no records with hashes: others wrote them, or they were cut off when the server was killed or the disk full.
+    /// From this line to that are not hash-chained records: others wrote them, or they were cut off when the server was killed or the disk full.
     Foreign {
         /// The last such line.
         to: u64,
@@ -70,20 +70,23 @@ impl fmt::Display for Finding {
             What::Missing { from, to } => {
                 write!(f, "records {from} to {to} are missing before this line")
             }
-            What::Changed => write!(f, "this line was changed"),
+            What::Changed => write!(f, "this line was modified"),
             What::Replaced => write!(
                 f,
-                "this line follows another record than the one before it, which was put there"
+                "this line does not chain to the preceding record, which was replaced"
             ),
             What::Misplaced { number, after } => {
-                write!(f, "record {number} stands after record {after}")
+                write!(
+                    f,
+                    "record {number} is out of order: it follows record {after}"
+                )
             }
             What::Restarted => write!(
                 f,
-                "a new chain begins here; nothing says what came before it"
+                "a new chain starts here, and is not linked to the preceding records"
             ),
-            What::Foreign { to } if line == to => write!(f, "this line is no whole record"),
-            What::Foreign { to } => write!(f, "lines {line} to {to} are no records with hashes"),
+            What::Foreign { to } if line == to => write!(f, "this line is not a complete record"),
+            What::Foreign { to } => write!(f, "lines {line} to {to} are not hash-chained records"),
         }
     }
 }
@@ -148,13 +151,13 @@ impl fmt::Display for Report {
             return write!(f, "There are no records.");
         }
         let state = if self.is_whole() {
-            "all as they were written"
+            "all intact"
         } else {
-            "not all as they were written"
+            "verification failed"
         };
         write!(
             f,
-            "{records} records, {first} to {last}, {state}. The last one's hash: {hash}"
+            "{records} records, {first} to {last}, {state}. Hash of the last record: {hash}"
         )
     }
 }
@@ -267,18 +270,21 @@ mod tests {
             ),
             (
                 vec![file(&[3, 4]), file(&[0, 1])],
-                "1:1: a new chain begins here; nothing says what came before it",
+                "1:1: a new chain starts here, and is not linked to the preceding records",
             ),
-            (vec![file(&[1, 1])], "0:2: record 2 stands after record 2"),
-            (vec![changed.into_bytes()], "0:2: this line was changed"),
+            (
+                vec![file(&[1, 1])],
+                "0:2: record 2 is out of order: it follows record 2",
+            ),
+            (vec![changed.into_bytes()], "0:2: this line was modified"),
             (
                 vec![[file(&[0, 1]), other, file(&[3])].concat()],
-                "0:4: this line follows another record than the one before it, which was put there",
+                "0:4: this line does not chain to the preceding record, which was replaced",
             ),
-            (vec![cut], "0:2: this line is no whole record"),
+            (vec![cut], "0:2: this line is not a complete record"),
             (
                 vec![b"a\n\nb\n".to_vec(), file(&[0])],
-                "0:1: lines 1 to 3 are no records with hashes",
+                "0:1: lines 1 to 3 are not hash-chained records",
             ),
         ] {
             let files = files.iter().enumerate();

@@ -132,7 +132,7 @@ impl ForwardedFor {
         };
         match address(named.trim()) {
             Some(address) => Ok(address.into()),
-            None => refused("malformed x-forwarded-for request: it does not name an address"),
+            None => refused("malformed x-forwarded-for request: the value is not an IP address"),
         }
     }
 }
@@ -204,7 +204,7 @@ mod tests {
                 0,
                 false,
                 &["unknown"],
-                Err("name an address"),
+                Err("not an IP address"),
             ),
             ("10.0.0.9/32", 0, false, &["::ffff:1.2.3.4"], Ok("1.2.3.4")),
             ("10.0.0.9/32", 0, false, &["2001:db8::1"], Ok("2001:db8::1")),
