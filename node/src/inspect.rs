@@ -213,7 +213,7 @@ fn layer_text(value: &[u8]) -> String {
             format!("seal-wrapped by key {key_version}, by {wrapped} of {seals} seals{also}")
         }
         ValueLayer::UnknownWrapped => {
-            "seal-wrapped in a form this version does not know".to_owned()
+            "seal-wrapped in a format that this version does not support".to_owned()
         }
         ValueLayer::Plain => "plain core".to_owned(),
     }

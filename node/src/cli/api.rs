@@ -135,7 +135,7 @@ impl std::fmt::Display for ApiError {
                     }
                 }
             }
-            Self::NotJson { url } => write!(f, "the answer of {url} is not JSON"),
+            Self::NotJson { url } => write!(f, "the response from {url} is not JSON"),
             Self::Shown(line) => f.write_str(line),
         }
     }

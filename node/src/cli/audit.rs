@@ -32,10 +32,10 @@ pub(crate) enum Audit {
     Enable(OnServer<Enable>),
     /// List enabled audit devices.
     List(OnServer<WithFormat<List>>),
-    /// Say whether an audit device's files are as they were written.
+    /// Verify the integrity of audit log files.
     ///
-    /// Takes the files of one device of one node, the oldest first. Needs neither server nor keys. The exit code is 0 if nothing is missing or
-    /// changed, else 2.
+    /// Pass the files of one device on one node, oldest first. No server or key is required. The exit code is 0 if no record is missing or
+    /// modified, and 2 otherwise.
     #[command(
         after_help = "Example:\n  $ strongroom audit verify audit.log.2 audit.log.1 audit.log"
     )]
@@ -74,19 +74,19 @@ impl Run for Disable {
 /// `audit enable`.
 #[derive(Args)]
 pub(crate) struct Enable {
-    /// What it is for, for people.
+    /// Description of the audit device.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Mark it as local to this cluster.
+    /// Mark the audit device as local to this cluster.
     #[arg(long)]
     local: bool,
-    /// Where it will be [default: its type].
+    /// Path to enable the device at [default: the device type].
     #[arg(long)]
     path: Option<String>,
-    /// file, syslog or socket.
+    /// Device type: file, syslog or socket.
     #[arg(value_name = "TYPE")]
     kind: String,
-    /// Settings of the device.
+    /// Device options.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
@@ -113,7 +113,7 @@ impl Run for Enable {
 /// `audit list`.
 #[derive(Args)]
 pub(crate) struct List {
-    /// Print more about each one.
+    /// Print the options of each device.
     #[arg(long)]
     detailed: bool,
 }

@@ -14,13 +14,13 @@ use super::{
 /// `auth …`.
 #[derive(Subcommand)]
 pub(crate) enum Auth {
-    /// Disable an auth method, and revoke every token that was got by it.
+    /// Disable an auth method and revoke all tokens that it issued.
     #[command(after_help = "Example:\n  $ strongroom auth disable userpass/")]
     Disable(OnServer<Disable>),
     /// Enable an auth method.
     #[command(after_help = "Example:\n  $ strongroom auth enable -path=people userpass")]
     Enable(OnServer<Enable>),
-    /// Print how to log in by an auth method.
+    /// Print login instructions for an auth method.
     #[command(
         after_help = "Example:\n  $ strongroom auth help userpass\n  $ strongroom auth help people/"
     )]
@@ -30,10 +30,12 @@ pub(crate) enum Auth {
     List(OnServer<WithFormat<List>>),
     /// Move an auth method to another path.
     ///
-    /// The tokens that were got by it are revoked; its settings stay.
+    /// Its configuration is kept, and the tokens that it issued are revoked.
     #[command(after_help = "Example:\n  $ strongroom auth move userpass/ people/")]
     Move(OnServer<Move>),
-    /// Change the settings of an auth method; those that are not named stay as they are.
+    /// Change the settings of an auth method.
+    ///
+    /// Omitted settings are unchanged.
     #[command(after_help = "Example:\n  $ strongroom auth tune -default-lease-ttl=1h userpass/")]
     Tune(OnServer<Tune>),
 }
@@ -69,7 +71,7 @@ impl Run for Disable {
 pub(crate) struct Enable {
     #[command(flatten)]
     new: NewMount,
-    /// Which tokens the method gives: service, batch, default-service or default-batch.
+    /// Type of token that the method issues: service, batch, default-service or default-batch.
     #[arg(long, value_name = "TYPE")]
     token_type: Option<String>,
 }
@@ -147,19 +149,19 @@ impl Run for Move {
 pub(crate) struct Tune {
     #[command(flatten)]
     changes: Changes,
-    /// Which tokens the method gives: service, batch, default-service or default-batch.
+    /// Type of token that the method issues: service, batch, default-service or default-batch.
     #[arg(long, value_name = "TYPE")]
     token_type: Option<String>,
     /// Failed logins after which a user is locked out.
     #[arg(long, value_name = "NUMBER")]
     user_lockout_threshold: Option<u64>,
-    /// How long a user is locked out.
+    /// How long a lockout lasts.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     user_lockout_duration: Option<String>,
-    /// After which time failed logins are forgotten.
+    /// Time without a failed login after which the failure counter is reset.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     user_lockout_counter_reset_duration: Option<String>,
-    /// Lock nobody out.
+    /// Disable user lockout.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     user_lockout_disable: Option<bool>,
 }

@@ -17,20 +17,20 @@ const CONFIGURATION: &str = "sys/storage/raft/autopilot/configuration";
 /// `operator raft autopilot …`.
 #[derive(Subcommand)]
 pub(crate) enum Autopilot {
-    /// Print autopilot's configuration.
+    /// Print the autopilot configuration.
     ///
-    /// By which rules the cluster gives votes, calls a node healthy, and removes silent nodes.
+    /// It controls when nodes are promoted to voters, count as healthy, and are removed as dead.
     GetConfig(OnServer<WithFormat<GetConfig>>),
-    /// Change autopilot's configuration.
+    /// Change the autopilot configuration.
     ///
-    /// Settings that are not named stay as they are.
+    /// Omitted settings are unchanged.
     #[command(
         after_help = "Example:\n  $ strongroom operator raft autopilot set-config -cleanup-dead-servers=true -min-quorum=3"
     )]
     SetConfig(OnServer<SetConfig>),
-    /// Print which nodes are healthy and how many may fail.
+    /// Print the health of each node and the cluster's failure tolerance.
     ///
-    /// The leader is asked, whichever node the command is sent to.
+    /// The state comes from the leader, whichever node receives the request.
     State(OnServer<WithFormat<State>>),
 }
 
@@ -90,25 +90,25 @@ impl Run for GetConfig {
 /// `operator raft autopilot set-config`. Serialised it is the request's body.
 #[derive(Args, Serialize)]
 pub(crate) struct SetConfig {
-    /// Whether nodes that have been silent for long are removed from the cluster.
+    /// Remove dead nodes from the cluster automatically.
     #[arg(long, value_name = "BOOL")]
     cleanup_dead_servers: Option<bool>,
-    /// A node that has been silent for longer is not healthy.
+    /// Time without contact with the leader after which a node is unhealthy.
     #[arg(long, value_name = "DURATION")]
     last_contact_threshold: Option<String>,
-    /// How long a node must have been silent to be removed; at least 1m.
+    /// Time without contact with the leader after which a node is dead and can be removed; at least 1m.
     #[arg(long, value_name = "DURATION")]
     dead_server_last_contact_threshold: Option<String>,
-    /// A node that lacks more log entries is not healthy.
+    /// Number of log entries that a healthy node can be behind the leader.
     #[arg(long, value_name = "NUMBER")]
     max_trailing_logs: Option<u64>,
-    /// Number of voters that stay when silent ones are removed; at least 3.
+    /// Minimum number of voters to keep when dead nodes are removed; at least 3.
     #[arg(long, value_name = "NUMBER")]
     min_quorum: Option<u64>,
-    /// How long a node must be healthy to get a vote.
+    /// How long a node must be healthy before it is promoted to a voter.
     #[arg(long, value_name = "DURATION")]
     server_stabilization_time: Option<String>,
-    /// Whether nodes of a new version are treated like all others.
+    /// Disable automated upgrades, and treat nodes of a newer version like any other.
     #[arg(long, value_name = "BOOL")]
     disable_upgrade_migration: Option<bool>,
 }

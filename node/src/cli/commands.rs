@@ -52,45 +52,46 @@ pub(crate) fn definition() -> clap::Command {
 enum Command {
     /// Read data and retrieve secrets.
     ///
-    /// Reads what is at the given path: a secret, a configuration, a status.
+    /// Reads the secret, configuration or status at PATH.
     #[command(after_help = "Example:\n  $ strongroom read kv/app")]
     Read(OnServer<WithField<logical::Read>>),
     /// Write data, configuration and secrets.
     ///
-    /// Data are KEY=VALUE pairs. A value that starts with an "@" is read from that file, the value "-" from standard input. "@FILE" and "-"
-    /// alone take a whole JSON object.
+    /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard input. "@FILE" or "-" without a key
+    /// reads a JSON object.
     #[command(after_help = "Example:\n  $ strongroom write kv/app password=x")]
     Write(OnServer<WithField<logical::Write>>),
     /// Delete secrets and configuration.
     ///
-    /// It is no error if nothing is at the given path.
+    /// The command also succeeds if nothing exists at PATH.
     #[command(after_help = "Example:\n  $ strongroom delete kv/app")]
     Delete(OnServer<WithField<logical::Delete>>),
     /// List data or secrets.
     ///
-    /// Names that end in a slash have more below.
+    /// Keys that end in a slash are folders.
     #[command(after_help = "Example:\n  $ strongroom list kv/")]
     List(OnServer<WithFormat<logical::List>>),
-    /// Authenticate, and keep the token for the commands that follow.
+    /// Authenticate and store the token for later commands.
     ///
-    /// The token is kept in ~/.vault-token, or by the token_helper that ~/.vault names. Without TOKEN it is asked for and not shown; "-" reads it from standard input.
+    /// The token is stored in ~/.vault-token, or by the token_helper that is set in ~/.vault. Without TOKEN, the command prompts for it;
+    /// "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom login")]
     Login(OnServer<WithField<login::Login>>),
     /// Start a server.
     ///
-    /// It unseals itself by its HSM; an empty one waits for "strongroom operator init" or joins the cluster that retry_join names. With -dev
-    /// it is there at once, for trying out, and keeps nothing.
+    /// The server auto-unseals if a seal is configured. An uninitialized server waits for "strongroom operator init", or joins the cluster
+    /// in retry_join. With -dev, it starts initialized and unsealed, and loses all data when it stops.
     #[command(
         after_help = "Examples:\n  $ strongroom server -dev\n  $ strongroom server -config=/etc/strongroom/strongroom.hcl"
     )]
     Server(serve::Server),
     /// Print seal and HA status.
     ///
-    /// The exit code says it too: 0 unsealed, 1 error, 2 sealed.
+    /// The exit code is 0 if the node is unsealed, 2 if it is sealed, and 1 for an error.
     Status(OnServer<WithField<Status>>),
-    /// Print what a wrapping token holds.
+    /// Unwrap a wrapped response.
     ///
-    /// It can be used once. Without an argument: the token in use.
+    /// A wrapping token can be used only once. Without TOKEN, the current token is unwrapped.
     #[command(after_help = "Example:\n  $ strongroom unwrap hvs.CAESIJ")]
     Unwrap(OnServer<WithField<logical::Unwrap>>),
     /// Not included: use the agent of Vault or OpenBao.
@@ -102,23 +103,24 @@ enum Command {
     /// Interact with auth methods.
     #[command(subcommand)]
     Auth(Auth),
-    /// Print a script by which a shell completes commands.
+    /// Print a shell completion script.
     #[command(
         after_help = "Example:\n  $ strongroom completion bash > /etc/bash_completion.d/strongroom"
     )]
     Completion(manual::Completion),
     /// Collect a support bundle from a server.
     ///
-    /// Records configuration, status, metrics and log of the node at -address for some time, and writes them to a tar.gz file. It reads no
-    /// secret, and removes tokens. A target that the token may not read is reported and left out. Ctrl-C ends the capture early.
+    /// Records the configuration, status, metrics and log of the node at -address for -duration, and writes them to a tar.gz file. The
+    /// command reads no secrets and redacts tokens. A target that the token cannot read is reported and skipped. Ctrl-C stops the capture
+    /// early.
     #[command(
         after_help = "Example:\n  $ strongroom debug -duration=1m -target=metrics -target=log"
     )]
     Debug(OnServer<Bundle>),
-    /// Subscribe to events. There are none.
+    /// Not supported: Strongroom does not publish events.
     #[command(hide = true)]
     Events(Events),
-    /// Interact with key-value stores.
+    /// Interact with KV secrets engines.
     #[command(subcommand)]
     Kv(Kv),
     /// Interact with leases.
@@ -127,34 +129,34 @@ enum Command {
     /// Write manual pages.
     #[command(after_help = "Example:\n  $ strongroom man /usr/local/share/man/man1")]
     Man(manual::Man),
-    /// Copy mounts, policies, roles and key-value secrets from Vault or OpenBao.
+    /// Copy mounts, policies, roles and KV secrets from Vault or OpenBao.
     ///
-    /// The source is only read. Its token is taken from STRONGROOM_FROM_TOKEN, or asked for. What cannot move is listed, and makes the exit
-    /// code 3.
+    /// The source is not modified. Its token is read from STRONGROOM_FROM_TOKEN or from a prompt. If some items cannot be migrated, they
+    /// are listed and the exit code is 3.
     #[command(after_help = "Example:\n  $ strongroom migrate -from=https://vault.example.com:8200")]
     Migrate(OnServer<WithFormat<Migrate>>),
     /// Stream the log of a server.
     ///
-    /// The level is independent of the one that the server logs at. Runs until it is interrupted.
+    /// -log-level is independent of the server's own log level. The command runs until it is interrupted.
     #[command(after_help = "Example:\n  $ strongroom monitor -log-level=debug")]
     Monitor(OnServer<Monitor>),
     /// Interact with namespaces.
     #[command(subcommand)]
     Namespace(Namespace),
-    /// Perform tasks of an operator.
+    /// Initialize, unseal and maintain a cluster.
     #[command(subcommand)]
     Operator(Operator),
-    /// Change some fields of what is at a path.
+    /// Update individual fields at a path.
     ///
-    /// Where the server can; data are given as for "strongroom write".
+    /// The endpoint must support PATCH. Pass data as for "strongroom write".
     Patch(OnServer<WithField<logical::Patch>>),
-    /// Print what the server knows to do at a path.
+    /// Print the API help for a path.
     #[command(after_help = "Example:\n  $ strongroom path-help sys/mounts")]
     PathHelp(OnServer<WithFormat<about::PathHelp>>),
     /// Interact with policies.
     #[command(subcommand)]
     Policy(Policy),
-    /// Print settings of this command line.
+    /// Print the CLI's current settings.
     #[command(subcommand)]
     Print(Print),
     /// Not included: use the proxy of Vault or OpenBao.
@@ -168,7 +170,7 @@ enum Command {
     Token(Token),
     /// Print the version of this program.
     Version(Version),
-    /// Print which versions the server has run.
+    /// Print the server's version history.
     VersionHistory(OnServer<WithFormat<about::VersionHistory>>),
 }
 
@@ -238,7 +240,7 @@ struct Events {
 impl Run for Events {
     fn run(self, _: &mut Context<'_>) -> Result<(), Failure> {
         Err(Failure::Local(format!(
-            "Strongroom sends no events, so there is nothing to do for: events {}",
+            "Strongroom does not publish events, so this command is not supported: events {}",
             self.words.join(" ")
         )))
     }
@@ -257,9 +259,9 @@ impl Run for Version {
 /// `print …`.
 #[derive(Subcommand)]
 enum Print {
-    /// Print the token that is in use.
+    /// Print the current token.
     ///
-    /// That of the environment, or else the one that "strongroom login" kept.
+    /// This is the token in the environment, or else the one that "strongroom login" stored.
     Token(PrintToken),
 }
 

@@ -19,7 +19,7 @@ use crate::{
 pub(crate) struct Convert {
     #[command(flatten)]
     files: Files,
-    /// The snapshot file, or the data directory of a stopped node. For a cluster, give it once for each node.
+    /// Snapshot file, or data directory of a stopped node. For a cluster, repeat the flag for each node.
     #[arg(long, value_name = "PATH", required = true)]
     from: Vec<PathBuf>,
     /// The snapshot file or data directory to create. It must not exist.
@@ -54,11 +54,11 @@ impl Run for Convert {
         cx.print(&match report.members {
             None => "Restore it with \"strongroom operator raft snapshot restore\".\n".to_owned(),
             Some(members) if members.len() == 1 => {
-                "Make it this node's data directory, and start the node.\n".to_owned()
+                "Use it as this node's data directory, and start the node.\n".to_owned()
             }
             Some(members) => format!(
-                "Make it this node's data directory, and start the node. It is the only member now. Do not convert again: start the other \
-                 nodes with empty data directories, and let them join. The members were: {}.\n",
+                "Use it as this node's data directory, and start the node. It is the only member now. Do not convert again: start the \
+                 other nodes with empty data directories, and let them join. The members were: {}.\n",
                 members.join(", ")
             ),
         })

@@ -31,32 +31,31 @@ const KEY_FILE: &str = "vault-key.pem";
 /// Flags of development servers.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Development mode: a server that is ready at once, with everything in memory and its keys in software. Never for secrets that
-    /// matter.
+    /// Run in dev mode: initialized and unsealed, with temporary storage and a software seal. Never use it for real secrets.
     #[arg(long)]
     dev: bool,
-    /// The root token in development mode; also VAULT_DEV_ROOT_TOKEN_ID.
+    /// Root token in dev mode. Environment: VAULT_DEV_ROOT_TOKEN_ID.
     #[arg(long, value_name = "TOKEN")]
     dev_root_token_id: Option<String>,
-    /// Where to listen in development mode, 127.0.0.1:8200 unless set; also VAULT_DEV_LISTEN_ADDRESS.
+    /// Listen address in dev mode [default: 127.0.0.1:8200]. Environment: VAULT_DEV_LISTEN_ADDRESS.
     #[arg(long, value_name = "ADDRESS")]
     dev_listen_address: Option<String>,
-    /// Do not keep the root token for the command line.
+    /// Do not store the root token for the CLI.
     #[arg(long)]
     dev_no_store_token: bool,
-    /// Development mode with TLS: a CA and a certificate are made.
+    /// Run in dev mode with TLS, using a generated CA and certificate.
     #[arg(long)]
     dev_tls: bool,
-    /// Directory for what -dev-tls makes; without it, it goes with the server.
+    /// Directory for the files that -dev-tls generates [default: a temporary directory that is removed on exit].
     #[arg(long, value_name = "PATH")]
     dev_tls_cert_dir: Option<PathBuf>,
-    /// Version 1 of the key-value engine at secret/ instead of version 2.
+    /// Mount KV version 1 at secret/ instead of version 2.
     #[arg(long)]
     dev_kv_v1: bool,
-    /// There are no external plugins.
+    /// Not supported: Strongroom has no external plugins.
     #[arg(long, value_name = "PATH", hide = true)]
     dev_plugin_dir: Option<PathBuf>,
-    /// deploy/try-it starts three nodes.
+    /// Not supported: use deploy/try-it to start three nodes.
     #[arg(long, hide = true)]
     dev_three_node: bool,
 }
@@ -76,10 +75,10 @@ impl Flags {
     pub(crate) fn wanted(self, environment: &Environment) -> Result<Option<Dev>, Failure> {
         let refused = |why: &str| Err(Failure::Local(why.to_owned()));
         if self.dev_plugin_dir.is_some() {
-            return refused("-dev-plugin-dir: there are no external plugins");
+            return refused("-dev-plugin-dir: external plugins are not supported");
         }
         if self.dev_three_node {
-            return refused("-dev-three-node: to try a cluster out, use deploy/try-it");
+            return refused("-dev-three-node is not supported; use deploy/try-it to start a test cluster");
         }
         if !self.dev && !self.dev_tls {
             return Ok(None);
@@ -94,7 +93,7 @@ impl Flags {
             && (token.trim() != token.as_str() || HeaderValue::from_str(token).is_err())
         {
             return refused(
-                "-dev-root-token-id: no client could send this token; leave out spaces around it and control characters",
+                "-dev-root-token-id: the token must not contain control characters, or leading or trailing spaces",
             );
         }
         Ok(Some(Dev {
@@ -119,7 +118,7 @@ impl Dev {
                 let host = self.address.rsplit_once(':').map(|(host, _)| host);
                 make_certificates(directory, host.unwrap_or_default()).map_err(|why| {
                     Failure::Local(format!(
-                        "making certificates in {}: {why}",
+                        "generating certificates in {}: {why}",
                         directory.display()
                     ))
                 })?;
@@ -157,21 +156,27 @@ impl Dev {
         let recovery_key = made.recovery_keys.first();
         let recovery_key = recovery_key.map(|key| Zeroizing::new(BASE64.encode(&**key)));
         let kept = if self.keeps_token {
-            "The command line\nknows the root token already, so you can begin at once."
+            "The root token\nis already stored for the CLI."
         } else {
             "Log in with\nthe root token below."
         };
         Zeroizing::new(format!(
             "==> Strongroom server configuration:\n\n\
-             {:>24}: {}\n{:>24}: {} (tls: {})\n{:>24}: {}\n{:>24}: static (keys in software, no HSM)\n{:>24}: inmem ({})\n\
+             {:>24}: {}\n\
+             {:>24}: {} (tls: {})\n\
+             {:>24}: {}\n\
+             {:>24}: static (keys in software, no HSM)\n\
+             {:>24}: inmem ({})\n\
              {:>24}: {VERSION_LINE}\n\n\
              ==> Strongroom server started! Log data will stream in below:\n\n\
-             WARNING! dev mode is enabled! In this mode, Strongroom is for trying it out:\n\
-             no HSM protects its keys, and it forgets everything when it ends. {kept}\n\n\
-             You may need to set the following environment variables:\n\n{exports}\n\
+             WARNING! dev mode is enabled! This mode is for evaluation and testing only:\n\
+             no HSM protects the keys, and all data is lost on exit. {kept}\n\n\
+             You may need to set the following environment variables:\n\n\
+             {exports}\n\
              The recovery key and root token are displayed below in case you want to\n\
              generate another root token or log in again.\n\n\
-             Recovery Key: {}\nRoot Token: {}\n\n\
+             Recovery Key: {}\n\
+             Root Token: {}\n\n\
              Development mode should NOT be used in production installations!\n\n",
             "Api Address",
             config.api_addr,

@@ -26,10 +26,10 @@ pub(crate) struct GenerateRoot {
     /// Start a root token generation; only one can be in progress.
     #[arg(long)]
     init: bool,
-    /// End the root token generation and forget the shares given so far.
+    /// Cancel the root token generation and discard the shares provided so far.
     #[arg(long)]
     cancel: bool,
-    /// Print how far the root token generation is.
+    /// Print the progress of the root token generation.
     #[arg(long)]
     status: bool,
     /// Print a one-time password to use with -init.
@@ -37,23 +37,23 @@ pub(crate) struct GenerateRoot {
     generate_otp: bool,
     /// One-time password for -init or -decode.
     ///
-    /// Without it, -init has the server choose one and prints it.
+    /// If it is omitted with -init, the server generates one, and the command prints it.
     #[arg(long, value_name = "PASSWORD")]
     otp: Option<String>,
-    /// File with the public PGP key that the new token is encrypted by, instead of a one-time password.
+    /// File with a PGP public key to encrypt the new token with, instead of a one-time password.
     #[arg(long, value_name = "FILE")]
     pgp_key: Option<String>,
-    /// With -init: all other root tokens end when there is the new one, with everything that was made with them.
+    /// With -init: when the new token is generated, revoke all other root tokens with their child tokens and leases.
     #[arg(long)]
     revoke_others: bool,
-    /// Print the root token that the last share gave in encoded form; needs -otp.
+    /// Decode and print the encoded root token; requires -otp.
     ///
-    /// "-" reads it from standard input.
+    /// "-" reads the encoded token from standard input.
     #[arg(long, value_name = "ENCODED-TOKEN")]
     decode: Option<String>,
-    /// What -init printed as nonce.
+    /// Nonce that -init printed.
     ///
-    /// A share is taken only together with it, so that it is not given to somebody else's generation.
+    /// It ensures that the share is applied to the intended operation.
     #[arg(long)]
     nonce: Option<String>,
     share: Option<String>,
@@ -100,7 +100,7 @@ fn generate_password(cx: &mut Context<'_>) -> Result<(), Failure> {
     let length = length.and_then(|length| usize::try_from(length).ok());
     let length = length.filter(|length| (1..=1024).contains(length));
     let length = length.ok_or_else(|| {
-        Failure::Remote("the server does not say how long the password must be".to_owned())
+        Failure::Remote("the server did not return the OTP length".to_owned())
     })?;
     let password = rand::rng().sample_iter(Alphanumeric).take(length);
     let password: String = password.map(char::from).collect();
@@ -135,7 +135,7 @@ fn begin(
         .unwrap_or_default();
     if revoke_others && begun.get("revoke_others") != Some(&Value::Bool(true)) {
         return Err(Failure::Remote(
-            "This server does not know -revoke-others: end the generation with -cancel, and start it again without".to_owned(),
+            "This server does not support -revoke-others: cancel the generation with -cancel, and start it again without the flag".to_owned(),
         ));
     }
     if password.is_empty() && pgp_key.is_empty() && cx.format == Format::Table {
@@ -168,12 +168,12 @@ fn decode(cx: &mut Context<'_>, encoded: String, password: &str) -> Result<(), F
     if hidden.len() != password.len() {
         let (token, password) = (hidden.len(), password.len());
         return Err(cannot(format!(
-            "it has {token} bytes and the one-time password {password}"
+            "the token has {token} bytes, but the one-time password has {password}"
         )));
     }
     let bytes = hidden.iter().zip(password.bytes());
     let token = String::from_utf8(bytes.map(|(a, b)| a ^ b).collect())
-        .map_err(|_| cannot("the one-time password is another one".to_owned()))?;
+        .map_err(|_| cannot("the one-time password does not match".to_owned()))?;
     print_one(cx, "token", &token)
 }
 

@@ -18,31 +18,31 @@ pub(crate) struct Init {
     /// Number of shares to split the recovery key into [default: 5].
     #[arg(long, value_name = "NUMBER")]
     recovery_shares: Option<u32>,
-    /// Number of shares that make up the recovery key again [default: 3].
+    /// Number of shares required to reconstruct the recovery key [default: 3].
     #[arg(long, value_name = "NUMBER")]
     recovery_threshold: Option<u32>,
-    /// For servers that are unsealed by hand: number of shares of the unseal key.
+    /// Shamir seal only: number of shares to split the unseal key into.
     #[arg(long, visible_alias = "n", value_name = "NUMBER")]
     key_shares: Option<u32>,
-    /// For servers that are unsealed by hand: number of shares that unseal.
+    /// Shamir seal only: number of shares required to unseal.
     #[arg(long, visible_alias = "t", value_name = "NUMBER")]
     key_threshold: Option<u32>,
-    /// Files with public PGP keys, one for each recovery share, commas between: each share is encrypted by one.
+    /// Comma-separated PGP public key files, one for each recovery share, to encrypt the shares with.
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     recovery_pgp_keys: Vec<String>,
-    /// The same for shares of the unseal key.
+    /// Comma-separated PGP public key files, one for each unseal key share, to encrypt the shares with.
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     pgp_keys: Vec<String>,
-    /// File with the public PGP key that the root token is encrypted by.
+    /// File with a PGP public key to encrypt the root token with.
     #[arg(long, value_name = "FILE")]
     root_token_pgp_key: Option<String>,
-    /// Also make a break-glass key, in so many shares. Enough of them open all data WITHOUT the HSM.
+    /// Also generate a break-glass key, split into this many shares. A threshold of them decrypts all data WITHOUT the HSM.
     #[arg(long, value_name = "NUMBER", requires = "break_glass_threshold")]
     break_glass_shares: Option<u32>,
-    /// Number of break-glass shares that are enough.
+    /// Number of shares required to reconstruct the break-glass key.
     #[arg(long, value_name = "NUMBER", requires = "break_glass_shares")]
     break_glass_threshold: Option<u32>,
-    /// Files with public PGP keys, one for each break-glass share.
+    /// Comma-separated PGP public key files, one for each break-glass share, to encrypt the shares with.
     #[arg(
         long,
         value_name = "FILES",
@@ -50,7 +50,7 @@ pub(crate) struct Init {
         requires = "break_glass_shares"
     )]
     break_glass_pgp_keys: Vec<String>,
-    /// Feature level to start at; a lower one lets nodes of an older version join [default: the highest].
+    /// Initial feature level; a lower level lets nodes of an older version join [default: the highest supported].
     #[arg(long, value_name = "NUMBER")]
     feature_level: Option<u32>,
     /// Has no effect, as in Vault.
@@ -169,20 +169,21 @@ fn text(answer: &Value, [shares, threshold]: [u32; 2], recovery: [u32; 2]) -> St
     ));
     if unseal.is_empty() && recovery == [0, 0] {
         text.push_str(
-            "There are no recovery shares yet: make some with \"strongroom operator rotate-keys -target=recovery -init\"\nbefore the \
-             root token is lost or revoked.\n",
+            "No recovery shares were generated. Generate them with \"strongroom operator rotate-keys -target=recovery -init\"\n\
+             before the root token is lost or revoked.\n",
         );
     } else if unseal.is_empty() {
         let [shares, threshold] = recovery;
         text.push_str(&format!(
-            "The recovery key is split into {shares} shares, of which any {threshold} make it up again.\nThe shares and \
-             the root token above are shown this once: hand each share to\nsomebody else, and keep them apart from this \
-             cluster.\n"
+            "The recovery key is split into {shares} shares, of which any {threshold} reconstruct it.\n\
+             The shares and the root token cannot be displayed again. Give each share to a\n\
+             different person, and store them separately from this cluster.\n"
         ));
     } else {
         text.push_str(&format!(
-            "The unseal key is split into {shares} shares, of which any {threshold} unseal the server.\nThe shares and \
-             the root token above are shown this once: hand each share to\nsomebody else.\n"
+            "The unseal key is split into {shares} shares, of which any {threshold} unseal the server.\n\
+             The shares and the root token cannot be displayed again. Give each share to a\n\
+             different person.\n"
         ));
     }
     text

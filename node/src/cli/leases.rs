@@ -14,7 +14,7 @@ use super::{
 /// `lease …`.
 #[derive(Subcommand)]
 pub(crate) enum Lease {
-    /// Print what the server knows of a lease.
+    /// Print information about a lease.
     Lookup(OnServer<WithFormat<Lookup>>),
     /// Renew the lease of a secret.
     Renew(OnServer<WithFormat<Renew>>),
@@ -59,7 +59,7 @@ impl Run for Lookup {
 /// `lease renew`.
 #[derive(Args)]
 pub(crate) struct Renew {
-    /// How long it shall live from now on, if the server agrees.
+    /// Requested TTL, counted from now. The server can grant less.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     increment: Option<String>,
     id: String,
@@ -80,15 +80,15 @@ impl Run for Renew {
 /// `lease revoke`.
 #[derive(Args)]
 pub(crate) struct Revoke {
-    /// Forget the leases even if what they are for cannot be revoked.
+    /// Remove the leases even if their credentials cannot be revoked.
     ///
-    /// For when somebody has removed it by hand.
+    /// Use this after removing the credentials manually. Requires -prefix.
     #[arg(long, visible_alias = "f", requires = "prefix")]
     force: bool,
-    /// Revoke every lease whose id starts with ID.
+    /// Treat ID as a prefix, and revoke all leases under it.
     #[arg(long)]
     prefix: bool,
-    /// Wait until it is done.
+    /// Wait for the revocation to complete.
     #[arg(long)]
     sync: bool,
     id: String,

@@ -67,7 +67,7 @@ fn nothing_at(path: &str) -> Failure {
 #[derive(Args)]
 pub(crate) struct Read {
     path: String,
-    /// KEY=VALUE pairs for the request's query.
+    /// Query parameters, as KEY=VALUE pairs.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
@@ -98,7 +98,7 @@ pub(crate) struct Write {
     path: String,
     #[arg(value_name = "K=V")]
     data: Vec<String>,
-    /// Go on without any data.
+    /// Send the request without data.
     #[arg(long, visible_alias = "f")]
     force: bool,
 }
@@ -121,7 +121,7 @@ pub(crate) struct Patch {
     path: String,
     #[arg(value_name = "K=V")]
     data: Vec<String>,
-    /// Go on without any data.
+    /// Send the request without data.
     #[arg(long, visible_alias = "f")]
     force: bool,
 }
@@ -176,7 +176,7 @@ pub(crate) fn written(
 #[derive(Args)]
 pub(crate) struct Delete {
     path: String,
-    /// KEY=VALUE pairs for the request's query.
+    /// Query parameters, as KEY=VALUE pairs.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
@@ -218,10 +218,10 @@ pub(crate) fn deleted(
 #[derive(Args)]
 pub(crate) struct List {
     path: String,
-    /// List only what comes behind this name, where the server can.
+    /// List only keys that sort after this one, if the endpoint supports pagination.
     #[arg(long, value_name = "NAME")]
     after: Option<String>,
-    /// List at most so many, where the server can.
+    /// Maximum number of keys to list, if the endpoint supports pagination.
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u64>,
     /// Also print the details that the server has for each key.
@@ -318,7 +318,7 @@ fn key_rows(keys: &Value, key_info: Option<&Value>) -> Vec<Vec<String>> {
 /// `unwrap`.
 #[derive(Args)]
 pub(crate) struct Unwrap {
-    /// The wrapping token [default: the token in use].
+    /// Wrapping token [default: the current token].
     token: Option<String>,
 }
 

@@ -14,22 +14,22 @@ use super::{
 /// `login`.
 #[derive(Args)]
 pub(crate) struct Login {
-    /// Auth method to log in by; see "strongroom auth help".
+    /// Type of auth method to log in with; see "strongroom auth help".
     #[arg(long, default_value = "token")]
     method: String,
-    /// Where the auth method is enabled [default: its type].
+    /// Mount path of the auth method [default: its type].
     #[arg(long)]
     path: Option<String>,
     /// Do not print the token.
     #[arg(long)]
     no_print: bool,
-    /// Do not keep the token.
+    /// Do not store the token.
     #[arg(long)]
     no_store: bool,
-    /// Print the token alone, and do not keep it.
+    /// Print only the token, and do not store it.
     #[arg(long)]
     token_only: bool,
-    /// What the auth method wants to know; for -method=token the token may stand alone.
+    /// Parameters of the auth method. With -method=token, the token can be passed without a key.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
@@ -57,7 +57,7 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
     (
         "token",
         Takes::Token,
-        &[("token", "The token. Asked for if it is not given.")],
+        &[("token", "Token. Prompted for if omitted.")],
     ),
     ("userpass", Takes::Password, PASSWORD),
     ("ldap", Takes::Password, PASSWORD),
@@ -66,8 +66,8 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
         "approle",
         Takes::Fields,
         &[
-            ("role_id", "Which role."),
-            ("secret_id", "Its secret, if the role wants one."),
+            ("role_id", "Role ID."),
+            ("secret_id", "Secret ID, if the role requires one."),
         ],
     ),
     (
@@ -75,7 +75,7 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
         Takes::Fields,
         &[(
             "name",
-            "Which role; the first that fits if it is not given.",
+            "Certificate role. Defaults to the first that matches.",
         )],
     ),
     (
@@ -83,7 +83,7 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
         Takes::AccessToken,
         &[(
             "token",
-            "A personal access token; else VAULT_AUTH_GITHUB_TOKEN, else asked for.",
+            "Personal access token. Defaults to VAULT_AUTH_GITHUB_TOKEN, then to a prompt.",
         )],
     ),
     ("azure", Takes::Fields, TOKEN_OF_ROLE),
@@ -96,33 +96,33 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
         &[
             (
                 "role",
-                "Which role; the mount's default if it is not given.",
+                "Role name. Defaults to the mount's default role.",
             ),
             (
                 "port",
-                "Where to wait for the browser on this machine [8250].",
+                "Local port of the callback listener [8250].",
             ),
-            ("listenaddress", "On which address to wait [localhost]."),
-            ("callbackmethod", "How the browser gets here [http]."),
+            ("listenaddress", "Local address of the callback listener [localhost]."),
+            ("callbackmethod", "Scheme of the redirect URI [http]."),
             (
                 "callbackhost",
-                "Where the browser finds this machine [localhost].",
+                "Host of the redirect URI [localhost].",
             ),
-            ("callbackport", "And on which port, if it is not the same."),
-            ("skip_browser", "Only show the link [false]."),
+            ("callbackport", "Port of the redirect URI, if it differs from port."),
+            ("skip_browser", "Only print the login URL [false]."),
         ],
     ),
 ];
 
 const PASSWORD: Parameters = &[
-    ("username", "Name of the user."),
+    ("username", "Username."),
     (
         "password",
-        "The user's password. Asked for if it is not given.",
+        "Password. Prompted for if omitted.",
     ),
 ];
 
-const TOKEN_OF_ROLE: Parameters = &[("role", "Which role."), ("jwt", "The signed token.")];
+const TOKEN_OF_ROLE: Parameters = &[("role", "Role name."), ("jwt", "Signed JWT.")];
 
 /// How to log in by a method; `None` if it is not known.
 pub(crate) fn usage(method: &str) -> Option<String> {
@@ -192,7 +192,7 @@ impl Run for Login {
             .filter(|token| !token.is_empty());
         let Some(token) = token.map(|token| Zeroizing::new(token.to_owned())) else {
             return Err(Failure::Remote(
-                "Error authenticating: the server gave no token".to_owned(),
+                "Error authenticating: the server returned no token".to_owned(),
             ));
         };
         if self.token_only {

@@ -60,7 +60,7 @@ fn with_old_options(line: &str) -> String {
 /// `man`.
 #[derive(Args)]
 pub(crate) struct Man {
-    /// Where to write the pages; /usr/local/share/man/man1 is where "man" finds them.
+    /// Directory to write the pages to, such as /usr/local/share/man/man1.
     directory: PathBuf,
 }
 

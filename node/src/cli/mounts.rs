@@ -55,40 +55,40 @@ impl Kind {
 /// What can be set when a mount is enabled, and later. Serialised it is the mount's `config`.
 #[derive(Args, Serialize)]
 pub(crate) struct Tuning {
-    /// Lease of what the mount gives out [default: the server's].
+    /// Default TTL of the mount's leases and tokens [default: the server's default_lease_ttl].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     default_lease_ttl: Option<String>,
-    /// Longest lease [default: the server's].
+    /// Maximum TTL of the mount's leases and tokens [default: the server's max_lease_ttl].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     max_lease_ttl: Option<String>,
-    /// Whether clients without a token may see that the mount is there: unauth or hidden.
+    /// Whether the mount is listed for unauthenticated clients: unauth or hidden.
     #[arg(long, value_name = "VISIBILITY")]
     listing_visibility: Option<String>,
-    /// Request key that audit devices write as it is; can be given several times.
+    /// Request field that audit devices log without HMAC; can be repeated.
     #[arg(long, value_name = "KEY")]
     audit_non_hmac_request_keys: Vec<String>,
-    /// Response key that audit devices write as it is; can be given several times.
+    /// Response field that audit devices log without HMAC; can be repeated.
     #[arg(long, value_name = "KEY")]
     audit_non_hmac_response_keys: Vec<String>,
-    /// Request header that is passed on; can be given several times.
+    /// Request header to pass to the mount; can be repeated.
     #[arg(long, value_name = "HEADER")]
     passthrough_request_headers: Vec<String>,
-    /// Response header that may be set; can be given several times.
+    /// Response header that the mount may set; can be repeated.
     #[arg(long, value_name = "HEADER")]
     allowed_response_headers: Vec<String>,
-    /// Managed key that the engine may use; can be given several times.
+    /// Managed key that the engine may use; can be repeated.
     #[arg(long, value_name = "NAME")]
     allowed_managed_keys: Vec<String>,
-    /// Version of the plugin, where there are plugins.
+    /// Plugin version. Accepted for compatibility: Strongroom has no external plugins.
     #[arg(long, value_name = "VERSION")]
     plugin_version: Option<String>,
     /// Whether a trailing slash is removed from the path of a write.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     trim_request_trailing_slashes: Option<bool>,
-    /// Accessor of an auth method that the mount may delegate authentication to; can be given several times.
+    /// Accessor of an auth method that the mount may delegate authentication to; can be repeated.
     #[arg(long, value_name = "ACCESSOR")]
     delegated_auth_accessors: Vec<String>,
-    /// Key that signs the mount's plugin identity tokens, where there are any.
+    /// Name of the key that signs the mount's plugin identity tokens.
     #[arg(long, value_name = "NAME")]
     identity_token_key: Option<String>,
 }
@@ -96,10 +96,10 @@ pub(crate) struct Tuning {
 /// Options that belong to the type of a mount.
 #[derive(Args)]
 pub(crate) struct TypeOptions {
-    /// Version of the type, where it has several.
+    /// Version of the engine or method, such as 2 for KV version 2.
     #[arg(long, value_name = "NUMBER")]
     version: Option<u32>,
-    /// Option of the type; can be given several times.
+    /// Mount option; can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     options: Vec<(String, String)>,
 }
@@ -127,19 +127,19 @@ impl TypeOptions {
 pub(crate) struct NewMount {
     #[arg(value_name = "TYPE")]
     kind: String,
-    /// Where it will be [default: its type].
+    /// Mount path [default: the type].
     #[arg(long)]
     path: Option<String>,
-    /// What it is for, for people.
+    /// Description of the mount.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
-    /// Wrap what is stored in it by the HSM as well.
+    /// Enable seal wrap: also encrypt the mount's data with the seal.
     #[arg(long)]
     seal_wrap: bool,
-    /// Mark it as local to this cluster.
+    /// Mark the mount as local to this cluster.
     #[arg(long)]
     local: bool,
-    /// Let it use external randomness, where there is any.
+    /// Allow the mount to use the external entropy source, if one is configured.
     #[arg(long)]
     external_entropy_access: bool,
     /// Name of the plugin, if TYPE is "plugin".
@@ -207,7 +207,7 @@ fn merged(mut one: Value, other: Value) -> Value {
 #[derive(Args)]
 pub(crate) struct Changes {
     path: String,
-    /// What it is for, for people.
+    /// Description of the mount.
     #[arg(long, value_name = "TEXT")]
     description: Option<String>,
     #[command(flatten)]
@@ -362,7 +362,7 @@ const CONFIG_FIELDS: &[&str] = &[
 /// Which mounts to show.
 #[derive(Args)]
 pub(crate) struct Listing {
-    /// Print more about each one.
+    /// Print the configuration of each mount.
     #[arg(long)]
     detailed: bool,
 }

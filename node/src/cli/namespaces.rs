@@ -22,19 +22,19 @@ pub(crate) enum Namespace {
         after_help = "Example:\n  $ strongroom namespace create retail\n  $ strongroom namespace create -namespace=retail shop"
     )]
     Create(OnServer<WithField<Create>>),
-    /// Delete a namespace with all that is in it.
+    /// Delete a namespace and all its contents.
     ///
-    /// It answers no more at once, and is gone when its leases are revoked.
+    /// The namespace stops serving requests immediately, and is removed after its leases are revoked.
     Delete(OnServer<Delete>),
     /// List child namespaces.
     List(OnServer<WithFormat<List>>),
-    /// Have a namespace, and those below it, refuse all requests.
+    /// Lock the API of a namespace and its descendants.
     Lock(OnServer<WithField<Lock>>),
-    /// Print what the server knows of a namespace.
+    /// Print information about a namespace.
     Lookup(OnServer<WithField<Lookup>>),
-    /// Change some metadata of a namespace.
+    /// Update the custom metadata of a namespace.
     Patch(OnServer<WithField<Patch>>),
-    /// Have a locked namespace answer again.
+    /// Unlock the API of a locked namespace.
     Unlock(OnServer<Unlock>),
 }
 
@@ -70,7 +70,7 @@ fn call(
 /// `namespace create`.
 #[derive(Args)]
 pub(crate) struct Create {
-    /// Something to know about the namespace; can be given several times.
+    /// Custom metadata to set; can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     custom_metadata: Vec<(String, String)>,
     name: String,
@@ -99,7 +99,7 @@ impl Run for Create {
 /// `namespace patch`.
 #[derive(Args)]
 pub(crate) struct Patch {
-    /// Name of custom metadata to remove; can be given several times.
+    /// Custom metadata key to remove; can be repeated.
     #[arg(long, value_name = "KEY")]
     remove_custom_metadata: Vec<String>,
     #[command(flatten)]
@@ -138,7 +138,7 @@ impl Run for Delete {
 /// `namespace list`.
 #[derive(Args)]
 pub(crate) struct List {
-    /// Print ids and metadata too.
+    /// Also print IDs and custom metadata.
     #[arg(long)]
     detailed: bool,
 }
@@ -194,7 +194,7 @@ impl Run for Lookup {
 /// `namespace lock`.
 #[derive(Args)]
 pub(crate) struct Lock {
-    /// A namespace below the one in use [default: that itself].
+    /// Descendant namespace to lock [default: the current namespace].
     path: Option<String>,
 }
 
@@ -209,10 +209,10 @@ impl Run for Lock {
 /// `namespace unlock`.
 #[derive(Args)]
 pub(crate) struct Unlock {
-    /// What "namespace lock" has printed. With sudo, a token of a namespace above needs none.
+    /// Unlock key that "namespace lock" printed. Not required for a token with sudo in an ancestor namespace.
     #[arg(long, value_name = "KEY")]
     unlock_key: Option<String>,
-    /// A namespace below the one in use [default: that itself].
+    /// Descendant namespace to unlock [default: the current namespace].
     path: Option<String>,
 }
 

@@ -25,7 +25,7 @@ use crate::{
 /// `operator storage snapshot`.
 #[derive(Args)]
 pub(crate) struct OfflineSnapshot {
-    /// Save what can be read although the Raft log is missing or damaged. Acknowledged writes may be missing from the snapshot.
+    /// Save the readable data even if the Raft log is missing or damaged. Acknowledged writes may be missing from the snapshot.
     #[arg(long)]
     allow_data_loss: bool,
     /// Data directory of the stopped node.

@@ -25,9 +25,9 @@ use super::{
 pub(crate) enum Operator {
     /// Convert a data directory or a snapshot of format 0.
     ///
-    /// Format 0 is that of the builds that kept the Raft log in RocksDB. The command runs offline, with the node's configuration and its HSM,
-    /// and only reads the original. A cluster is converted once, from the directories of a majority of its stopped nodes; the result is a
-    /// cluster of one node, which the others join with empty data directories.
+    /// Format 0 stores the Raft log in RocksDB. The command runs offline, with the node's configuration and HSM, and does not modify the
+    /// original. Convert a cluster once, from the directories of a majority of its stopped nodes. The result is a single-node cluster,
+    /// which the other nodes join with empty data directories.
     #[command(after_help = "Examples:
   $ strongroom operator convert -config=strongroom.hcl -from=data -to=data.new
   $ strongroom operator convert -config=strongroom.hcl -from=data -from=node-2 -from=node-3 -to=data.new
@@ -35,16 +35,18 @@ pub(crate) enum Operator {
     Convert(Convert),
     /// Check whether a node can start: configuration, TLS, disk, seal and peers.
     ///
-    /// Run it on the node's machine, with the server's user and environment. If the server is stopped, it logs in to the HSM under the server's
-    /// PIN guard; a running server is asked instead. The exit code is 0 if all checks pass, 2 for warnings, and 1 for a failure.
+    /// Run it on the node's host, with the server's user and environment. If the server is stopped, the command logs in to the HSM under
+    /// the server's PIN guard; otherwise it reads the server's seal status. The exit code is 0 if all checks pass, 2 for warnings, and 1
+    /// for a failure.
     #[command(
         after_help = "Example:\n  $ strongroom operator diagnose -config=/etc/strongroom/strongroom.hcl"
     )]
     Diagnose(WithFormat<Diagnose>),
-    /// Make a new root token out of recovery shares.
+    /// Generate a root token from recovery or unseal key shares.
     ///
-    /// One share after the other, when enough of their owners agree. Without SHARE it is asked for and not shown; "-" reads it from standard input.
-    /// No token is needed if the server's listener lets shares suffice, as those on a loopback address do.
+    /// Start with -init, then run the command once for each share until the threshold is reached. Without SHARE, the command prompts for
+    /// it; "-" reads it from standard input. A token is also required unless the listener allows unauthenticated root generation, which
+    /// loopback listeners do by default.
     #[command(after_help = "Example:
   $ strongroom operator generate-root -init
   $ strongroom operator generate-root
@@ -52,73 +54,73 @@ pub(crate) enum Operator {
     GenerateRoot(OnServer<WithFormat<GenerateRoot>>),
     /// Initialize a cluster.
     ///
-    /// Makes the cluster's keys, wraps them by the HSM, and prints the recovery key in shares and the root token, once. To be run on one node; the
-    /// others join.
+    /// Generates the cluster's keys, protects them with the seal, and prints the key shares and the initial root token. These cannot be
+    /// displayed again. Run it on one node only; the other nodes join that one.
     #[command(after_help = "Example:\n  $ strongroom operator init")]
     Init(OnServer<WithFormat<Init>>),
-    /// Print term, age and use of the key that encrypts new values.
+    /// Print the term, install time and encryption count of the barrier key.
     KeyStatus(OnServer<WithFormat<KeyStatus>>),
-    /// List the nodes of the cluster, their addresses, versions and which one leads.
+    /// List the cluster's nodes with their addresses, versions and active status.
     Members(OnServer<WithFormat<Members>>),
-    /// Interact with the cluster's storage.
+    /// Manage the Raft cluster and its snapshots.
     #[command(subcommand)]
     Raft(Raft),
-    /// Replace the shares, or the root key: the older form of rotate-keys.
+    /// Replace the key shares or the root key (older form of rotate-keys).
     Rekey(OnServer<WithFormat<Rekey>>),
-    /// Replace nodes by new ones while the cluster serves.
+    /// Replace nodes with new ones without downtime.
     ///
-    /// Starts the new ones, and stops and removes each old one when its successor votes and has proved that it can unseal. It stops when anything
-    /// is amiss; the same command goes on from there. -address must be a load balancer, or a node that stays.
+    /// Starts the new nodes, then stops and removes each old node once its successor is a voter and has proved that it can unseal. The
+    /// command stops at the first problem; run it again to resume. -address must be a load balancer, or a node that is not being replaced.
     #[command(
         after_help = "Example:\n  $ strongroom operator replace -start='./up $NODE' -stop='./down $NODE' a1=b1 a2=b2 a3=b3"
     )]
     Replace(OnServer<Replace>),
-    /// Replace the shares of the recovery key, or the root key.
+    /// Replace the recovery or unseal key shares, or the root key.
     ///
-    /// One share after the other, when enough of their owners agree. Without SHARE it is asked for and not shown; "-" reads it from standard input.
-    /// No token is needed if the server's listener lets shares suffice, as those on a loopback address do.
+    /// Start with -init, then run the command once for each current share until the threshold is reached. Without SHARE, the command
+    /// prompts for it; "-" reads it from standard input. A token is also required unless the listener allows unauthenticated rekeying,
+    /// which loopback listeners do by default.
     #[command(after_help = "Example:
   $ strongroom operator rotate-keys -target=recovery -init -verify -key-shares=5 -key-threshold=3
   $ strongroom operator rotate-keys -target=recovery
   $ strongroom operator rotate-keys -target=recovery -verify")]
     RotateKeys(OnServer<WithFormat<RotateKeys>>),
-    /// Replace the key that encrypts new values.
+    /// Rotate the barrier encryption key.
     ///
-    /// Whichever node the command is sent to, all of them use the new one. What older keys have encrypted stays readable.
+    /// All nodes encrypt new data with the new key. Data encrypted with older keys remains readable.
     #[command(after_help = "Example:\n  $ strongroom operator rotate")]
     Rotate(OnServer<WithFormat<Rotate>>),
     /// Seal the node at -address.
     ///
-    /// It forgets its keys and answers nothing any more until it is unsealed by hand, or, if it unseals itself, is started again. The subcommands
-    /// manage the cluster's seal keys and seal nothing.
+    /// The node discards its keys from memory and rejects requests until it is unsealed, or, with auto-unseal, restarted. The subcommands
+    /// manage the cluster's seal keys and do not seal the node.
     Seal(OnServer<Seal>),
-    /// Let the HSM's PIN be tried once more.
+    /// Allow one more attempt with the HSM's PIN.
     ///
-    /// A PIN that the HSM refused is not tried again, not even after a restart, since a few wrong ones lock the token; nor is one of which nobody
-    /// knows what the HSM said to it. If the PIN in the configuration is right after all, this command on the node's machine lets it be tried once
-    /// more.
+    /// A few wrong PINs lock the token, so the PIN guard blocks a PIN that the HSM rejected, or whose result is unknown, even after a
+    /// restart. If the configured PIN is correct, run this command on the node's host.
     SealResetPinGuard(serve::ResetPinGuard),
-    /// Hand leadership to another node.
+    /// Transfer leadership to another node.
     ///
-    /// Whichever node the command is sent to; returns when the other one leads. Requests wait meanwhile; none fails.
+    /// Any node accepts the command, which returns when the new leader is elected. Requests wait during the transfer and do not fail.
     #[command(after_help = "Example:\n  $ strongroom operator step-down -to=node-2")]
     StepDown(OnServer<StepDown>),
-    /// Look into stored data.
+    /// Inspect or snapshot the data directory of a stopped node.
     #[command(subcommand)]
     Storage(Storage),
-    /// Give a node one of the unseal keys.
+    /// Provide an unseal key to a node.
     ///
-    /// For servers that operators unseal: after each start a node is sealed until enough of the keys that "operator init" has printed were given
-    /// to it, in any order. Without KEY it is asked for and not shown; "-" reads it from standard input.
+    /// With a Shamir seal, a node starts sealed and unseals when it has received the threshold of unseal keys, in any order. Without KEY,
+    /// the command prompts for it; "-" reads it from standard input.
     #[command(after_help = "Example:\n  $ strongroom operator unseal")]
     Unseal(OnServer<WithFormat<Unseal>>),
     /// Check and finalize a rolling upgrade.
     #[command(subcommand)]
     Upgrade(Upgrade),
-    /// Check configuration files.
+    /// Validate configuration files.
     ///
-    /// Reads them as "strongroom server" would, and prints every mistake and every setting that has no effect, each with its place. The exit code is
-    /// 0 if a node could start with it, else 1.
+    /// Reads the files as "strongroom server" does, and prints the location of every error and of every setting that has no effect. The
+    /// exit code is 0 if the configuration is valid, and 1 otherwise.
     #[command(
         after_help = "Example:\n  $ strongroom operator validate-config -config=/etc/strongroom/strongroom.hcl"
     )]
@@ -154,9 +156,10 @@ impl Run for Operator {
 /// `operator storage …`.
 #[derive(Subcommand)]
 pub(crate) enum Storage {
-    /// Show what a stopped node has on its disk.
+    /// List the stored entries of a stopped node.
     ///
-    /// Every stored key with its layer (plain, barrier, seal-wrapped), length and a hex view. Decrypts nothing.
+    /// Prints every storage key with its encryption layer (plain, barrier or seal-wrapped), its length and a hex dump. Nothing is
+    /// decrypted.
     #[command(after_help = "Example:\n  $ strongroom operator storage inspect /var/lib/strongroom")]
     Inspect(WithFormat<serve::Inspect>),
     /// Save a snapshot from the data directory of a stopped node.
@@ -180,15 +183,15 @@ pub(crate) struct Seal {
 /// `operator seal …`: about the key, and seals nothing.
 #[derive(Subcommand)]
 pub(crate) enum SealKey {
-    /// Have the cluster use another key in the HSM.
+    /// Rotate the seal key in the HSM.
     ///
-    /// The server makes it, if it may make keys ("generate_key"), and every node must find it in its HSM. What the old key has wrapped is wrapped anew
-    /// in the background; "strongroom operator seal may-destroy" says when the old one may be destroyed.
+    /// The server generates the new key if generate_key is set, and every node must find it in its HSM. Data is then rewrapped in the
+    /// background. "strongroom operator seal may-destroy" reports when the old key can be destroyed.
     #[command(after_help = "Example:\n  $ strongroom operator seal rotate")]
     Rotate(OnServer<RotateSeal>),
-    /// Cancel a change of the seal key that has not taken over yet.
+    /// Cancel a seal key rotation whose new key is not active yet.
     ///
-    /// If the nodes' configuration still names the new key, the change starts again; a warning says so.
+    /// If the nodes' configuration still specifies the new key, the command warns that the rotation will start again.
     #[command(after_help = "Example:\n  $ strongroom operator seal cancel")]
     Cancel(OnServer<seal_keys::Cancel>),
     /// List the seal keys, and whether each may be destroyed.
@@ -328,9 +331,9 @@ impl Run for RotateSeal {
         secret::print_warnings(cx, &answer);
         let waits = answer.get("warnings").is_some_and(Value::is_array);
         cx.print(if waits {
-            "The new seal key has not taken over yet. See: strongroom read sys/sealwrap/rewrap\n"
+            "The new seal key is not active yet. See: strongroom read sys/sealwrap/rewrap\n"
         } else {
-            "Success! A new seal key has taken over.\n"
+            "Success! The new seal key is active.\n"
         })
     }
 }

@@ -50,12 +50,12 @@ pub(crate) fn duration(text: &str) -> Result<String, &'static str> {
 pub(crate) fn parsed_duration(text: &str) -> Result<Duration, &'static str> {
     strongroom_kit::duration::exact(text)
         .filter(|duration| *duration <= LONGEST)
-        .ok_or("not a duration such as 30s or 1h30m")
+        .ok_or("expected a duration such as 30s or 1h30m")
 }
 
 /// `KEY=VALUE`.
 pub(crate) fn key_value(text: &str) -> Result<(String, String), &'static str> {
-    let (key, value) = text.split_once('=').ok_or("not of the form KEY=VALUE")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
@@ -73,9 +73,9 @@ pub(crate) struct ServerOptions {
     /// Environment: STRONGROOM_AGENT_ADDR, VAULT_AGENT_ADDR, BAO_AGENT_ADDR.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) agent_address: Option<String>,
-    /// File with the CA certificates (PEM) that the server's certificate is verified by.
+    /// File with the CA certificates (PEM) to verify the server's certificate with.
     ///
-    /// Goes before -ca-path. Environment: STRONGROOM_CACERT, VAULT_CACERT, BAO_CACERT.
+    /// Takes precedence over -ca-path. Environment: STRONGROOM_CACERT, VAULT_CACERT, BAO_CACERT.
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_cert: Option<String>,
     /// Directory of files with CA certificates (PEM).
@@ -83,7 +83,7 @@ pub(crate) struct ServerOptions {
     /// Environment: STRONGROOM_CAPATH, VAULT_CAPATH, BAO_CAPATH.
     #[arg(long, value_name = "DIRECTORY")]
     pub(crate) ca_path: Option<String>,
-    /// File with a certificate (PEM) to show to the server; needs -client-key.
+    /// File with a client certificate (PEM); requires -client-key.
     ///
     /// Environment: STRONGROOM_CLIENT_CERT, VAULT_CLIENT_CERT, BAO_CLIENT_CERT.
     #[arg(long, value_name = "FILE")]
@@ -98,12 +98,12 @@ pub(crate) struct ServerOptions {
     /// Environment: STRONGROOM_DISABLE_REDIRECTS, VAULT_DISABLE_REDIRECTS, BAO_DISABLE_REDIRECTS.
     #[arg(long)]
     pub(crate) disable_redirects: bool,
-    /// Header to add to every request; can be given several times.
+    /// Header to add to every request; can be repeated.
     ///
-    /// Headers that start with X-Vault- are refused.
+    /// Headers that start with X-Vault- are rejected.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) header: Vec<String>,
-    /// MFA credentials for the X-Vault-MFA header; can be given several times.
+    /// MFA credentials for the X-Vault-MFA header; can be repeated.
     ///
     /// Environment: STRONGROOM_MFA, VAULT_MFA, BAO_MFA.
     #[arg(long, value_name = "METHOD:PASSCODE")]
@@ -113,10 +113,10 @@ pub(crate) struct ServerOptions {
     /// Environment: STRONGROOM_NAMESPACE, VAULT_NAMESPACE, BAO_NAMESPACE.
     #[arg(long, visible_alias = "ns")]
     pub(crate) namespace: Option<String>,
-    /// Never ask on the terminal.
+    /// Never prompt for input.
     #[arg(long)]
     pub(crate) non_interactive: bool,
-    /// Print a cURL command that does the same instead of sending the request.
+    /// Print an equivalent cURL command instead of sending the request.
     #[arg(long)]
     pub(crate) output_curl_string: bool,
     /// Print the ACL policy that the request needs instead of sending it.
@@ -125,17 +125,17 @@ pub(crate) struct ServerOptions {
     /// Ask Vault Enterprise to override a soft-mandatory Sentinel policy. Strongroom has none.
     #[arg(long)]
     pub(crate) policy_override: bool,
-    /// Name that the server's certificate must be for, when it is not the host of the address.
+    /// Name to verify the server's certificate against, instead of the host in the address.
     ///
     /// Environment: STRONGROOM_TLS_SERVER_NAME, VAULT_TLS_SERVER_NAME, BAO_TLS_SERVER_NAME.
     #[arg(long, value_name = "NAME")]
     pub(crate) tls_server_name: Option<String>,
-    /// Do not verify the server's certificate: whoever sits in between can read and change everything.
+    /// Do not verify the server's certificate. Insecure: this allows man-in-the-middle attacks.
     ///
     /// Environment: STRONGROOM_SKIP_VERIFY, VAULT_SKIP_VERIFY, BAO_SKIP_VERIFY.
     #[arg(long)]
     pub(crate) tls_skip_verify: bool,
-    /// Wrap the response in a token that lives this long, such as 30s or 5m.
+    /// Wrap the response in a token with this TTL, such as 30s or 5m.
     ///
     /// Environment: STRONGROOM_WRAP_TTL, VAULT_WRAP_TTL, BAO_WRAP_TTL.
     #[arg(long, value_name = "DURATION")]
@@ -217,7 +217,7 @@ impl<C: Args + Run> Run for WithFormat<C> {
 #[derive(Args)]
 #[command(next_help_heading = "Output Options")]
 struct FieldOption {
-    /// Print only the field with this name, without a line break at the end.
+    /// Print only this field, without a trailing newline unless the output is a terminal.
     #[arg(long, value_name = "NAME")]
     field: Option<String>,
 }

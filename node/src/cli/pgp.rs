@@ -20,8 +20,7 @@ pub(crate) fn read(file: &str) -> Result<String, Failure> {
     let bad = |why: &str| Failure::Local(format!("Error reading the PGP key {file}: {why}"));
     if let Some(name) = file.strip_prefix("keybase:") {
         return Err(Failure::Local(format!(
-            "Keys at Keybase are not looked up. Have {name} send you the public key, check its fingerprint with {name}, and \
-             give the file here"
+            "Keybase lookups are not supported. Get the public key from {name}, verify its fingerprint with {name}, and pass it as a file"
         )));
     }
     let mut content = Vec::new();
@@ -34,13 +33,13 @@ pub(crate) fn read(file: &str) -> Result<String, Failure> {
     };
     let text = encoding::trimmed(text);
     let encoded = if text.starts_with("-----BEGIN") {
-        armored(text).ok_or_else(|| bad("it is no armored public key"))?
+        armored(text).ok_or_else(|| bad("it is not an ASCII-armored public key"))?
     } else {
         text.split_whitespace().collect()
     };
     match encoding::base64(&encoded) {
         Ok(key) if !key.is_empty() => Ok(BASE64.encode(&*key)),
-        Ok(_) | Err(_) => Err(bad("it is neither binary, nor armored, nor base64")),
+        Ok(_) | Err(_) => Err(bad("expected a binary, ASCII-armored or base64 key")),
     }
 }
 

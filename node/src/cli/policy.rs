@@ -27,7 +27,7 @@ const MAX_POLICY: u64 = 4 << 20;
 pub(crate) enum Policy {
     /// Delete a policy.
     ///
-    /// Tokens that have it lose at once what it allowed.
+    /// Tokens with this policy lose its capabilities immediately.
     Delete(OnServer<Delete>),
     /// Format a policy file.
     Fmt(Fmt),
@@ -134,7 +134,7 @@ impl Run for Read {
 #[derive(Args)]
 pub(crate) struct Write {
     name: String,
-    /// The file, or "-".
+    /// Policy file, or "-" for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }

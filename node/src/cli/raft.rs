@@ -17,29 +17,29 @@ use super::{
 /// `operator raft …`.
 #[derive(Subcommand)]
 pub(crate) enum Raft {
-    /// See and change by which rules the cluster looks after itself.
+    /// Read and configure autopilot.
     #[command(subcommand)]
     Autopilot(Autopilot),
-    /// Take the vote of a node.
+    /// Demote a voter to a non-voter.
     ///
-    /// Until "strongroom operator raft promote" gives it back. The node keeps all data and serves as before. If it leads, another one takes over
-    /// first.
+    /// The node keeps its data and continues to serve requests. If it is the leader, leadership is transferred first. "strongroom operator
+    /// raft promote" reverses this.
     #[command(after_help = "Example:\n  $ strongroom operator raft demote node-3")]
     Demote(OnServer<Demote>),
     /// Join a node to a cluster.
     ///
-    /// Tells the node at -address to join the cluster of the node at LEADER-API-ADDR. Certificates and key are PEM text, or "@FILE".
+    /// The node at -address joins the cluster of the node at LEADER-API-ADDR. Pass certificates and keys as PEM text or as "@FILE".
     #[command(after_help = "Example:\n  $ strongroom operator raft join https://10.0.0.1:8200")]
     Join(OnServer<WithFormat<Join>>),
-    /// List the nodes that keep the data, which one leads and which ones vote.
+    /// List the Raft peers with their state and voter status.
     ListPeers(OnServer<WithFormat<ListPeers>>),
-    /// Give a node its vote back, as soon as it has caught up.
+    /// Promote a non-voter to a voter once it has caught up.
     #[command(after_help = "Example:\n  $ strongroom operator raft promote node-3")]
     Promote(OnServer<Promote>),
     /// Remove a node from the cluster.
     ///
-    /// It stops serving; to come back it needs an empty data directory. A removal that would leave the cluster without a quorum is refused. If
-    /// the node leads, another one takes over first.
+    /// The node stops serving requests, and can rejoin only with an empty data directory. A removal that would break quorum is rejected. If
+    /// the node is the leader, leadership is transferred first.
     #[command(after_help = "Example:\n  $ strongroom operator raft remove-peer node-3")]
     RemovePeer(OnServer<WithFormat<RemovePeer>>),
     /// Save, restore and inspect snapshots of all data.
@@ -71,7 +71,7 @@ impl Run for Raft {
 /// `operator step-down`.
 #[derive(Args)]
 pub(crate) struct StepDown {
-    /// Name (node_id) of the node that is to lead [default: the one that is best caught up].
+    /// The node_id of the new leader [default: the most up-to-date voter].
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
 }
@@ -92,7 +92,7 @@ impl Run for StepDown {
 /// A node of the cluster.
 #[derive(Args)]
 struct Peer {
-    /// Its node_id.
+    /// The node_id of the node.
     #[arg(value_name = "SERVER-ID")]
     id: String,
 }
@@ -202,22 +202,22 @@ impl Run for ListPeers {
 /// `operator raft join`.
 #[derive(Args)]
 pub(crate) struct Join {
-    /// CA certificate to verify the other node with.
+    /// CA certificate to verify the remote node's certificate with.
     #[arg(long, value_name = "PEM")]
     leader_ca_cert: Option<String>,
-    /// Certificate to show to the other node.
+    /// Client certificate to present to the remote node.
     #[arg(long, value_name = "PEM")]
     leader_client_cert: Option<String>,
-    /// Key of that certificate.
+    /// Private key of -leader-client-cert.
     #[arg(long, value_name = "PEM")]
     leader_client_key: Option<String>,
-    /// Name the other node's certificate must be for, when it is not the host of its address.
+    /// Name to verify the remote node's certificate against, instead of the host in its address.
     #[arg(long, value_name = "NAME")]
     leader_tls_servername: Option<String>,
-    /// Join without a vote.
+    /// Join as a non-voter.
     #[arg(long)]
     non_voter: bool,
-    /// Go on trying until it works.
+    /// Retry in the background until the join succeeds.
     #[arg(long)]
     retry: bool,
     #[arg(value_name = "LEADER-API-ADDR")]

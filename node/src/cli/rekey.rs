@@ -71,44 +71,44 @@ enum Target {
 
 #[derive(Args)]
 struct Wanted {
-    /// Begin; only one can be in progress.
+    /// Start the operation; only one can be in progress.
     #[arg(long)]
     init: bool,
-    /// End it and forget the shares given so far.
+    /// Cancel the operation and discard the shares provided so far.
     #[arg(long)]
     cancel: bool,
-    /// Print how far it is.
+    /// Print the progress of the operation.
     #[arg(long)]
     status: bool,
-    /// With -init: the old shares stay valid until enough new ones have come back. Else: this is about the new shares.
+    /// With -init: keep the old shares valid until a threshold of new shares is verified. Otherwise: act on the verification step.
     #[arg(long)]
     verify: bool,
-    /// What is replaced: "recovery", the recovery key and its shares; "barrier", what unseals.
+    /// Key to replace: "recovery" for the recovery key, or "barrier" for the unseal key.
     ///
-    /// Where an HSM unseals, "barrier" is the root key, of which there are no shares.
+    /// With auto-unseal, "barrier" is the root key, which has no shares.
     #[arg(long, value_enum, default_value = "barrier")]
     target: Target,
     /// Number of new shares.
     #[arg(long, visible_alias = "n", value_name = "NUMBER", default_value_t = 5)]
     key_shares: u32,
-    /// Number of them that will be needed.
+    /// Number of new shares required to reconstruct the key.
     #[arg(long, visible_alias = "t", value_name = "NUMBER", default_value_t = 3)]
     key_threshold: u32,
-    /// Files with public PGP keys, one for each new share, commas between: each share is encrypted by one.
+    /// Comma-separated PGP public key files, one for each new share, to encrypt the shares with.
     #[arg(long, value_name = "FILES", value_delimiter = ',')]
     pgp_keys: Vec<String>,
-    /// With -pgp-keys: the server keeps the encrypted shares, too.
+    /// With -pgp-keys: also store a backup of the encrypted shares on the server.
     #[arg(long)]
     backup: bool,
-    /// Print the encrypted shares that the server has kept.
+    /// Print the backup of the encrypted shares.
     #[arg(long)]
     backup_retrieve: bool,
-    /// Have the server forget them.
+    /// Delete the backup of the encrypted shares.
     #[arg(long)]
     backup_delete: bool,
-    /// What -init printed as nonce.
+    /// Nonce that -init printed.
     ///
-    /// A share is taken only together with it, so that it is not given to something else.
+    /// It ensures that the share is applied to the intended operation.
     #[arg(long)]
     nonce: Option<String>,
     share: Option<String>,
@@ -181,7 +181,7 @@ impl Wanted {
         canceled.map_err(|e| e.during(&format!("Error canceling {}", words.verb)))?;
         cx.print(&if self.verify {
             format!(
-                "Success! The shares given for verification are forgotten; the {} goes on, with a new verification nonce.\n",
+                "Success! Discarded the shares provided for verification. The {} continues with a new verification nonce.\n",
                 words.doing
             )
         } else {
@@ -206,8 +206,9 @@ impl Wanted {
         let gives_out = self.target == Target::Recovery || begun.get("n") != Some(&json!(1));
         if gives_out && !self.verify && cx.format == Format::Table {
             cx.complain(
-                "WARNING! The old shares will be void when the new ones are given out. If that answer is lost on its way, so are \
-                 they.\nWith -verify the old ones stay valid until enough new ones have come back: cancel this and begin again with it.\n",
+                "WARNING! The old shares become invalid as soon as the new ones are issued. If that response is lost, no valid shares \
+                 remain.\n\
+                 To keep the old shares valid until the new ones are verified, cancel this operation and start it again with -verify.\n",
             );
         }
         if begun.get("complete") == Some(&Value::Bool(true)) {
@@ -264,7 +265,7 @@ impl Wanted {
             return secret::print_structured(cx, &Ordered::pick(&answer, &["nonce", "complete"]));
         }
         cx.print(&format!(
-            "Success! The {} is complete: the new shares are valid, and the old ones are void.\n",
+            "Success! The {} is complete: the new shares are valid, and the old ones are invalid.\n",
             words.doing
         ))
     }
@@ -353,7 +354,7 @@ fn print_new(cx: &mut Context<'_>, answer: &Value, words: &Words) -> Result<(), 
     let field = |name: &str| answer.get(name).map_or_else(String::new, plain);
     let (keys, owners) = (list("keys_base64"), list("pgp_fingerprints"));
     if keys.is_empty() {
-        return cx.print("Success! The root key was replaced. There are no shares of it.\n");
+        return cx.print("Success! The root key was replaced. It has no shares.\n");
     }
     let mut text = "\n".to_owned();
     for (at, key) in keys.iter().enumerate() {
@@ -370,21 +371,22 @@ fn print_new(cx: &mut Context<'_>, answer: &Value, words: &Words) -> Result<(), 
     text.push_str(&format!("\nOperation nonce: {}\n\n", field("nonce")));
     if answer.get("backup") == Some(&Value::Bool(true)) {
         text.push_str(&format!(
-            "The server keeps these encrypted shares, too. \"strongroom operator {0} -backup-retrieve\" prints them,\n\
-             \"strongroom operator {0} -backup-delete\" has them forgotten.\n\n",
+            "The server has stored a backup of these encrypted shares. Print it with \"strongroom operator {0} -backup-retrieve\",\n\
+             or delete it with \"strongroom operator {0} -backup-delete\".\n\n",
             words.command
         ));
     }
     let (shares, nonce) = (keys.len(), field("verification_nonce"));
     if nonce.is_empty() {
         text.push_str(&format!(
-            "These {shares} shares are valid from now on, and the old ones are void. They are shown this once: hand each to \
-             somebody\nelse.\n"
+            "These {shares} shares are valid from now on, and the old ones are invalid. They cannot be displayed again. Give each share\n\
+             to a different person.\n"
         ));
     } else {
         text.push_str(&format!(
-            "These {shares} shares are NOT valid yet: keep the old ones. Hand each to somebody else; when enough of them have given \
-             theirs\nback, all are valid and the old ones void:\n\n  strongroom operator {} -verify -nonce={nonce}\n",
+            "These {shares} shares are NOT valid yet: keep the old ones. Give each share to a different person. The new shares replace \
+             the\n\
+             old ones when a threshold of them has been verified with:\n\n  strongroom operator {} -verify -nonce={nonce}\n",
             words.command
         ));
     }

@@ -29,10 +29,11 @@ const POLL: Duration = Duration::from_millis(500);
 /// `operator replace`.
 #[derive(Args)]
 pub(crate) struct Replace {
-    /// Shell command that starts the node whose name is in $NODE. It may be run again for the same node.
+    /// Shell command that starts the node named in $NODE. It must be idempotent.
     #[arg(long, value_name = "COMMAND")]
     start: String,
-    /// Shell command that stops the node in $NODE by SIGTERM and waits for its end. It must succeed if that node is stopped already.
+    /// Shell command that stops the node named in $NODE with SIGTERM and waits for it to exit. It must succeed if the node is already
+    /// stopped.
     #[arg(long, value_name = "COMMAND")]
     stop: String,
     /// How long to wait for the cluster at each step.
@@ -90,7 +91,7 @@ impl Replace {
         for (old, new) in &self.pairs {
             if new.is_empty() || !seen.insert(old) || !seen.insert(new) {
                 return Err(format!(
-                    "{old}={new}: every node must be named, and only once"
+                    "{old}={new}: both node names are required, and each node can appear only once"
                 ));
             }
             if !members.contains_key(old) && !members.contains_key(new) {
@@ -120,7 +121,7 @@ impl Replace {
             return Ok(());
         }
         Err(format!(
-            "{new} has no vote; \"operator raft autopilot state\" shows what it waits for"
+            "{new} is not a voter yet; see \"operator raft autopilot state\""
         ))
     }
 
@@ -139,7 +140,7 @@ impl Replace {
 
 fn stopped(why: &str) -> String {
     format!(
-        "The replacement has stopped: {why}\n\nWhen that is mended, the same command goes on from here."
+        "The replacement has stopped: {why}\n\nFix the problem, then run the same command to resume."
     )
 }
 
@@ -165,13 +166,13 @@ fn members(api: &mut Api) -> Result<Members, String> {
     let servers = state
         .as_ref()
         .and_then(|state| state.pointer("/data/servers"));
-    Members::deserialize(servers.ok_or("the server names no members")?)
+    Members::deserialize(servers.ok_or("the server returned no members")?)
         .map_err(|error| error.to_string())
 }
 
 fn can_unseal(api: &mut Api, node: &str) -> Result<(), String> {
     if !members(api)?.contains_key(node) {
-        return Err(format!("{node} has not joined; its log says why"));
+        return Err(format!("{node} has not joined; check its log"));
     }
     let checked = api.call(
         Method::GET,

@@ -76,7 +76,7 @@ impl Run for MayDestroy {
         if keys.is_empty() {
             let id = self.id.map(|id| format!(" and the ID \"{id}\""));
             return Err(Failure::Local(format!(
-                "The cluster knows no seal key with the label \"{}\"{}. \"strongroom operator seal keys\" lists them.",
+                "The cluster has no seal key with the label \"{}\"{}. \"strongroom operator seal keys\" lists them.",
                 self.label,
                 id.unwrap_or_default()
             )));
@@ -100,10 +100,10 @@ impl Run for Cancel {
         let response = cx
             .api()?
             .call(Method::DELETE, "sys/rotate/seal", None)
-            .map_err(|error| error.during("Error cancelling the change of the seal key"))?
+            .map_err(|error| error.during("Error canceling the seal key rotation"))?
             .unwrap_or_default();
         secret::print_warnings(cx, &response);
-        cx.print("Success! Cancelled the change of the seal key (if one was waiting).\n")
+        cx.print("Success! Canceled the seal key rotation (if one was pending).\n")
     }
 }
 

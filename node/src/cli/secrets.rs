@@ -12,12 +12,12 @@ use super::{
 /// `secrets …`.
 #[derive(Subcommand)]
 pub(crate) enum Secrets {
-    /// Disable a secrets engine, and remove everything in it.
+    /// Disable a secrets engine, revoke its leases and delete all its data.
     #[command(after_help = "Example:\n  $ strongroom secrets disable kv/")]
     Disable(OnServer<Disable>),
     /// Enable a secrets engine.
     ///
-    /// With -seal-wrap everything that users store in it goes through the HSM too.
+    /// With -seal-wrap, the engine's data is also encrypted with the seal.
     #[command(after_help = "Example:\n  $ strongroom secrets enable -path=kv -version=2 kv")]
     Enable(OnServer<Enable>),
     /// List enabled secrets engines.
@@ -25,10 +25,12 @@ pub(crate) enum Secrets {
     List(OnServer<WithFormat<List>>),
     /// Move a secrets engine to another path.
     ///
-    /// What it has given out is revoked; what is stored in it stays.
+    /// Its data is kept, and its leases are revoked.
     #[command(after_help = "Example:\n  $ strongroom secrets move kv/ old/")]
     Move(OnServer<Move>),
-    /// Change the settings of a secrets engine; those that are not named stay as they are.
+    /// Change the settings of a secrets engine.
+    ///
+    /// Omitted settings are unchanged.
     #[command(after_help = "Example:\n  $ strongroom secrets tune -default-lease-ttl=1h kv/")]
     Tune(OnServer<Tune>),
 }
@@ -63,7 +65,7 @@ impl Run for Disable {
 pub(crate) struct Enable {
     #[command(flatten)]
     new: NewMount,
-    /// Do not cache what the engine reads.
+    /// Disable caching for the engine.
     #[arg(long)]
     force_no_cache: bool,
 }

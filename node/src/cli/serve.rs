@@ -26,7 +26,7 @@ use crate::{
 /// Which configuration to read.
 #[derive(Args)]
 pub(super) struct Files {
-    /// A configuration file, or a directory of which all .hcl and .json files are read; can be given several times.
+    /// Configuration file, or directory of .hcl and .json files; can be repeated.
     #[arg(long, value_name = "PATH")]
     config: Vec<PathBuf>,
 }
@@ -53,10 +53,10 @@ pub(super) fn refused(error: &ConfigError) -> Failure {
 pub(crate) struct Server {
     #[command(flatten)]
     files: Files,
-    /// Least severe level to log: trace, debug, info, warn or error; goes before the configuration.
+    /// Log level: trace, debug, info, warn or error. Overrides the configuration.
     #[arg(long, value_name = "LEVEL", value_parser = log_level)]
     log_level: Option<LogLevel>,
-    /// Form of log lines: standard or json; goes before the configuration.
+    /// Log format: standard or json. Overrides the configuration.
     #[arg(long, value_name = "FORM", value_parser = log_format)]
     log_format: Option<LogFormat>,
     #[command(flatten)]
@@ -95,7 +95,7 @@ impl LogFileFlags {
 /// A place for what goes when the server ends.
 fn scratch() -> Result<Scratch, Failure> {
     Scratch::make()
-        .map_err(|error| Failure::Local(format!("making a temporary directory: {error}")))
+        .map_err(|error| Failure::Local(format!("creating a temporary directory: {error}")))
 }
 
 /// Runs a development server, which says how to use it as soon as it can be used.
@@ -108,12 +108,12 @@ fn run_development(mut dev: Dev, config: Arc<Config>, cx: &mut Context<'_>) -> E
             if dev.keeps_token
                 && let Err(error) = token::store(environment, &made.root_token)
             {
-                tracing::warn!(%error, "the root token could not be kept for the command line");
+                tracing::warn!(%error, "the root token could not be stored for the CLI");
             }
             let greeting = dev.greeting(&shown, made);
             let written = out.write_all(greeting.as_bytes());
             if let Err(error) = written.and_then(|()| out.flush()) {
-                tracing::warn!(%error, "the root token could not be shown");
+                tracing::warn!(%error, "the root token could not be printed");
             }
         }),
     };
@@ -156,13 +156,13 @@ impl Run for Server {
             .map_err(|error| Failure::Local(error.to_string()))?;
         config.storage.keep_node_id().map_err(|error| {
             let path = config.storage.path.display();
-            Failure::Local(format!("keeping the node's name in {path} failed: {error}"))
+            Failure::Local(format!("storing the node ID in {path} failed: {error}"))
         })?;
         let pid_file = config.pid_file.clone();
         if let Some(path) = &pid_file {
             std::fs::write(path, format!("{}\n", std::process::id())).map_err(|error| {
                 Failure::Local(format!(
-                    "writing the process id to {} failed: {error}",
+                    "writing the process ID to {} failed: {error}",
                     path.display()
                 ))
             })?;
@@ -176,18 +176,18 @@ impl Run for Server {
         if let Some(path) = pid_file
             && let Err(error) = std::fs::remove_file(&path)
         {
-            tracing::warn!(%error, "the file with the process id could not be removed");
+            tracing::warn!(%error, "the PID file could not be removed");
         }
         exit(code)
     }
 }
 
 fn log_level(text: &str) -> Result<LogLevel, &'static str> {
-    LogLevel::parse(text).ok_or("no such level")
+    LogLevel::parse(text).ok_or("expected trace, debug, info, warn or error")
 }
 
 fn log_format(text: &str) -> Result<LogFormat, &'static str> {
-    LogFormat::parse(text).ok_or("no such form")
+    LogFormat::parse(text).ok_or("expected standard or json")
 }
 
 fn log_duration(text: &str) -> Result<Duration, &'static str> {
@@ -312,9 +312,9 @@ impl Run for ResetPinGuard {
         };
         match strongroom_seal::hsm::guard::reset(guard) {
         Ok(true) => cx.print(
-            "Success! The PIN will be tried once more. A node that runs does so within seconds, with the PIN it was started with.\n",
+            "Success! The PIN will be tried once more. A running node retries within seconds, with the PIN that it was started with.\n",
         ),
-        Ok(false) => cx.print("This node has no data yet; there is nothing to forget.\n"),
+        Ok(false) => cx.print("This node has no data yet, so there is no PIN guard to reset.\n"),
         Err(error) => Err(Failure::Local(format!(
             "writing {} failed: {error}",
             guard.display()
@@ -330,7 +330,7 @@ fn reset_library(cx: &mut Context<'_>, config: &config::Config, name: &str) -> R
         library.ok_or_else(|| Failure::Local(format!("no kms_library has the name {name:?}")))?;
     match strongroom_seal::hsm::managed::reset_guards(library) {
         Ok(true) => cx.print("Success! PINs of managed keys will be tried once more.\n"),
-        Ok(false) => cx.print("This node has tried no PIN there; there is nothing to forget.\n"),
+        Ok(false) => cx.print("This node has not tried a PIN with this library, so there is no PIN guard to reset.\n"),
         Err(error) => Err(Failure::Local(format!(
             "writing in {} failed: {error}",
             library.guards.display()

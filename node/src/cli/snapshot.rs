@@ -33,22 +33,22 @@ const VERIFY: &str = "sys/storage/raft/snapshot-verify";
 /// `operator raft snapshot …`.
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {
-    /// Verify a snapshot file and say what it is of.
+    /// Verify a snapshot file and print its metadata.
     ///
-    /// Shows its index, its cluster, and the seal keys that its values need. Needs no server and decrypts nothing.
+    /// Shows the snapshot's index, its cluster, and the seal keys that it requires. No server is required, and nothing is decrypted.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot inspect cluster.snap")]
     Inspect(WithFormat<Inspect>),
-    /// Replace all data of the cluster by those of a snapshot.
+    /// Restore a snapshot, replacing all data in the cluster.
     ///
-    /// Secrets, mounts, tokens. Members, addresses and the cluster's id stay. On a server that is not initialized it makes a new cluster.
-    /// Every node must first prove that it can open the seal keys that the snapshot needs.
+    /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept. On an uninitialized server, the command
+    /// creates a new cluster. Every node must first prove that it can use the seal keys that the snapshot requires.
     #[command(
         after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap"
     )]
     Restore(OnServer<WithFormat<Restore>>),
-    /// Save all data of the cluster to a file.
+    /// Save a snapshot of the cluster's data to a file.
     ///
-    /// Encrypted as they are stored. Any node can be asked. To be used the file needs the cluster's HSM key.
+    /// Any node accepts the command. The data stays encrypted, and restoring it requires the cluster's seal key.
     #[command(after_help = "Example:\n  $ strongroom operator raft snapshot save cluster.snap")]
     Save(OnServer<WithFormat<Save>>),
 }
@@ -66,7 +66,7 @@ impl Run for Snapshot {
 /// `operator raft snapshot save`.
 #[derive(Args)]
 pub(crate) struct Save {
-    /// Save what this node has, without a leader or quorum. Recent writes may be missing.
+    /// Save this node's local data, without a leader or quorum. Recent writes may be missing.
     #[arg(long)]
     stale: bool,
     file: PathBuf,
@@ -136,7 +136,7 @@ impl Target {
         };
         let written = File::open(&aside).map_err(|error| error.to_string())?;
         archive::read(written, |_, _| Ok(()))
-            .map_err(|error| format!("incomplete snapshot, it was not kept: {}", chain(&error)))?;
+            .map_err(|error| format!("incomplete snapshot, the file was discarded: {}", chain(&error)))?;
         let kept = self
             .file
             .sync_all()
@@ -162,15 +162,15 @@ impl Drop for Target {
 /// `operator raft snapshot restore`.
 #[derive(Args)]
 pub(crate) struct Restore {
-    /// Restore although the snapshot's checksums were not sealed by this cluster's key, or a member cannot be asked for its proof.
+    /// Restore even if the snapshot's checksums were not sealed with this cluster's key, or a member cannot provide its proof.
     ///
-    /// A node that reports a key that it cannot open still refuses the restore.
+    /// The restore is still rejected if a node reports that it cannot use a required key.
     #[arg(long)]
     force: bool,
     /// Run all checks of a restore, show the needed keys and each node's result, and change nothing.
     #[arg(long)]
     verify_only: bool,
-    /// Restore although the seal key of some values is lost; they stay unreadable. Only into a node that is not initialized.
+    /// Restore even if the seal key of some values is lost; those values stay unreadable. Requires an uninitialized node.
     #[arg(long)]
     allow_data_loss: bool,
     file: PathBuf,
@@ -296,7 +296,7 @@ impl Run for Inspect {
         match needs.map(|found| found.needs.without_key(&found.config)) {
             Ok(0) => {}
             Ok(values) => cx.complain(&format!(
-                "WARNING! No seal key on record opens {values} of the values; only a break-glass key may."
+                "WARNING! No recorded seal key decrypts {values} of the values; they may require a break-glass key."
             )),
             Err(why) => cx.complain(&format!("WARNING! The needed keys are unknown: {why}")),
         }

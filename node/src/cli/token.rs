@@ -65,7 +65,7 @@ pub(crate) fn store(environment: &Environment, token: &str) -> std::io::Result<(
         return helper.store(token);
     }
     let path = path(environment)
-        .ok_or_else(|| std::io::Error::other("HOME is not set, so there is nowhere to keep it"))?;
+        .ok_or_else(|| std::io::Error::other("HOME is not set, so the token cannot be stored"))?;
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     let written = std::fs::OpenOptions::new()
         .write(true)

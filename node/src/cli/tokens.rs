@@ -16,30 +16,30 @@ use super::{
 /// `token …`.
 #[derive(Subcommand)]
 pub(crate) enum Token {
-    /// Print what a token may do at a path.
+    /// Print a token's capabilities on a path.
     ///
-    /// Without TOKEN: the one in use.
+    /// Without TOKEN, the current token is used.
     #[command(after_help = "Example:\n  $ strongroom token capabilities kv/app")]
     Capabilities(OnServer<WithFormat<Capabilities>>),
     /// Create a token.
     ///
-    /// It is a child of the one in use and has its policies, unless told otherwise.
+    /// By default, it is a child of the current token and inherits its policies.
     #[command(after_help = "Example:\n  $ strongroom token create -policy=app -ttl=1h")]
     Create(Box<OnServer<WithField<Create>>>),
-    /// Display information about a token.
+    /// Print information about a token.
     ///
-    /// Without an argument: about the one in use.
+    /// Without an argument, the current token is used.
     #[command(after_help = "Example:\n  $ strongroom token lookup")]
     Lookup(OnServer<WithField<Lookup>>),
-    /// Let a token live longer.
+    /// Renew a token.
     ///
-    /// Without an argument: the one in use.
+    /// Without an argument, the current token is used.
     #[command(after_help = "Example:\n  $ strongroom token renew -increment=30m")]
     Renew(OnServer<WithField<Renew>>),
     /// Revoke a token and its children.
     ///
-    /// They become worthless on all nodes at once, and what is in their cubbyholes is removed. If it was the last root token, recovery shares make a
-    /// new one ("strongroom operator generate-root").
+    /// The tokens become invalid on all nodes immediately, and their cubbyholes are deleted. To replace the last root token, use
+    /// "strongroom operator generate-root".
     #[command(
         after_help = "Example:\n  $ strongroom token revoke -accessor 9793c9b3-e04a-46f3-e7b8-748d7da248da"
     )]
@@ -91,51 +91,51 @@ impl Run for Capabilities {
 /// `token create`. Serialised it is the request's body.
 #[derive(Args, Serialize)]
 pub(crate) struct Create {
-    /// The token itself [default: a random one]; needs sudo.
+    /// Value of the token [default: random]; requires sudo.
     #[arg(long)]
     id: Option<String>,
-    /// Policy of the token; can be given several times [default: those of the token in use].
+    /// Policy to attach; can be repeated [default: the policies of the current token].
     #[arg(long)]
     #[serde(rename = "policies")]
     policy: Vec<String>,
-    /// Something to know about the token, which audit devices write too; can be given several times.
+    /// Token metadata, which also appears in audit logs; can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     #[serde(rename = "meta", serialize_with = "as_object")]
     metadata: Vec<(String, String)>,
-    /// How long it lives, unless renewed.
+    /// Initial TTL of the token.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     ttl: Option<String>,
-    /// How long it lives at most, however often it is renewed.
+    /// Maximum lifetime of the token, which renewals cannot extend.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     explicit_max_ttl: Option<String>,
-    /// Every renewal lets it live so long, without end; needs sudo.
+    /// Create a periodic token, whose TTL is reset to this value at every renewal; requires sudo.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     period: Option<String>,
-    /// Without a parent, so that it outlives the token in use; needs sudo.
+    /// Create a token without a parent, which is not revoked with the current token; requires sudo.
     #[arg(long)]
     #[serde(rename = "no_parent")]
     orphan: bool,
-    /// Without the policy "default".
+    /// Do not attach the "default" policy.
     #[arg(long)]
     no_default_policy: bool,
-    /// Name for people, also in the names of what it creates.
+    /// Display name, which also appears in the names of credentials that the token generates.
     #[arg(long, value_name = "NAME")]
     display_name: Option<String>,
-    /// How often it can be used [default: without limit].
+    /// Number of times that the token can be used [default: unlimited].
     #[arg(long, value_name = "NUMBER")]
     #[serde(rename = "num_uses")]
     use_limit: Option<u64>,
-    /// Whether it can be renewed [default: true].
+    /// Whether the token can be renewed [default: true].
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     renewable: Option<bool>,
-    /// Service or batch [default: service].
+    /// Token type: service or batch [default: service].
     #[arg(long = "type", value_name = "TYPE")]
     #[serde(rename = "type")]
     kind: Option<String>,
-    /// Alias of the entity that it belongs to; needs -role, which must allow it.
+    /// Entity alias to associate the token with; requires a -role that allows it.
     #[arg(long, value_name = "NAME", requires = "role")]
     entity_alias: Option<String>,
-    /// Role to create the token by, which may decide about the rest.
+    /// Token role to create the token with. Its settings can override the other flags.
     #[arg(long)]
     #[serde(skip)]
     role: Option<String>,
@@ -162,7 +162,7 @@ impl Run for Create {
 /// `token lookup`.
 #[derive(Args)]
 pub(crate) struct Lookup {
-    /// The argument is the accessor of a token, not the token itself.
+    /// Treat the argument as a token accessor.
     #[arg(long, requires = "token")]
     accessor: bool,
     #[arg(value_name = "TOKEN | ACCESSOR")]
@@ -191,10 +191,10 @@ impl Run for Lookup {
 /// `token renew`.
 #[derive(Args)]
 pub(crate) struct Renew {
-    /// The argument is the accessor of a token, not the token itself.
+    /// Treat the argument as a token accessor.
     #[arg(long, requires = "token")]
     accessor: bool,
-    /// How long it shall live from now on, if the server agrees.
+    /// Requested TTL, counted from now. The server can grant less.
     #[arg(long, visible_alias = "i", value_name = "DURATION", value_parser = duration)]
     increment: Option<String>,
     /// Exit with 1 if the new TTL is shorter than -increment.
@@ -241,22 +241,22 @@ impl Run for Renew {
 /// What goes with a token that is revoked.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Mode {
-    /// Only the token; its children stay, without a parent.
+    /// Revoke only the token, and orphan its children.
     Orphan,
-    /// Every token that was got under the path that is given instead of a token.
+    /// Treat the argument as an auth path, and revoke all tokens issued under it.
     Path,
 }
 
 /// `token revoke`.
 #[derive(Args)]
 pub(crate) struct Revoke {
-    /// The argument is the accessor of a token, not the token itself.
+    /// Treat the argument as a token accessor.
     #[arg(long, conflicts_with = "mode")]
     accessor: bool,
-    /// Revoke something else than the token and its children.
+    /// Revocation mode [default: revoke the token and its children].
     #[arg(long, value_enum)]
     mode: Option<Mode>,
-    /// Revoke the token that the command itself uses.
+    /// Revoke the current token.
     #[arg(long = "self", conflicts_with_all = ["token", "accessor", "mode"])]
     own: bool,
     #[arg(value_name = "TOKEN | ACCESSOR", required_unless_present = "own")]

@@ -9,13 +9,13 @@ use super::{Context, Failure, options::Run, status};
 /// `operator unseal`.
 #[derive(Args)]
 pub(crate) struct Unseal {
-    /// Forget the unseal keys that were given so far.
+    /// Discard the unseal keys provided so far.
     #[arg(long)]
     reset: bool,
-    /// Give the key in order to change the seal.
+    /// Provide the key for a seal migration.
     #[arg(long)]
     migrate: bool,
-    /// One of the keys that "operator init" has printed.
+    /// Unseal key share.
     key: Option<String>,
 }
 

@@ -28,7 +28,8 @@ impl Run for Verify {
             .call(Method::POST, "sys/storage/raft/verify", Some(&body))
             .map_err(|error| {
 if error.status() == Some(http::StatusCode::NOT_FOUND) {
-return error.during("Error verifying the storage (version 0.1.0 cannot, and a damaged node forwards to its leader)");
+return error.during("Error verifying the storage (version 0.1.0 does not support this, and a damaged node forwards the request to its \
+    leader)");
 }
 error.during("Error verifying the storage")
 })?

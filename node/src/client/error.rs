@@ -17,7 +17,7 @@ pub(crate) enum ClientError {
     #[error("{0} is not a valid http://, https:// or socks5:// address of a proxy")]
     Proxy(String),
     /// The token holds characters that no header may hold.
-    #[error("the token holds characters that cannot be sent")]
+    #[error("the token contains characters that are invalid in an HTTP header")]
     Token,
     /// TLS cannot be set up.
     #[error(transparent)]
@@ -32,10 +32,10 @@ pub(crate) enum ClientError {
         source: io::Error,
     },
     /// The connection broke after the request was sent.
-    #[error("the connection broke")]
+    #[error("the connection was interrupted")]
     Broken(#[source] Box<dyn Error + Send + Sync>),
     /// Nothing came in time.
-    #[error("no response in time")]
+    #[error("the request timed out")]
     Timeout,
     /// The response is larger than it may be.
     #[error("the response is larger than {MAX_BODY} bytes")]
@@ -44,7 +44,7 @@ pub(crate) enum ClientError {
     #[error("more than {MAX_REDIRECTS} redirects")]
     Redirects,
     /// What was received could not be kept, or what is to be sent not be read.
-    #[error("the file could not be used")]
+    #[error("reading or writing the file failed")]
     Sink(#[source] io::Error),
     /// The redirect would send the token in the clear.
     #[error("refused a redirect from https to http")]

@@ -60,10 +60,10 @@ pub(crate) enum TlsError {
         source: std::io::Error,
     },
     /// The text is no certificate.
-    #[error("{0} holds no usable PEM certificate")]
+    #[error("{0} contains no usable PEM certificate")]
     Certificate(String, #[source] Box<dyn std::error::Error + Send + Sync>),
     /// The text is no private key.
-    #[error("{0} holds no usable, unencrypted PEM private key")]
+    #[error("{0} contains no usable, unencrypted PEM private key")]
     Key(String, #[source] PemError),
     /// Certificate and key do not fit.
     #[error("the client certificate and its key cannot be used together")]
@@ -72,10 +72,10 @@ pub(crate) enum TlsError {
     #[error(transparent)]
     Setting(#[from] tls::TlsError),
     /// The directory has no certificate.
-    #[error("{} holds no PEM certificate", .0.display())]
+    #[error("{} contains no PEM certificate", .0.display())]
     EmptyDirectory(PathBuf),
     /// The system has no certificate authorities and none were named.
-    #[error("this system lists no certificate authorities; name one with -ca-cert or VAULT_CACERT")]
+    #[error("the system has no trusted CA certificates; specify one with -ca-cert or VAULT_CACERT")]
     NoRoots,
 }
 
@@ -181,7 +181,7 @@ pub(super) fn explain(error: &Error) -> String {
                 | AlertDescription::CertificateUnknown
         )
     ) {
-        "the server refused the client certificate"
+        "the server rejected the client certificate"
     } else {
         return error.to_string();
     };

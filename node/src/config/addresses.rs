@@ -14,7 +14,7 @@ pub(super) fn expanded<T>(
         if result == text {
             why
         } else {
-            format!("{why}; its template gives {result:?}")
+            format!("{why}; its template evaluates to {result:?}")
         }
     })
 }
@@ -49,7 +49,7 @@ pub(super) fn split_host_port(text: &str) -> Result<(&str, u16), String> {
         .rsplit_once(':')
         .ok_or("must be host:port; the port is missing")?;
     if host.is_empty() || (host.contains(':') && !(host.starts_with('[') && host.ends_with(']'))) {
-        return Err("must be host:port, an IPv6 address in brackets".to_owned());
+        return Err("must be host:port, with an IPv6 address in brackets".to_owned());
     }
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-._[]:%".contains(c);
     if !host.chars().all(allowed) {

@@ -23,34 +23,34 @@ use super::{
 
 settings! {
     table:
-    /// URL at which clients reach this node; other nodes send it in redirects. May be a [template](#address-templates)
+    /// URL that clients use to reach this node, and that other nodes return in redirects. Can be a [template](#address-templates)
     API_ADDR = Setting::described("api_addr", "the first listener's address").env("API_ADDR");
-    /// the cache of stored values, in entries of 512 bytes: Vault's 131072 are 64 MiB. Memory is taken as values are read
-    CACHE_SIZE = Setting::described("cache_size", "a twentieth of the machine's memory, or of the cgroup's limit");
-    /// URL or `host:port` at which other nodes reach this node. May be a template
-    CLUSTER_ADDR = Setting::described("cluster_addr", "`api_addr`, one port above").env("CLUSTER_ADDR");
-    /// shown in `status`
-    CLUSTER_NAME = Setting::described("cluster_name", "made from the cluster's id").env("CLUSTER_NAME");
-    /// do not lock memory. Leave it off unless the machine has no swap, or only encrypted swap
+    /// Size of the storage cache, in units of 512 bytes: Vault's default of 131072 is 64 MiB. Memory is allocated as values are read
+    CACHE_SIZE = Setting::described("cache_size", "5% of the host's memory or of the cgroup limit");
+    /// URL or `host:port` that other nodes use to reach this node. Can be a template
+    CLUSTER_ADDR = Setting::described("cluster_addr", "`api_addr` with the port + 1").env("CLUSTER_ADDR");
+    /// Name of the cluster, shown by `status`
+    CLUSTER_NAME = Setting::described("cluster_name", "derived from the cluster ID").env("CLUSTER_NAME");
+    /// Do not lock memory. Set it only if the host has no swap, or only encrypted swap
     DISABLE_MLOCK: bool = Setting::new("disable_mlock", false).env("DISABLE_MLOCK");
-    /// allows [several seals at once](seal.md#several-seals-at-once); each stanza then needs a `priority` (the lowest is asked first),
-    /// and a `name` if its kind is there already. The variables of a seal with a name end with `_NAME`
+    /// Allow [multi-seal](../hsm/migration.md). Each `seal` stanza then requires a `priority`, and a `name` if another has the same type.
+    /// The environment variables of a named seal end with `_NAME`
     ENABLE_MULTISEAL: bool = Setting::new("enable_multiseal", false);
-    /// mounts [write without seal wrap](seal.md#turning-seal-wrap-on-or-off-later); the same on all nodes
+    /// Write mount data without [seal wrap](../concepts/seals.md). Use the same value on all nodes
     DISABLE_SEALWRAP: bool = Setting::new("disable_sealwrap", false);
-    /// the seal is lost: the node waits for [break-glass shares](seal.md#break-glass)
+    /// Unseal with [break-glass shares](../concepts/seals.md), after the seal is lost
     BREAK_GLASS: bool = Setting::new("break_glass", false);
-    /// `trace`, `debug`, `info`, `warn`, `error`
+    /// Log level: `trace`, `debug`, `info`, `warn` or `error`
     LOG_LEVEL: LogLevel = Setting::new("log_level", LogLevel::Info).env("LOG_LEVEL");
-    /// `standard` or `json`; the log goes to standard error
+    /// Log format: `standard` or `json`
     LOG_FORMAT: LogFormat = Setting::new("log_format", LogFormat::Standard).env("LOG_FORMAT");
-    /// how long tokens and other leases are valid, where their mount does not say; the same on all nodes
+    /// Default TTL of tokens and leases, unless the mount sets one. Use the same value on all nodes
     DEFAULT_LEASE_TTL: Duration = Setting::new("default_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.default));
-    /// how long they are valid at most, where their mount does not say; the same on all nodes
+    /// Maximum TTL of tokens and leases, unless the mount sets one. Use the same value on all nodes
     MAX_LEASE_TTL: Duration = Setting::new("max_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.longest));
-    /// written at start
+    /// File to write the process ID to at startup
     PID_FILE = Setting::described("pid_file", "none");
-    /// whether browsers get the [console](console.md) at `/ui`
+    /// Serve the [web console](../operations/console.md) at `/ui`
     UI: bool = Setting::new("ui", false).env("UI");
 }
 
@@ -75,7 +75,7 @@ pub(super) fn check(
     {
         report.problem(
             &Origin::Whole,
-            "storage \"inmem\" forgets that a PIN was refused, and an HSM locks after a few: use storage \"raft\" with seal \"pkcs11\"",
+            "storage \"inmem\" cannot record rejected PINs, and a few of them lock an HSM: use storage \"raft\" with seal \"pkcs11\"",
         );
     }
 
@@ -95,7 +95,7 @@ pub(super) fn check(
         )
     {
         let what =
-            "seal \"transit\": address is this node's own; a sealed node cannot unseal itself";
+            "seal \"transit\": address points to this node; a sealed node cannot unseal itself";
         report.problem(&Origin::Whole, what);
     }
 
@@ -165,7 +165,7 @@ fn refuse_ha_storage(top: &mut Section, report: &mut Report) {
         for entry in top.take_all(key) {
             report.problem(
                 &entry.at,
-                format!("{key} is not supported: storage \"raft\" is highly available by itself"),
+                format!("{key} is not supported: storage \"raft\" already provides high availability"),
             );
         }
     }
@@ -244,14 +244,14 @@ fn api_url(
     let Some(ip) = own_address() else {
         report.problem(
             &Origin::Whole,
-            "api_addr must be set: the listener takes every address, and this machine's own is not known",
+            "api_addr must be set: the listener binds all interfaces, and this host's address cannot be determined",
         );
         return None;
     };
     let url = NodeUrl::of(scheme, SocketAddr::new(ip, address.port()));
     report.warn(
         &Origin::Whole,
-        format!("api_addr is not set; others are told {url}"),
+        format!("api_addr is not set; advertising {url}"),
     );
     Some(url)
 }
@@ -267,7 +267,7 @@ fn cluster_url(
         if default.is_none() {
             report.problem(
                 &Origin::Whole,
-                "cluster_addr must be set: there is no port above the one of api_addr",
+                "cluster_addr must be set: api_addr uses the highest port, so no default can be derived",
             );
         }
         return default;
@@ -287,7 +287,7 @@ fn parse_cluster_url(text: &str) -> Result<NodeUrl, String> {
     };
     let url = NodeUrl::parse(&text)?;
     if url.scheme == "https" && !without_path(&text).ends_with(&format!(":{}", url.port)) {
-        return Err("must name its port".to_owned());
+        return Err("must include a port".to_owned());
     }
     Ok(NodeUrl {
         // As in Vault, scheme and path are taken and do not matter: nodes always speak TLS.

@@ -10,7 +10,7 @@ use super::{
 
 settings! {
     table:
-    /// `augmentation`; there is no other
+    /// Must be `augmentation`
     MODE = Setting::described("mode", "required");
 }
 
@@ -25,12 +25,12 @@ pub(super) fn check(top: &mut Section, has_hsm: bool, report: &mut Report) -> bo
         if block.label != "seal" || mode.is_none_or(|mode| mode.value != "augmentation") {
             report.problem(
                 &section.at,
-                "the only kind of entropy is entropy \"seal\" { mode = \"augmentation\" }",
+                "the only supported entropy source is entropy \"seal\" { mode = \"augmentation\" }",
             );
         } else if !has_hsm {
             report.problem(&section.at, "entropy \"seal\" needs seal \"pkcs11\"");
         }
-        section.finish(&[("seal_name", "every HSM gives entropy")], report);
+        section.finish(&[("seal_name", "entropy is drawn from every HSM")], report);
     }
     is_wanted
 }

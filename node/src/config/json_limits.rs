@@ -12,19 +12,19 @@ const DEFAULT: JsonLimits = JsonLimits::DEFAULT;
 
 settings! {
     table:
-    /// nested objects and arrays; more than the default has no effect
+    /// Maximum nesting depth of objects and arrays. A value above the default has no effect
     MAX_JSON_DEPTH: usize = Setting::new("max_json_depth", DEFAULT.max_json_depth);
-    /// bytes of one string
+    /// Maximum length of a string, in bytes
     MAX_JSON_STRING_VALUE_LENGTH = Setting::described("max_json_string_value_length", "no limit");
-    /// entries of one object, such as the keys of a secret, and fields of a form
+    /// Maximum number of entries in an object, such as the keys of a secret, or of fields in a form
     MAX_JSON_OBJECT_ENTRY_COUNT: usize = Setting::new("max_json_object_entry_count", DEFAULT.max_json_object_entry_count);
-    /// elements of one array
+    /// Maximum number of elements in an array
     MAX_JSON_ARRAY_ELEMENT_COUNT: usize = Setting::new("max_json_array_element_count", DEFAULT.max_json_array_element_count);
-    /// keys, scalar values and brackets together
+    /// Maximum total number of keys, scalar values and brackets
     MAX_JSON_TOKEN: usize = Setting::new("max_json_token", DEFAULT.max_json_token);
-    /// keys and string values together; OpenBao's setting
+    /// Maximum total number of keys and string values. From OpenBao
     MAX_REQUEST_JSON_STRINGS = Setting::described("max_request_json_strings", "no limit");
-    /// estimated bytes of the parsed body; OpenBao's setting
+    /// Maximum estimated size of the parsed body, in bytes. From OpenBao
     MAX_REQUEST_JSON_MEMORY = Setting::described("max_request_json_memory", "no limit");
 }
 

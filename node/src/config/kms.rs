@@ -14,13 +14,13 @@ use super::{
 
 settings! {
     table:
-    /// what the API calls it: letters, digits, `-` and `_`, in any case; the same on every node
+    /// Name of the library in the API: letters, digits, `-` and `_`, case-insensitive. Use the same name on all nodes
     NAME = Setting::described("name", "required");
-    /// whole path of the module
+    /// Absolute path of the PKCS#11 module
     LIBRARY = Setting::described("library", "required");
-    /// as for the seal
+    /// String to pass to `C_Initialize`, for a module that expects one
     MODULE_PARAMETERS = Setting::described("module_parameters", "none");
-    /// signatures at a time for each token, up to 64
+    /// Maximum number of concurrent signing operations for each token, up to 64
     MAX_PARALLEL: usize = Setting::new("max_parallel", 4);
 }
 
@@ -38,7 +38,7 @@ pub(super) fn check(
         let title = format!("kms_library {:?}", block.label);
         let mut section = top.inner(title, block.at, block.entries);
         let checked = match library(&mut section, data_dir, report) {
-            _ if block.label != "pkcs11" => Err("the only kind of kms_library is \"pkcs11\""),
+            _ if block.label != "pkcs11" => Err("the only supported kms_library type is \"pkcs11\""),
             Ok(new) if libraries.iter().any(|known| known.name == new.name) => {
                 Err("another kms_library has this name")
             }
@@ -70,9 +70,9 @@ fn library(
     let name = name
         .filter(|name| name.chars().all(is_plain))
         .ok_or("kms_library needs a name of letters, digits, '-' and '_'")?;
-    let path = path.ok_or("kms_library needs library, the whole path of a PKCS#11 module")?;
+    let path = path.ok_or("kms_library needs library, the absolute path of a PKCS#11 module")?;
     let data_dir =
-        data_dir.ok_or("kms_library needs storage \"raft\", where wrong PINs are remembered")?;
+        data_dir.ok_or("kms_library needs storage \"raft\", to record rejected PINs")?;
     Ok(Library {
         guards: data_dir.join(GUARDS).join(&name),
         name,

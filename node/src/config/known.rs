@@ -4,20 +4,20 @@
 //!
 //! Source: the configuration pages and structures of Vault 1.21/2.0 and OpenBao 2.7.
 
-const NOT_HERE: &str = "there is no such part here";
-const NO_PLUGINS: &str = "there are no external plugins";
-const LICENSE: &str = "there is no licence to check";
+const NOT_HERE: &str = "Strongroom does not have this feature";
+const NO_PLUGINS: &str = "external plugins are not supported";
+const LICENSE: &str = "no license is required";
 const AUDIT_BY_API: &str = "audit devices are enabled through the API";
-const NO_LEGACY: &str = "the endpoint it is about does not exist";
-const UNIX_ONLY: &str = "it is for listener \"unix\"";
-const OWN_CACHE: &str = "caches are bounded and kept right by themselves";
-const OWN_TUNING: &str = "it is chosen by itself";
-const PULL_ONLY: &str = "metrics are fetched from sys/metrics, never sent";
-const ALL_SHOWN: &str = "the set of metrics is small and fixed";
+const NO_LEGACY: &str = "the endpoint that it controls does not exist";
+const UNIX_ONLY: &str = "it applies only to listener \"unix\"";
+const OWN_CACHE: &str = "caches are bounded and always consistent";
+const OWN_TUNING: &str = "it is tuned automatically";
+const PULL_ONLY: &str = "metrics are scraped from sys/metrics, not pushed";
+const ALL_SHOWN: &str = "metrics cannot be filtered";
 const NO_LEASE_METRICS: &str = "no metric groups leases by time or mount";
 const NO_MOUNT_METRICS: &str = "no metric names a mount";
 const CORS: &str = "write it to sys/config/cors";
-const LATER: &str = "it is not available yet";
+const LATER: &str = "it is not supported";
 
 /// At the top level.
 pub(super) const TOP: &[(&str, &str)] = &[
@@ -26,7 +26,7 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("allow_audit_log_prefixing", AUDIT_BY_API),
     ("allow_unauthenticated_workflows", NOT_HERE),
     ("audit", AUDIT_BY_API),
-    ("cluster_cipher_suites", "nodes speak TLS 1.3 only"),
+    ("cluster_cipher_suites", "the cluster port uses only TLS 1.3"),
     (
         "default_max_request_duration",
         "set max_request_duration in the listener",
@@ -37,14 +37,14 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("disable_indexing", NOT_HERE),
     (
         "disable_performance_standby",
-        "every node answers reads, and never a stale one",
+        "every node serves reads, and reads are never stale",
     ),
     ("disable_printable_check", NOT_HERE),
     ("disable_sentinel_trace", NOT_HERE),
     ("disable_ssct_tokens", NOT_HERE),
     (
         "disable_standby_reads",
-        "every node answers reads, and never a stale one",
+        "every node serves reads, and reads are never stale",
     ),
     ("enable_post_unseal_trace", OWN_TUNING),
     ("enable_raw_endpoint", NO_LEGACY),
@@ -85,7 +85,7 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("service_registration", LATER),
     ("unsafe_allow_api_audit_creation", AUDIT_BY_API),
     ("unsafe_cross_namespace_identity", NOT_HERE),
-    ("unsafe_relative_paths", "relative paths are always refused"),
+    ("unsafe_relative_paths", "relative paths are always rejected"),
     ("user_lockout", "tune the auth method: user_lockout_config"),
 ];
 
@@ -169,19 +169,19 @@ pub(super) const STORAGE: &[(&str, &str)] = &[
 pub(super) const SEAL: &[(&str, &str)] = &[
     (
         "default_hmac_key_label",
-        "every wrapped value names its key",
+        "every wrapped value identifies its key",
     ),
-    ("default_key_label", "every wrapped value names its key"),
-    ("health_check_enabled", "the HSM is always watched"),
-    ("health_check_interval", "the HSM is always watched"),
+    ("default_key_label", "every wrapped value identifies its key"),
+    ("health_check_enabled", "the HSM is always monitored"),
+    ("health_check_interval", "the HSM is always monitored"),
     (
         "health_check_interval_unhealthy",
-        "the HSM is always watched",
+        "the HSM is always monitored",
     ),
-    ("health_check_timeout", "the HSM is always watched"),
+    ("health_check_timeout", "the HSM is always monitored"),
     (
         "hmac_default_key_label",
-        "every wrapped value names its key",
+        "every wrapped value identifies its key",
     ),
     ("max_sessions", "set max_parallel"),
     ("recover", NOT_HERE),

@@ -23,60 +23,61 @@ use super::{
 
 settings! {
     table:
-    /// where clients connect; `:8200` is every address. May be a [template](#address-templates)
+    /// Address to listen on for clients; `:8200` listens on all interfaces. Can be a [template](#address-templates)
     ADDRESS: SocketAddr = Setting::new("address", SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8200));
-    /// where other nodes connect. May be a template
-    CLUSTER_ADDRESS = Setting::described("cluster_address", "`address`, one port above");
-    /// PEM; read again on SIGHUP
+    /// Address to listen on for other nodes. Can be a template
+    CLUSTER_ADDRESS = Setting::described("cluster_address", "`address` with the port + 1");
+    /// PEM file with the server's certificate chain. Reloaded on SIGHUP
     TLS_CERT_FILE = Setting::described("tls_cert_file", "required");
-    /// PEM; read again on SIGHUP
+    /// PEM file with the server's private key. Reloaded on SIGHUP
     TLS_KEY_FILE = Setting::described("tls_key_file", "required");
-    /// plain HTTP. Only behind something that encrypts
+    /// Serve plain HTTP. Use it only behind a proxy that encrypts the traffic
     TLS_DISABLE: bool = Setting::new("tls_disable", false);
-    /// `tls12` or `tls13`
+    /// Minimum TLS version: `tls12` or `tls13`
     TLS_MIN_VERSION: TlsVersion = Setting::new("tls_min_version", TlsVersion::Tls12);
-    /// `tls12` or `tls13`
+    /// Maximum TLS version: `tls12` or `tls13`
     TLS_MAX_VERSION: TlsVersion = Setting::new("tls_max_version", TlsVersion::Tls13);
-    /// PEM; certificates that clients show are checked against it
+    /// PEM file with the CA certificates to verify client certificates with
     TLS_CLIENT_CA_FILE = Setting::described("tls_client_ca_file", "none");
-    /// no certificate, no connection
+    /// Reject connections without a valid client certificate
     TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
-    /// do not ask clients for one. As a rule they are asked and need not have one;
-    /// [logging in with it](logins.md#clients-with-a-certificate) is up to each mount
+    /// Do not request client certificates. By default they are requested but optional, for the [cert auth method](../auth/cert.md)
     TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
-    /// bytes; negative is no limit
+    /// Maximum size of a request body, in bytes; a negative value removes the limit
     MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);
-    /// longest a request may take, waiting for a leader included
+    /// Request timeout, including any wait for a leader
     MAX_REQUEST_DURATION: Duration = Setting::new("max_request_duration", Duration::from_secs(90));
-    /// for the request's head
+    /// Timeout for reading the request headers
     HTTP_READ_HEADER_TIMEOUT: Duration = Setting::new("http_read_header_timeout", Duration::from_secs(10));
-    /// no effect, with a warning: set `max_request_duration` and `http_read_header_timeout`
+    /// Ignored with a warning; use `max_request_duration` and `http_read_header_timeout`
     HTTP_READ_TIMEOUT = Setting::described("http_read_timeout", "none");
-    /// the same
+    /// Ignored with a warning; use `max_request_duration`
     HTTP_WRITE_TIMEOUT = Setting::described("http_write_timeout", "none");
-    /// the same
+    /// Ignored with a warning
     HTTP_IDLE_TIMEOUT = Setting::described("http_idle_timeout", "none");
-    /// whether recovery shares need a valid token with them to make a new root token ([operations.md](operations.md#a-new-root-token))
+    /// Require a valid token, in addition to the key shares, to [generate a root token](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS =
         Setting::described("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
-    /// the same for [new recovery shares](operations.md#new-recovery-shares)
-    DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::described("disable_unauthed_rekey_endpoints", "the same");
-    /// load balancers whose `X-Forwarded-For` is believed: addresses and networks, as a list or with commas. Turns the header on
+    /// Require a valid token, in addition to the key shares, to [replace the shares](../operations/recovery-keys.md)
+    DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::described("disable_unauthed_rekey_endpoints", "`false` on a loopback address, else `true`");
+    /// Addresses and CIDR blocks of the load balancers whose `X-Forwarded-For` header is trusted, as a list or a comma-separated string.
+    /// Enables the header
     X_FORWARDED_FOR_AUTHORIZED_ADDRS = Setting::described("x_forwarded_for_authorized_addrs", "none");
-    /// addresses to pass over, from the end: load balancers behind the first one
+    /// Number of addresses to skip from the end of `X-Forwarded-For`, for chained load balancers
     X_FORWARDED_FOR_HOP_SKIPS: usize = Setting::new("x_forwarded_for_hop_skips", 0);
-    /// 400 for the header from anybody else, instead of passing it over
+    /// Return 400 for an `X-Forwarded-For` header from an unauthorized address, instead of ignoring the header
     X_FORWARDED_FOR_REJECT_NOT_AUTHORIZED: bool = Setting::new("x_forwarded_for_reject_not_authorized", false);
-    /// 400 for requests without the header, health checks among them
+    /// Return 400 for requests without `X-Forwarded-For`, including health checks
     X_FORWARDED_FOR_REJECT_NOT_PRESENT: bool = Setting::new("x_forwarded_for_reject_not_present", false);
-    /// the header in which these load balancers hand on the certificates of their clients; they must remove it from what clients send
+    /// Header in which the authorized load balancers forward client certificates. They must strip it from client requests
     X_FORWARDED_FOR_CLIENT_CERT_HEADER = Setting::described("x_forwarded_for_client_cert_header", "none");
-    /// no effect: how the header is written shows
+    /// No effect: the header's encoding is detected automatically
     X_FORWARDED_FOR_CLIENT_CERT_HEADER_DECODERS = Setting::described("x_forwarded_for_client_cert_header_decoders", "none");
-    /// PROXY protocol, version 1 or 2: `use_always` believes everybody, `allow_authorized` those in the next setting,
-    /// `deny_unauthorized` too, and lets nobody else connect. A connection without it is a client's own
+    /// Enable the PROXY protocol, version 1 or 2. `use_always` trusts every source. `allow_authorized` trusts only
+    /// `proxy_protocol_authorized_addrs`, and `deny_unauthorized` also rejects connections from other sources. A connection without a PROXY
+    /// header is treated as direct
     PROXY_PROTOCOL_BEHAVIOR = Setting::described("proxy_protocol_behavior", "none");
-    /// load balancers that may speak it; required unless `use_always`
+    /// Addresses and CIDR blocks that are trusted to send PROXY headers. Required unless the behavior is `use_always`
     PROXY_PROTOCOL_AUTHORIZED_ADDRS = Setting::described("proxy_protocol_authorized_addrs", "none");
 }
 
@@ -100,7 +101,7 @@ pub(super) fn check_all(
             let unix = check_unix(top, block, report);
             let path = &unix.socket.path;
             if sockets.iter().any(|earlier| earlier.socket.path == *path) {
-                report.problem(&at, format!("{} is listened on twice", path.display()));
+                report.problem(&at, format!("{} is used by more than one listener", path.display()));
             }
             sockets.push(unix);
             continue;
@@ -110,7 +111,7 @@ pub(super) fn check_all(
         };
         for earlier in &listeners {
             if earlier.address == listener.address {
-                report.problem(&at, format!("{} is listened on twice", listener.address));
+                report.problem(&at, format!("{} is used by more than one listener", listener.address));
             }
         }
         listeners.push(listener);
@@ -123,7 +124,7 @@ pub(super) fn check_all(
             report.problem(
                 &Origin::Whole,
                 format!(
-                    "{} is an address and a cluster_address",
+                    "{} is used as both address and cluster_address",
                     listener.cluster_address
                 ),
             );
@@ -293,7 +294,7 @@ fn next_port(address: SocketAddr, at: &Origin, report: &mut Report) -> Option<So
     if port.is_none() {
         report.problem(
             at,
-            "listener \"tcp\": cluster_address must be set: there is no port above the one of address",
+            "listener \"tcp\": cluster_address must be set: address uses the highest port, so no default can be derived",
         );
     }
     Some(SocketAddr::new(address.ip(), port?))
@@ -330,7 +331,7 @@ fn networks(section: &mut Section, setting: Setting, report: &mut Report) -> Vec
             None => report.problem(
                 &text.at,
                 format!(
-                    "{}: {}: {:?} is no IP address and no network such as 10.0.0.0/8",
+                    "{}: {}: {:?} is not an IP address or a CIDR block such as 10.0.0.0/8",
                     section.title, setting.key, text.value
                 ),
             ),
@@ -366,7 +367,7 @@ fn client_cert_header(section: &mut Section, report: &mut Report) -> Option<Head
     let header = HeaderName::from_bytes(name.value.as_bytes());
     if header.is_err() {
         let what = format!(
-            "{}: x_forwarded_for_client_cert_header is no name of a header",
+            "{}: x_forwarded_for_client_cert_header is not a valid header name",
             section.title
         );
         report.problem(&name.at, what);
@@ -550,7 +551,7 @@ fn client_auth(section: &mut Section, tls_disabled: bool, report: &mut Report) -
         report.problem(
             &section.at,
             format!(
-                "{}: tls_require_and_verify_client_cert and tls_disable_client_certs exclude each other",
+                "{}: tls_require_and_verify_client_cert and tls_disable_client_certs are mutually exclusive",
                 section.title
             ),
         );

@@ -42,7 +42,7 @@ pub(crate) fn load(paths: &[PathBuf], environment: &Environment) -> Result<Loade
     if paths.is_empty() {
         report.problem(
             &Origin::Whole,
-            "no configuration file was named: -config=FILE",
+            "no configuration file was specified; use -config=FILE",
         );
     }
     let mut loaded = add_files(Vec::new(), paths, environment, report)?;
@@ -68,7 +68,7 @@ pub(crate) fn load_development(
     let entries = syntax::parse(&source, &mut report);
     let mut loaded = add_files(entries, paths, environment, report)?;
     if !loaded.config.storage.temporary {
-        let what = "a development server keeps nothing: leave storage out, or -dev";
+        let what = "dev mode does not persist data: remove the storage stanza, or omit -dev";
         return Err(ConfigError {
             problems: vec![Finding {
                 origin: Origin::Whole,
@@ -130,7 +130,7 @@ fn expand(paths: &[PathBuf], report: &mut Report) -> Vec<PathBuf> {
         }
         match directory(path) {
             Ok(found) if found.is_empty() => {
-                report.problem(&whole(path), "the directory holds no *.hcl or *.json file");
+                report.problem(&whole(path), "the directory contains no *.hcl or *.json file");
             }
             Ok(found) => files.extend(found),
             Err(error) => report.problem(&whole(path), format!("cannot be read: {error}")),

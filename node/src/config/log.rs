@@ -12,13 +12,13 @@ use crate::telemetry::log_file::LogFileOptions;
 
 settings! {
     table:
-    /// the log also goes to this file; to `vault.log` in it, if it is a directory
+    /// Also write the log to this file, or to `vault.log` in this directory
     LOG_FILE = Setting::described("log_file", "none");
-    /// the file is rotated at this age
+    /// Rotate the log file at this age
     LOG_ROTATE_DURATION: Duration = Setting::new("log_rotate_duration", Duration::from_secs(24 * 3600));
-    /// and at this size; 0 is no limit
+    /// Rotate the log file at this size, in bytes; 0 is no limit
     LOG_ROTATE_BYTES: u64 = Setting::new("log_rotate_bytes", 0);
-    /// rotated files to keep; 0 keeps all, -1 none
+    /// Number of rotated files to keep; 0 keeps all, -1 none
     LOG_ROTATE_MAX_FILES: i64 = Setting::new("log_rotate_max_files", 0);
 }
 

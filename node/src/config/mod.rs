@@ -358,9 +358,9 @@ impl Seal {
     pub(crate) fn awaited(&self) -> &'static str {
         match self {
             Self::Pkcs11(_) => "waiting for the HSM",
-            Self::Transit(_) => "waiting for the cluster that keeps the seal key",
-            Self::Static(_) => "opening the seal",
-            Self::Shamir => "the node waits for unseal keys (`operator unseal`)",
+            Self::Transit(_) => "waiting for the transit seal's server",
+            Self::Static(_) => "initializing the seal",
+            Self::Shamir => "the node is waiting for unseal keys (`operator unseal`)",
         }
     }
 

@@ -63,9 +63,9 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 fn explain(path: &Path, error: PemError) -> String {
     let path = path.display();
     if error == PemError::NoCertificate {
-        format!("{path} holds no PEM certificate")
+        format!("{path} contains no PEM certificate")
     } else if error == PemError::NoPrivateKey {
-        format!("{path} holds no unencrypted PEM private key")
+        format!("{path} contains no unencrypted PEM private key")
     } else {
         format!("{path}: {error}")
     }

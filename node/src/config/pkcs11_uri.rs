@@ -75,8 +75,8 @@ fn setting(attribute: &str) -> Result<Option<Assignment>, &'static str> {
         "type" if matches!(text, "secret-key" | "private" | "public") => return Ok(None),
         _ => {
             return Err(
-                "may have token, serial, manufacturer, model, slot-id, object, id, the type of a key, module-path, pin-value and \
-                 pin-source, and no other attribute",
+                "supports only the attributes token, serial, manufacturer, model, slot-id, object, id, type (of a key), module-path, \
+                 pin-value and pin-source",
             );
         }
     };

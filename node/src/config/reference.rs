@@ -18,7 +18,7 @@ const WRITE: &str = "STRONGROOM_WRITE_DOCS";
 fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
     vec![
         ("Top level", "@", check::table()),
-        ("The log file", "@", log::table()),
+        ("Log file", "@", log::table()),
         ("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
         ("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
         ("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
@@ -26,7 +26,7 @@ fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
         ("`telemetry`", "telemetry {@}", telemetry::table()),
         ("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
         ("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),
-        ("Every `seal`", "seal \"shamir\" {@}", seals::table()),
+        ("Common `seal` settings", "seal \"shamir\" {@}", seals::table()),
         ("`seal \"pkcs11\"`", "seal \"pkcs11\" {@}", seal::table()),
         ("`kms_library \"pkcs11\"`", "kms_library \"pkcs11\" {@}", kms::table()),
         ("`entropy \"seal\"`", "entropy \"seal\" {@}", entropy::table()),
@@ -67,9 +67,9 @@ impl Row {
 fn table(rows: &[Row]) -> String {
     let has_variables = rows.iter().any(|row| row.variable.is_some());
     let mut table = String::from(if has_variables {
-        "| Key | Default | Environment | |\n|---|---|---|---|"
+        "| Key | Default | Environment | Description |\n|---|---|---|---|"
     } else {
-        "| Key | Default | |\n|---|---|---|"
+        "| Key | Default | Description |\n|---|---|---|"
     });
     for row in rows {
         let variable = match row.variable {
@@ -114,7 +114,8 @@ fn the_tables_of_the_page_are_the_declarations() {
         .find(|(old, new)| old != new);
     assert!(
         written == page,
-        "docs/configuration.md is not what the declarations say, from here on: {differs:?}\nhave it written: {WRITE}=1 cargo test --bin strongroom config::reference"
+        "docs/reference/configuration.md differs from the declarations, starting at: {differs:?}\n\
+         regenerate it: {WRITE}=1 cargo test --bin strongroom config::reference"
     );
 }
 

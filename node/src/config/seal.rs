@@ -23,55 +23,57 @@ use super::{
 
 settings! {
     table:
-    /// path of the PKCS#11 module, with at least one `/`
+    /// Path of the PKCS#11 module, with at least one `/`
     LIB = Setting::described("lib", "required").env("HSM_LIB");
-    /// which token. One of `token_label`, `serial` and `slot` is required; all that are set must fit
+    /// Label of the token. One of `token_label`, `serial` and `slot` is required, and all that are set must match
     TOKEN_LABEL = Setting::described("token_label", "none").env("HSM_TOKEN_LABEL");
-    /// the token's serial number
+    /// Serial number of the token
     SERIAL = Setting::described("serial", "none").env("HSM_SERIAL");
-    /// the number of its slot. Slot numbers move
+    /// Slot number of the token. Slot numbers can change, so prefer the label
     SLOT = Setting::described("slot", "none").env("HSM_SLOT");
-    /// must fit, too
+    /// Manufacturer that the token must report
     TOKEN_MANUFACTURER = Setting::described("token_manufacturer", "any").env("HSM_TOKEN_MANUFACTURER");
-    /// must fit, too
+    /// Model that the token must report
     TOKEN_MODEL = Setting::described("token_model", "any").env("HSM_TOKEN_MODEL");
-    /// some of these settings as a PKCS#11 URI, see below
+    /// PKCS#11 URI that supplies several of these settings; see below
     URI = Setting::described("uri", "none").env("HSM_URI");
-    /// the user PIN, or `file://PATH`, `env://NAME`, `string://PIN`. [Taken as written](hsm.md#the-pin), except for a byte order mark and a line break at the end of the file
+    /// User PIN, or `file://PATH`, `env://NAME` or `string://PIN`. It is [used verbatim](../hsm/pin.md), except for a file's byte order
+    /// mark and trailing newline
     PIN = Setting::described("pin", "required").env("HSM_PIN");
-    /// label of the key
+    /// Label of the seal key
     KEY_LABEL = Setting::described("key_label", "required").env("HSM_KEY_LABEL");
-    /// its `CKA_ID`, hexadecimal, where the label is not enough
+    /// `CKA_ID` of the seal key, in hexadecimal, if the label is ambiguous
     KEY_ID = Setting::described("key_id", "none").env("HSM_KEY_ID");
-    /// label of the HMAC key; needed with AES-CBC, wanted with RSA-OAEP
-    HMAC_KEY_LABEL = Setting::described("hmac_key_label", "`key_label` and `-hmac`").env("HSM_HMAC_KEY_LABEL");
-    /// its `CKA_ID`
+    /// Label of the HMAC key. Required with AES-CBC, recommended with RSA-OAEP
+    HMAC_KEY_LABEL = Setting::described("hmac_key_label", "`key_label` + `-hmac`").env("HSM_HMAC_KEY_LABEL");
+    /// `CKA_ID` of the HMAC key, in hexadecimal
     HMAC_KEY_ID = Setting::described("hmac_key_id", "none").env("HSM_HMAC_KEY_ID");
-    /// name or number: `CKM_AES_GCM` (0x1087), `CKM_AES_CBC_PAD` (0x1085, with HMAC), `CKM_RSA_PKCS_OAEP` (0x0009)
-    MECHANISM = Setting::described("mechanism", "the best that works").env("HSM_MECHANISM");
-    /// nothing else is accepted
+    /// Encryption mechanism, by name or number: `CKM_AES_GCM` (0x1087), `CKM_AES_CBC_PAD` (0x1085, with HMAC) or `CKM_RSA_PKCS_OAEP`
+    /// (0x0009)
+    MECHANISM = Setting::described("mechanism", "the best that the HSM supports").env("HSM_MECHANISM");
+    /// HMAC mechanism. Only `CKM_SHA256_HMAC` is supported
     HMAC_MECHANISM = Setting::described("hmac_mechanism", "0x0251").env("HSM_HMAC_MECHANISM");
-    /// `sha1`, `sha224`, `sha256`, `sha384`, `sha512`
+    /// Hash for RSA-OAEP: `sha1`, `sha224`, `sha256`, `sha384` or `sha512`
     RSA_OAEP_HASH: OaepHash = Setting::new("rsa_oaep_hash", OaepHash::Sha256).env("HSM_RSA_OAEP_HASH");
-    /// RSA encrypts in the server, by the public key; not with `sha224`
-    RSA_ENCRYPT_LOCAL = Setting::described("rsa_encrypt_local", "if the HSM cannot").env("HSM_RSA_ENCRYPT_LOCAL");
-    /// OpenBao's name for the opposite of `rsa_encrypt_local`
+    /// Perform RSA encryption in the server, with the public key. Not supported with `sha224`
+    RSA_ENCRYPT_LOCAL = Setting::described("rsa_encrypt_local", "`true` if the HSM cannot encrypt").env("HSM_RSA_ENCRYPT_LOCAL");
+    /// Inverse of `rsa_encrypt_local`. From OpenBao
     DISABLE_SOFTWARE_ENCRYPTION = Setting::described("disable_software_encryption", "none").env("HSM_DISABLE_SOFTWARE_ENCRYPTION");
-    /// `operator init` may make the key if there is none under the label. Nothing else makes one
+    /// Allow the server to generate seal keys in the HSM, as `operator init` and `operator seal rotate` do
     GENERATE_KEY: bool = Setting::new("generate_key", false).env("HSM_GENERATE_KEY");
-    /// for modules that need read-write sessions
+    /// Open read-write sessions, for modules that require them
     FORCE_RW_SESSION: bool = Setting::new("force_rw_session", false).env("HSM_FORCE_RW_SESSION");
-    /// calls at one time, 1 to 64
+    /// Maximum number of concurrent HSM calls, 1 to 64
     MAX_PARALLEL: u64 = Setting::new("max_parallel", 4).env("HSM_MAX_PARALLEL");
-    /// a call that takes longer is given up, 1s to 5m
+    /// Timeout for an HSM call, 1s to 5m
     CALL_DEADLINE: Duration = Setting::new("call_deadline", Duration::from_secs(10)).env("HSM_CALL_DEADLINE");
-    /// `process`: the module runs in a [helper process](hsm.md#a-process-of-its-own-for-the-module)
+    /// `none`, or `process` to load the module in a [helper process](../hsm/setup.md)
     ISOLATION: &str = Setting::new("isolation", "none").env("HSM_ISOLATION");
-    /// MiB beyond which that helper is replaced, 128 to 65536
+    /// Memory use, in MiB, above which the helper process is restarted; 128 to 65536
     HELPER_MAX_MEMORY_MB: u64 = Setting::new("helper_max_memory_mb", 512).env("HSM_HELPER_MAX_MEMORY_MB");
-    /// a text for `C_Initialize`. Only for a module that expects one, as [NSS](seal/software.md#nss-and-p11-kit) does
+    /// String to pass to `C_Initialize`, for a module that expects one, such as [NSS](../hsm/vendors/software.md)
     MODULE_PARAMETERS = Setting::described("module_parameters", "none").env("HSM_MODULE_PARAMETERS");
-    /// log in whatever the token says about wrong PINs; see [hsm.md](hsm.md)
+    /// Log in even if the token's flags report failed [PIN attempts](../hsm/pin.md)
     IGNORE_PIN_FLAGS: bool = Setting::new("ignore_pin_flags", false).env("HSM_IGNORE_PIN_FLAGS");
 }
 
@@ -405,8 +407,8 @@ fn mechanism(reader: &mut Reader<'_>) -> Option<Mechanism> {
         ("AES_CBC", _) | (_, Some(0x1082)) | ("RSA_PKCS", _) | (_, Some(0x1)) => {
             reader.problem(
                 &found.at,
-                "mechanism: CKM_AES_CBC (0x1082) and CKM_RSA_PKCS (0x0001) are open to padding attacks and not \
-                 supported; use 0x1087, 0x1085 or 0x0009",
+                "mechanism: CKM_AES_CBC (0x1082) and CKM_RSA_PKCS (0x0001) are vulnerable to padding attacks and not supported; use \
+                 0x1087, 0x1085 or 0x0009",
             );
             return None;
         }

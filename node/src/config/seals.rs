@@ -17,11 +17,11 @@ use super::{
 
 settings! {
     table:
-    /// tells two seals of one kind apart: letters, digits, `-` and `_`
-    NAME = Setting::described("name", "its kind");
-    /// required of each of [several seals](seal.md#several-seals-at-once); the lowest is asked first
+    /// Name that distinguishes seals of the same type: letters, digits, `-` and `_`
+    NAME = Setting::described("name", "the seal type");
+    /// Order in which seals are tried, lowest first. Required with [multi-seal](../hsm/migration.md)
     PRIORITY = Setting::described("priority", "none");
-    /// marks the seal that the cluster is to change from
+    /// Marks the old seal during a [seal migration](../hsm/migration.md)
     DISABLED: bool = Setting::new("disabled", false);
 }
 
@@ -98,7 +98,7 @@ pub(super) fn check(
     if break_glass && first.seal.is_opened_by_hand() {
         report.problem(
             &Origin::Whole,
-            "break_glass needs a seal to change to: \"pkcs11\", \"transit\" or \"static\"",
+            "break_glass needs a seal to migrate to: \"pkcs11\", \"transit\" or \"static\"",
         );
     }
     Some(Seals {
@@ -161,7 +161,7 @@ fn check_enabled(stanzas: &[Stanza], multiseal: bool, report: &mut Report) {
         .collect();
     let Some(second) = enabled.get(1) else { return };
     if !multiseal {
-        let what = "a second seal is configured: set enable_multiseal = true to use both, or disabled = true in the one to change from";
+        let what = "a second seal is configured: set enable_multiseal = true to use both, or disabled = true in the seal to migrate from";
         return report.problem(&second.at, what);
     }
     if let Some(extra) = enabled.get(MAX_SEALS) {
@@ -173,10 +173,11 @@ fn check_enabled(stanzas: &[Stanza], multiseal: bool, report: &mut Report) {
     for stanza in enabled {
         match stanza.named.seal {
             Seal::Shamir => report.problem(&stanza.at, "seal \"shamir\" cannot be one of several seals"),
-            _ if stanza.priority.is_none() => report.problem(&stanza.at, "each of several seals needs a priority"),
+            _ if stanza.priority.is_none() => report.problem(&stanza.at, "with multi-seal, each seal needs a priority"),
             Seal::Static(_) | Seal::Transit(_) => report.warn(
                 &stanza.at,
-                "this seal opens everything by itself, by a key in the node's memory: seal wrap is no protection of its own, whatever the other seals are",
+                "this seal alone can decrypt all data with a key in the node's memory, so seal wrap adds no protection, regardless of the \
+                 other seals",
             ),
             Seal::Pkcs11(_) => {}
         }
@@ -189,13 +190,13 @@ fn clash(one: &Stanza, other: &Stanza) -> Option<&'static str> {
     let hsms = one.named.seal.hsm().zip(other.named.seal.hsm());
     if one.named.name == other.named.name {
         Some(
-            "two seals have the same name: give the new one a `name`, and leave the one that the cluster has as it is",
+            "two seals have the same name: give the new seal a `name`, and leave the existing seal unchanged",
         )
     } else if are_enabled && one.priority.is_some() && one.priority == other.priority {
         Some("two seals have the same priority")
     } else if hsms.is_some_and(|(one, other)| share_a_library(one, other)) {
         Some(
-            "two seals load the same PKCS#11 library, and each would end the other's sessions: set isolation = \"process\" in one of them",
+            "two seals load the same PKCS#11 library, and would close each other's sessions: set isolation = \"process\" in one of them",
         )
     } else {
         None

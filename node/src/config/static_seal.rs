@@ -19,13 +19,13 @@ use super::{
 
 settings! {
     table:
-    /// the key's name, for good
+    /// Permanent identifier of `current_key`
     CURRENT_KEY_ID = Setting::described("current_key_id", "required").env("STATIC_SEAL_CURRENT_KEY_ID");
-    /// 32 bytes in hexadecimal or base64, or `file://PATH` or `env://NAME` of that; a file may hold the bytes as they are
+    /// 32-byte key in hexadecimal or base64, or `file://PATH` or `env://NAME`. A file can also contain the raw bytes
     CURRENT_KEY = Setting::described("current_key", "required").env("STATIC_SEAL_CURRENT_KEY");
-    /// the name of `previous_key`
+    /// Identifier of `previous_key`
     PREVIOUS_KEY_ID = Setting::described("previous_key_id", "none").env("STATIC_SEAL_PREVIOUS_KEY_ID");
-    /// another key that the cluster may have been made with. See [seal.md](seal.md#a-key-in-a-file-static)
+    /// Earlier key that the cluster may still use, for [key rotation](../hsm/other-seals.md)
     PREVIOUS_KEY = Setting::described("previous_key", "none").env("STATIC_SEAL_PREVIOUS_KEY");
 }
 
@@ -46,12 +46,12 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<Vec<Arc<StaticKey>>> {
     {
         reader.problem(
             &at,
-            "one key must have one id, and two keys two: see current_key_id and previous_key_id",
+            "each key must have exactly one ID, and different keys different IDs: check current_key_id and previous_key_id",
         );
     }
     reader.warn(
         &at,
-        "no HSM protects the keys: whoever gets hold of this key and of a data directory or a snapshot can read everything",
+        "no HSM protects the keys: anyone with this key and a data directory or a snapshot can decrypt all data",
     );
     let failed = reader.report.problems.len() > problems;
     reader.section.finish(&[], reader.report);
@@ -71,7 +71,7 @@ fn key(reader: &mut Reader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
             return None;
         }
         (None, Some(alone)) => {
-            let what = format!("{key_name} needs {id_name}, the key's name for good");
+            let what = format!("{key_name} needs {id_name}, a permanent identifier for the key");
             reader.problem(&alone.at, what);
             return None;
         }
@@ -93,7 +93,7 @@ fn key(reader: &mut Reader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
     let decoded = bytes.and_then(|bytes| {
         decode(&bytes).ok_or_else(|| {
             format!(
-                "{key_name} must be 32 bytes, as they are (in a file), in hexadecimal or in base64"
+                "{key_name} must be 32 bytes, in hexadecimal, in base64, or raw in a file"
             )
         })
     });

@@ -27,74 +27,75 @@ use crate::{
 
 settings! {
     table:
-    /// data directory; made if it is not there
+    /// Data directory. Created if it does not exist
     PATH = Setting::described("path", "required").env("RAFT_PATH");
-    /// this node's name; different on every node
-    NODE_ID = Setting::described("node_id", "generated once, kept in `path`/node-id").env("RAFT_NODE_ID");
-    /// 1 to 10, stretches election time-outs; Vault starts at 5, which makes failover slow for no gain on a local network
+    /// Name of this node, unique in the cluster
+    NODE_ID = Setting::described("node_id", "generated once and stored in `path`/node-id").env("RAFT_NODE_ID");
+    /// Multiplier for election timeouts, 1 to 10. Vault's default is 5, which slows failover on a local network
     PERFORMANCE_MULTIPLIER: u64 = Setting::new("performance_multiplier", 1);
-    /// largest entry of the log, bytes; at most 4194304
+    /// Maximum size of a Raft log entry, in bytes; at most 4194304
     MAX_ENTRY_SIZE: u64 = Setting::new("max_entry_size", 1 << 20);
-    /// bytes to keep free; below it the node takes no writes ([operations.md](operations.md), "A full disk"). Our own
-    DISK_RESERVE = Setting::described("disk_reserve", "2 % of the disk, 96 MiB to 1 GiB");
-    /// join without a vote; later `operator raft promote` and `demote` decide
+    /// Disk space to keep free, in bytes. Below it, the node [rejects writes](../operations/troubleshooting.md). Strongroom only
+    DISK_RESERVE = Setting::described("disk_reserve", "2% of the disk, between 96 MiB and 1 GiB");
+    /// Join as a non-voter. Afterwards, use `operator raft promote` and `demote`
     RETRY_JOIN_AS_NON_VOTER: bool = Setting::new("retry_join_as_non_voter", false).env("RAFT_RETRY_JOIN_AS_NON_VOTER");
-    /// do not lead while another voter can: never chosen in a leadership transfer, waits 10 election time-outs before it
-    /// campaigns, gives leadership away
+    /// Avoid leadership while another voter can lead: the node is never the target of a transfer, waits 10 election timeouts before it
+    /// campaigns, and transfers leadership if elected
     LEADER_INELIGIBLE: bool = Setting::new("leader_ineligible", false);
-    /// leave the cluster at each orderly stop, join it anew at the next start; see [operations.md](operations.md)
+    /// [Leave the cluster](../operations/membership.md) at every graceful shutdown, and rejoin at the next start
     LEAVE_ON_SHUTDOWN: bool = Setting::new("leave_on_shutdown", false);
-    /// a version such as `1.2.3` that this node counts as in automated upgrades
-    AUTOPILOT_UPGRADE_VERSION = Setting::described("autopilot_upgrade_version", "the program's");
-    /// of the nodes of one zone one votes, the others stand by
+    /// Version, such as `1.2.3`, that this node reports for automated upgrades
+    AUTOPILOT_UPGRADE_VERSION = Setting::described("autopilot_upgrade_version", "the server's version");
+    /// Redundancy zone of this node. One node in each zone is a voter, and the others are non-voting standbys
     AUTOPILOT_REDUNDANCY_ZONE = Setting::described("autopilot_redundancy_zone", "none");
-    /// how often the leader polls the state of the other nodes, at most `1h`
+    /// How often the leader polls the state of the other nodes; at most `1h`
     AUTOPILOT_UPDATE_INTERVAL = Setting::described("autopilot_update_interval", "0.2s");
-    /// least time between two changes by autopilot, at most `1h`
+    /// Minimum time between two membership changes by autopilot; at most `1h`
     AUTOPILOT_RECONCILE_INTERVAL = Setting::described("autopilot_reconcile_interval", "0");
-    /// how often a node checks whether to take a snapshot of its state: after once to twice this long, at random; 5ms to 24h
+    /// How often the node checks whether to take a Raft snapshot, 5ms to 24h. Each wait is random, between one and two times this value
     SNAPSHOT_INTERVAL: Duration = Setting::new("snapshot_interval", SnapshotOptions::DEFAULT.interval);
-    /// entries since the last snapshot that make another one worth it. After 256 MiB of log there is one in any case
+    /// Number of log entries since the last Raft snapshot that triggers a new one. 256 MiB of log always triggers one
     SNAPSHOT_THRESHOLD: u64 = Setting::new("snapshot_threshold", SnapshotOptions::DEFAULT.threshold);
-    /// entries kept in the log behind a snapshot. A node that was away for longer gets the snapshot instead. By default at most 128 MiB
-    /// are kept; a number given here is kept whatever it weighs
+    /// Number of log entries to keep after a Raft snapshot. A node that is further behind receives the snapshot. The default is capped at
+    /// 128 MiB; an explicit value is not
     TRAILING_LOGS: u64 = Setting::new("trailing_logs", SnapshotOptions::DEFAULT.trailing_logs);
-    /// how often the node verifies all its data and has the state digests compared ([integrity.md](integrity.md)); 1s to 8760h, or 0 for never. Our own
+    /// How often the node [verifies its data](../operations/integrity.md) and state digests are compared; 1s to 8760h, or 0 to disable.
+    /// Strongroom only
     SCRUB_INTERVAL = Setting::described("scrub_interval", "24h");
-    /// bytes per second that a periodic scrub may read; at least 65536, or 0 for no limit. Our own
+    /// Read rate limit of a periodic scrub, in bytes per second; at least 65536, or 0 for no limit. Strongroom only
     SCRUB_RATE: u64 = Setting::new("scrub_rate", ScrubOptions::DEFAULT.bytes_per_second);
-    /// the older place of `api_addr`, which goes first
+    /// Legacy form of the top-level `api_addr`, which takes precedence
     REDIRECT_ADDR = Setting::described("redirect_addr", "none");
-    /// the older name of `redirect_addr`
+    /// Older name of `redirect_addr`
     ADVERTISE_ADDR = Setting::described("advertise_addr", "none");
-    /// the older place of the top level's `cluster_addr`, which goes first
+    /// Legacy form of the top-level `cluster_addr`, which takes precedence
     CLUSTER_ADDR = Setting::described("cluster_addr", "none");
 }
 
 settings! {
     retry_join_table:
-    /// URL of the other node's client port; it need not be the leader
+    /// API address of a cluster node, which need not be the leader
     LEADER_API_ADDR = Setting::described("leader_api_addr", "none");
-    /// instead of that: who knows the nodes, see below
+    /// Discovery configuration, instead of `leader_api_addr`; see below
     AUTO_JOIN = Setting::described("auto_join", "none");
-    /// how the nodes that it finds are reached: `http` or `https`
+    /// URL scheme of discovered nodes: `http` or `https`
     AUTO_JOIN_SCHEME: &str = Setting::new("auto_join_scheme", "https");
-    /// their client port
+    /// API port of discovered nodes
     AUTO_JOIN_PORT: u16 = Setting::new("auto_join_port", 8200);
-    /// PEM file: the CA of the other node's certificate
+    /// PEM file with the CA certificate to verify the remote node with
     LEADER_CA_CERT_FILE = Setting::described("leader_ca_cert_file", "the system's CAs");
-    /// instead of that: PEM text
+    /// CA certificate as PEM text, instead of `leader_ca_cert_file`
     LEADER_CA_CERT = Setting::described("leader_ca_cert", "none");
-    /// PEM file: this node's certificate, if the other wants one
+    /// PEM file with the client certificate to present to the remote node
     LEADER_CLIENT_CERT_FILE = Setting::described("leader_client_cert_file", "none");
-    /// instead of that: PEM text
+    /// Client certificate as PEM text, instead of `leader_client_cert_file`
     LEADER_CLIENT_CERT = Setting::described("leader_client_cert", "none");
-    /// PEM file: the key of that certificate
+    /// PEM file with the private key of the client certificate
     LEADER_CLIENT_KEY_FILE = Setting::described("leader_client_key_file", "none");
-    /// instead of that: PEM text
+    /// Private key as PEM text, instead of `leader_client_key_file`
     LEADER_CLIENT_KEY = Setting::described("leader_client_key", "none");
-    /// name to expect in the other node's certificate; `*.example.com` expects that wildcard
-    LEADER_TLS_SERVERNAME = Setting::described("leader_tls_servername", "the one in the URL");
+    /// Name to verify the remote node's certificate against; `*.example.com` requires that wildcard
+    LEADER_TLS_SERVERNAME = Setting::described("leader_tls_servername", "the host in the URL");
 }
 
 /// Where a made-up name is kept, as in Vault.
@@ -164,21 +165,21 @@ pub(super) fn check(
     if block.label == "file" {
         report.warn(
             &block.at,
-            "storage \"file\" is a cluster of one node in the folder that path names, kept as storage \"raft\" is; data of \
-             another server in it are not read",
+            "storage \"file\" is treated as a single-node storage \"raft\" cluster in path; existing Vault data in that directory is not \
+             read",
         );
     } else if block.label == IN_MEMORY {
         report.warn(
             &block.at,
-            "storage \"inmem\" is for trying things out: everything is gone when the server ends",
+            "storage \"inmem\" is for testing only: all data is lost when the server stops",
         );
     } else if block.label != "raft" {
         let hint = if known::OTHER_STORAGES.contains(&block.label.as_str()) {
-            "is not supported, and its data cannot be read in place. To move: replace this block with storage \"raft\" { path = \"…\" } \
-             on an empty directory, run `strongroom operator init`, then copy from the running Vault with \
-             `strongroom migrate -from=URL` (docs/migrate.md)"
+            "is not supported, and its data cannot be read in place. To migrate: replace this block with storage \"raft\" { path = \"…\" } \
+             on an empty directory, run `strongroom operator init`, then copy from the running Vault with `strongroom migrate \
+             -from=URL` (docs/start/migrate.md)"
         } else {
-            "is not a known storage; use storage \"raft\""
+            "is not a known storage type; use storage \"raft\""
         };
         report.problem(&block.at, format!("storage {:?} {hint}", block.label));
         return None;
@@ -385,7 +386,7 @@ fn node_id(
             report.problem(
                 &section.at,
                 format!(
-                    "{}: node_id is not set, and {} holds no valid one",
+                    "{}: node_id is not set, and {} contains no valid node ID",
                     section.title,
                     kept_in.display()
                 ),
@@ -414,7 +415,7 @@ fn checked_name(name: &str) -> Result<(), &'static str> {
         return Err("must be 1 to 256 characters long");
     }
     if name.chars().any(|c| c.is_control() || c.is_whitespace()) {
-        return Err("must not hold spaces or control characters");
+        return Err("must not contain spaces or control characters");
     }
     Ok(())
 }
@@ -508,7 +509,7 @@ fn join_tls(section: &mut Section, report: &mut Report) -> TlsParameters {
         (None, None) => {}
         (Some(alone), None) | (None, Some(alone)) => report.problem(
             &alone.at,
-            "retry_join: leader_client_cert and leader_client_key (or their files) belong together",
+            "retry_join: leader_client_cert and leader_client_key (or their files) must be set together",
         ),
     }
     tls

@@ -13,21 +13,21 @@ use super::{
 
 settings! {
     table:
-    /// 0 turns Prometheus's format off; otherwise series stay as long as the process
+    /// 0 disables the Prometheus format. With any other value, series are kept until the process exits
     PROMETHEUS_RETENTION_TIME: Duration = Setting::new("prometheus_retention_time", Duration::from_secs(24 * 3600));
-    /// first part of the names that are Vault's
+    /// Prefix of the Vault-compatible metric names
     METRICS_PREFIX: &str = Setting::new("metrics_prefix", "vault");
-    /// every series gets a label `host`
+    /// Add a `host` label to every series
     ENABLE_HOSTNAME_LABEL: bool = Setting::new("enable_hostname_label", false);
-    /// names never hold the host's name; `false` is a warning
+    /// Metric names never include the host name; `false` is ignored with a warning
     DISABLE_HOSTNAME: bool = Setting::new("disable_hostname", true);
 }
 
 settings! {
     listener_table:
-    /// everybody may read them
+    /// Allow `sys/metrics` to be read without a token
     UNAUTHENTICATED_METRICS_ACCESS: bool = Setting::new("unauthenticated_metrics_access", false);
-    /// nobody may read them
+    /// Reject all requests for `sys/metrics`
     DISALLOW_METRICS: bool = Setting::new("disallow_metrics", false);
 }
 
@@ -74,7 +74,7 @@ pub(super) fn check(top: &mut Section, report: &mut Report) -> Telemetry {
         } else {
             report.problem(
                 &prefix.at,
-                "telemetry: metrics_prefix may hold letters, digits and underscores only",
+                "telemetry: metrics_prefix can contain only letters, digits and underscores",
             );
         }
     }
@@ -83,8 +83,7 @@ pub(super) fn check(top: &mut Section, report: &mut Report) -> Telemetry {
     if !section.take_flag(DISABLE_HOSTNAME, report) {
         report.warn(
             &at,
-            "telemetry: disable_hostname = false has no effect: names never hold the machine's; set \
-             enable_hostname_label",
+            "telemetry: disable_hostname = false has no effect: metric names never include the host name; set enable_hostname_label",
         );
     }
     section.finish(known::TELEMETRY, report);
@@ -103,7 +102,7 @@ pub(super) fn listener(listener: &mut Section, report: &mut Report) -> MetricsAc
             report.problem(
                 &section.at,
                 format!(
-                    "{}: unauthenticated_metrics_access and disallow_metrics exclude each other",
+                    "{}: unauthenticated_metrics_access and disallow_metrics are mutually exclusive",
                     section.title
                 ),
             );

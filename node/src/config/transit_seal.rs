@@ -20,27 +20,27 @@ use crate::client::{Pem, TlsParameters};
 
 settings! {
     table:
-    /// the other cluster, `https://host:port`
+    /// Address of the transit server, `https://host:port`
     ADDRESS = Setting::described("address", "required").client_env("ADDR");
-    /// a token for it, or `file://PATH` or `env://NAME` of one. A file is read again for every request
+    /// Token for the transit server, or `file://PATH` or `env://NAME`. A file is reread for every request
     TOKEN = Setting::described("token", "required").client_env("TOKEN");
-    /// name of the key
+    /// Name of the transit key
     KEY_NAME = Setting::described("key_name", "required").env("TRANSIT_SEAL_KEY_NAME");
-    /// where its transit engine is
+    /// Mount path of the transit engine
     MOUNT_PATH = Setting::described("mount_path", "required").env("TRANSIT_SEAL_MOUNT_PATH");
-    /// the namespace of that engine
+    /// Namespace of the transit engine
     NAMESPACE = Setting::described("namespace", "the root namespace").client_env("NAMESPACE");
-    /// somebody else renews the token
+    /// Do not renew the token, for example because Vault Agent does
     DISABLE_RENEWAL: bool = Setting::new("disable_renewal", false).env("TRANSIT_SEAL_DISABLE_RENEWAL");
-    /// PEM file: the CA of the other cluster's certificate
+    /// PEM file with the CA certificate to verify the transit server with
     TLS_CA_CERT = Setting::described("tls_ca_cert", "the system's CAs").client_env("CACERT");
-    /// PEM file: this node's certificate, if the other cluster wants one
+    /// PEM file with the client certificate to present to the transit server
     TLS_CLIENT_CERT = Setting::described("tls_client_cert", "none").client_env("CLIENT_CERT");
-    /// PEM file: the key of that certificate
+    /// PEM file with the private key of the client certificate
     TLS_CLIENT_KEY = Setting::described("tls_client_key", "none").client_env("CLIENT_KEY");
-    /// name to expect in the other cluster's certificate
-    TLS_SERVER_NAME = Setting::described("tls_server_name", "the one in `address`").client_env("TLS_SERVER_NAME");
-    /// do not verify that certificate
+    /// Name to verify the transit server's certificate against
+    TLS_SERVER_NAME = Setting::described("tls_server_name", "the host in `address`").client_env("TLS_SERVER_NAME");
+    /// Do not verify the transit server's certificate. Insecure
     TLS_SKIP_VERIFY: bool = Setting::new("tls_skip_verify", false).client_env("SKIP_VERIFY");
 }
 
@@ -92,7 +92,7 @@ impl Token {
                 let text = std::str::from_utf8(&bytes).map(encoding::trimmed);
                 match text {
                     Ok(token) if !token.is_empty() => Ok(Zeroizing::new(token.to_owned())),
-                    Ok(_) | Err(_) => Err(format!("token: {} holds none", path.display())),
+                    Ok(_) | Err(_) => Err(format!("token: {} contains no token", path.display())),
                 }
             }
         }
@@ -127,7 +127,7 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
         (Some(cert), Some(key)) => Some((cert.value, key.value)),
         (None, None) => None,
         (Some(alone), None) | (None, Some(alone)) => {
-            let what = "tls_client_cert and tls_client_key belong together";
+            let what = "tls_client_cert and tls_client_key must be set together";
             reader.problem(&alone.at, what);
             None
         }
@@ -145,7 +145,7 @@ pub(super) fn check(mut reader: Reader<'_>) -> Option<TransitSeal> {
     if tls.skip_verify {
         reader.warn(
             &at,
-            "tls_skip_verify: whoever is between this node and the other cluster can take the seal key",
+            "tls_skip_verify: an attacker between this node and the transit server can obtain the seal key",
         );
     }
     let failed = reader.report.problems.len() > problems;

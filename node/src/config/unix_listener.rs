@@ -14,14 +14,14 @@ use super::{
 
 settings! {
     table:
-    /// path of the socket; its directory must exist
+    /// Path of the socket. Its directory must exist
     ADDRESS: &str = Setting::new("address", "/run/vault.sock");
-    /// permissions in octal, such as `"660"`; a client needs write permission
-    SOCKET_MODE = Setting::described("socket_mode", "by the umask").verbatim();
-    /// owner: a numeric ID, or a name in `/etc/passwd`
-    SOCKET_USER = Setting::described("socket_user", "the server's");
-    /// group: a numeric ID, or a name in `/etc/group`
-    SOCKET_GROUP = Setting::described("socket_group", "the server's");
+    /// Permissions of the socket, in octal, such as `"660"`. Clients need write permission
+    SOCKET_MODE = Setting::described("socket_mode", "set by the umask").verbatim();
+    /// Owner of the socket: a numeric ID, or a name in `/etc/passwd`
+    SOCKET_USER = Setting::described("socket_user", "that of the server process");
+    /// Group of the socket: a numeric ID, or a name in `/etc/group`
+    SOCKET_GROUP = Setting::described("socket_group", "that of the server process");
 }
 
 /// Bytes of `sun_path`, without its NUL. Source: unix(7).
@@ -99,5 +99,5 @@ fn id(name: &str, file: &str) -> Result<u32, String> {
         let fields = line.strip_prefix(name)?.strip_prefix(':')?;
         fields.split(':').nth(1)?.parse().ok()
     });
-    id.ok_or_else(|| format!("{name:?} is not in {file}; write its numeric ID"))
+    id.ok_or_else(|| format!("{name:?} is not in {file}; use its numeric ID"))
 }

@@ -56,7 +56,7 @@ impl Instances {
                     secret_access_key,
                     token,
                 }),
-                _ => return Err("access_key_id and secret_access_key belong together".to_owned()),
+                _ => return Err("access_key_id and secret_access_key must be set together".to_owned()),
             },
         })
     }
@@ -87,12 +87,12 @@ impl Instances {
             .await?;
         if !answer.is_success() {
             return Err(format!(
-                "EC2 answers {}; is the key valid, and allowed ec2:DescribeInstances?",
+                "EC2 returned {}; check that the credentials are valid and allow ec2:DescribeInstances",
                 answer.status
             ));
         }
         listed(&answer.body, self.field)
-            .ok_or_else(|| "the answer is no list of instances".to_owned())
+            .ok_or_else(|| "the response is not a list of instances".to_owned())
     }
 
     /// Without `MaxResults` the answer has one page.

@@ -46,7 +46,7 @@ impl Pods {
         environment: &Environment,
     ) -> Result<BTreeSet<IpAddr>, String> {
         let url = self.url(environment).ok_or(
-            "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT name no server; is this a pod?",
+            "KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT do not specify a server; the k8s provider works only inside a pod",
         )?;
         // Read every time: Kubernetes replaces the token.
         let token = self.read("token").await?;
@@ -57,12 +57,12 @@ impl Pods {
         let answer = call.send().await.map_err(|error| error.to_string())?;
         if !answer.is_success() {
             return Err(format!(
-                "Kubernetes answers {}; may the service account list pods in {}?",
+                "Kubernetes returned {}; check that the service account can list pods in {}",
                 answer.status, self.namespace
             ));
         }
         self.running(&answer.body)
-            .ok_or_else(|| "the answer is no list of pods".to_owned())
+            .ok_or_else(|| "the response is not a list of pods".to_owned())
     }
 
     fn url(&self, environment: &Environment) -> Option<Url> {

@@ -78,7 +78,7 @@ impl Provider {
                 format!("more than {MAX_FOUND} addresses; select the nodes of this cluster only")
             }
             Ok(Err(why)) => why,
-            Err(_elapsed) => "no answer in time".to_owned(),
+            Err(_elapsed) => "the request timed out".to_owned(),
         };
         Err(format!("auto_join {self:?}: {why}"))
     }

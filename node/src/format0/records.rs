@@ -152,7 +152,7 @@ fn open_keys(source: &Source, hsm: &Hsm, runtime: &Runtime) -> Result<Keyring, E
     };
     let config = SealConfig::from_json(row(SEAL_CONFIG)?).map_err(Error::of)?;
     let bundle = SealBundle::new((0, 0), 0, config, row(ROOT_KEY)?, row(KEYRING)?);
-    let failed = |name: &str, why: String| Error(format!("opening the {name} failed: {why}"));
+    let failed = |name: &str, why: String| Error(format!("decrypting the {name} failed: {why}"));
     let keyring = runtime.block_on(bundle.open(hsm));
     let keyring = keyring.map_err(|error| failed("keyring", chain(&error)))?;
     let recovery_key = runtime.block_on(hsm.unwrap_core(RECOVERY_KEY, row(RECOVERY_KEY)?));

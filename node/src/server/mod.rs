@@ -193,7 +193,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         }
         Err(error) => {
             // Now: a disk that hangs can hold up the rest.
-            tracing::error!(error = %chain(error), "the node cannot go on and stops");
+            tracing::error!(error = %chain(error), "fatal error; the node is stopping");
             FATAL_DRAIN
         }
     };
@@ -203,7 +203,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         while clients.join_next().await.is_some() {}
     });
     if drained.await.is_err() {
-        tracing::warn!("some requests did not end in time and are cut off");
+        tracing::warn!("some requests did not finish before the shutdown timeout and were aborted");
     }
     // Nobody is left who may use a key.
     stop::close(&shared).await;
@@ -240,7 +240,7 @@ async fn watch_signals(
         signal(SignalKind::interrupt()),
         signal(SignalKind::hangup()),
     ) else {
-        tracing::error!("signals cannot be watched; stop the node with SIGKILL");
+        tracing::error!("signal handlers could not be installed; stop the node with SIGKILL");
         return;
     };
     // Not earlier: the service manager may answer with a signal.
@@ -255,8 +255,8 @@ async fn watch_signals(
                 crate::telemetry::log_file::reopen();
                 for certificate in &certificates {
                     match certificate.reload() {
-                        Ok(()) => tracing::info!("TLS certificates were read again"),
-                        Err(error) => tracing::error!(error = %chain(&error), "the old TLS certificate stays in use"),
+                        Ok(()) => tracing::info!("reloaded the TLS certificates"),
+                        Err(error) => tracing::error!(error = %chain(&error), "reloading failed; the old TLS certificate stays in use"),
                     }
                 }
                 if let Some(core) = shared.running().and_then(|running| running.core()) {
@@ -271,7 +271,7 @@ async fn watch_signals(
             _ = int.recv() => {}
         }
         if stop.is_cancelled() {
-            tracing::warn!("second signal: exiting at once");
+            tracing::warn!("received a second signal; exiting immediately");
             crate::leave(1);
         }
         tracing::info!("stopping");

@@ -31,7 +31,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     };
     while hangups.recv().await.is_some() {
         if let Err(why) = reload(&shared).await {
-            tracing::error!("reloading the seals failed, and they stay as they were: {why}");
+            tracing::error!("reloading the seals failed, so they are unchanged: {why}");
         }
     }
 }
@@ -49,13 +49,13 @@ async fn reload(shared: &Shared) -> Result<(), String> {
     let needs_operators = |seals: &Seals| seals.break_glass || seals.first.seal.is_opened_by_hand();
     if needs_operators(&before) || needs_operators(&after) {
         return Err(
-            "a change to or from unseal keys, or with break_glass, takes a restart".to_owned(),
+            "a change to or from a Shamir seal, or with break_glass, requires a restart".to_owned(),
         );
     }
     // PIN guards are in the data directory: another one would know of no refused PIN.
     if config.storage.path != shared.config.storage.path {
         return Err(
-            "the configuration names another data directory, which takes a restart".to_owned(),
+            "the configuration specifies a different data directory, which requires a restart".to_owned(),
         );
     }
     let unchanged: Vec<_> = after

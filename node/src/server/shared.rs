@@ -55,21 +55,21 @@ impl Served {
 }
 
 /// For `seal-status`, and for who would have it join again.
-pub(crate) const REMOVED: &str = "this node was removed from the cluster; to take it back, start it with an empty data directory";
+pub(crate) const REMOVED: &str = "this node was removed from the cluster; to rejoin, start it with an empty data directory";
 
 /// For `seal-status`, as long as it is so.
 const NO_HSM: &str =
     "no HSM protects the keys: the seal key is in the server's configuration (seal \"static\")";
 
 /// For `seal-status`, when the configuration names another seal than the cluster has.
-const MIGRATION: &str = "the cluster has another seal than this node's configuration names; to change to it, give the recovery or unseal keys by \
-    `operator unseal -migrate`";
+const MIGRATION: &str = "the cluster's seal differs from the one in this node's configuration; to migrate, provide the recovery or unseal \
+    keys with `operator unseal -migrate`";
 const MIGRATES: &str =
-    "the cluster changes its seal as soon as a node leads that may, and every node has the new one";
+    "the seal migration starts when every node has the new seal and the leader is authorized to migrate";
 
 /// For `seal-status`, as long as it is so.
-const BREAK_GLASS: &str = "break_glass is set: if the cluster has a break-glass key, this node is unsealed by its shares (`operator unseal \
-    -migrate`); remove the setting and restart when sys/sealwrap/rewrap says fully_wrapped";
+const BREAK_GLASS: &str = "break_glass is set: if the cluster has a break-glass key, unseal this node with its shares (`operator unseal \
+    -migrate`); remove the setting and restart when sys/sealwrap/rewrap reports fully_wrapped";
 
 /// For `seal-status`, before anything has happened.
 pub(crate) const STARTING: &str = "starting";
@@ -362,7 +362,8 @@ impl Shared {
         if let Phase::Unsealed(running) = phase {
             let bundle = running.bundle.load();
             let away = self.hsm.seals_away(&bundle.config).into_iter();
-            warnings.extend(away.map(|name| format!("the seal `{name}` is away: it does not wrap what is written now, and keys cannot be replaced")));
+            warnings.extend(away.map(|name| format!("the seal `{name}` is unavailable: new data is not wrapped with it, and keys cannot be \
+                rotated")));
         }
         if self
             .seals
@@ -374,12 +375,12 @@ impl Shared {
         }
         if let Some((given, needed)) = self.restorer.unseal_keys.progress() {
             warnings.push(format!(
-                "a restore waits for the snapshot's unseal keys (`operator unseal`): {given} of {needed} were given"
+                "a restore is waiting for the snapshot's unseal keys (`operator unseal`): {given} of {needed} provided"
             ));
         }
         if self.config.disable_sealwrap {
             warnings.push(
-                "disable_sealwrap is set: while this node leads, mounts write without seal wrap"
+                "disable_sealwrap is set: while this node is the leader, mounts write without seal wrap"
                     .to_owned(),
             );
         }
@@ -405,9 +406,9 @@ const HELD_AT_START: Duration = Duration::from_secs(15);
 const HELD_IN_TROUBLE: Duration = Duration::from_secs(3);
 
 /// The same for a cluster that there is only a snapshot of.
-pub(crate) const SNAPSHOT_WAITS: &str = "the snapshot is of a cluster that operators unseal: give this node enough of that cluster's unseal keys \
-    (`operator unseal`), and restore the snapshot again; nothing was restored";
+pub(crate) const SNAPSHOT_WAITS: &str = "the snapshot is from a cluster with a Shamir seal: provide a threshold of that cluster's unseal \
+    keys to this node (`operator unseal`), and restore the snapshot again; nothing was restored";
 
 /// For who comes too late to make a cluster here.
 pub(crate) const HAS_CLUSTER: &str =
-    "the node has joined a cluster or has been initialized meanwhile";
+    "the node has joined a cluster or has been initialized in the meantime";

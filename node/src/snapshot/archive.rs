@@ -118,16 +118,16 @@ impl Meta {
 pub(crate) enum ArchiveError {
     #[error("failed to decompress snapshot: gzip: invalid header")]
     NotGzip,
-    #[error("failed to read snapshot file: it is cut off or damaged")]
+    #[error("failed to read snapshot file: it is truncated or damaged")]
     Broken(#[source] io::Error),
     #[error("failed to read snapshot file: {0}")]
     Layout(String),
     #[error(
-        "failed to read snapshot file: it is not a snapshot of Strongroom; those of Vault and OpenBao cannot be used"
+        "failed to read snapshot file: it is not a Strongroom snapshot; Vault and OpenBao snapshots are not supported"
     )]
     Foreign,
     #[error(
-        "failed to read snapshot file: it has format {0}, this version knows {FORMAT}; use a newer version"
+        "failed to read snapshot file: it has format {0}, but this version supports {FORMAT}; use a newer version"
     )]
     Format(u32),
     #[error("failed to read snapshot file: {0}")]
@@ -180,7 +180,7 @@ pub(crate) fn write<W: Write>(
         .write_all(header(STATE, meta.size)?.as_bytes())?;
     let (written, state_sum) = write_rows(tar.get_mut(), each)?;
     if written != meta.size {
-        return Err(io::Error::other("the rows are not what was counted"));
+        return Err(io::Error::other("the size of the entries differs from the computed size"));
     }
     let padding = usize::try_from(written.next_multiple_of(512) - written).unwrap_or(0);
     tar.get_mut()
@@ -240,7 +240,7 @@ pub(crate) fn read(
 
     let meta_json = small(&mut entries, META)?;
     let meta: Meta = serde_json::from_slice(&meta_json)
-        .map_err(|_| ArchiveError::Layout(format!("{META} does not parse")))?;
+        .map_err(|_| ArchiveError::Layout(format!("{META} cannot be parsed")))?;
     match meta.strongroom.format {
         FORMAT => {}
         0 => return Err(ArchiveError::Foreign),
@@ -260,7 +260,7 @@ pub(crate) fn read(
     let sealed = small(&mut entries, SEALED)?;
     if let Some(more) = entries.next() {
         more.map_err(ArchiveError::Broken)?;
-        return Err(ArchiveError::Layout("it holds more files".to_owned()));
+        return Err(ArchiveError::Layout("it contains unexpected files".to_owned()));
     }
     conclude(tar.into_inner())?;
     let expected = sums(&Sha256::digest(&meta_json), &state_sum);
@@ -301,7 +301,7 @@ fn next<'a, R: Read + 'a>(
         return Err(if name == META {
             ArchiveError::Foreign
         } else {
-            ArchiveError::Layout(format!("{name} is not where it should be"))
+            ArchiveError::Layout(format!("{name} is not at the expected position"))
         });
     }
     Ok(entry)
@@ -335,7 +335,7 @@ fn conclude(mut gzip: impl Read) -> Result<(), ArchiveError> {
         .read_to_end(&mut rest)
         .map_err(ArchiveError::Broken)?;
     if rest.len() as u64 == MAX_SMALL || rest.iter().any(|byte| *byte != 0) {
-        return Err(ArchiveError::Layout("something follows it".to_owned()));
+        return Err(ArchiveError::Layout("it has trailing data".to_owned()));
     }
     Ok(())
 }

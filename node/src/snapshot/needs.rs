@@ -45,7 +45,7 @@ impl Collector {
     pub(crate) fn finish(self) -> Result<SnapshotNeeds, String> {
         let json = self
             .config
-            .ok_or_else(|| format!("the snapshot holds no {SEAL_CONFIG}"))?;
+            .ok_or_else(|| format!("the snapshot contains no {SEAL_CONFIG}"))?;
         let config = SealConfig::from_json(&json)
             .map_err(|error| format!("the snapshot's seal configuration: {error}"))?;
         Ok(SnapshotNeeds {

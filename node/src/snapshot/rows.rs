@@ -37,11 +37,11 @@ pub(crate) struct Row {
 /// Why bytes are not the rows of a state.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RowsError {
-    #[error("reading the rows failed")]
+    #[error("reading the entries failed")]
     Io(#[from] io::Error),
     #[error("it was not written by Strongroom, or by a newer version")]
     Foreign,
-    #[error("the rows are damaged: {0}")]
+    #[error("the entries are damaged: {0}")]
     Damaged(&'static str),
 }
 
@@ -191,7 +191,7 @@ impl<R: Read> Reader<R> {
             .take(u64::from(len))
             .read_to_end(&mut bytes)?;
         if read as u64 != u64::from(len) {
-            return Err(RowsError::Damaged("it is cut off"));
+            return Err(RowsError::Damaged("it is truncated"));
         }
         Ok(bytes)
     }
@@ -200,7 +200,7 @@ impl<R: Read> Reader<R> {
 fn read(input: &mut impl Read, out: &mut [u8]) -> Result<(), RowsError> {
     match input.read_exact(out) {
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(RowsError::Damaged("it is cut off"))
+            Err(RowsError::Damaged("it is truncated"))
         }
         other => Ok(other?),
     }

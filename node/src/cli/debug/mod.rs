@@ -124,7 +124,7 @@ pub(crate) struct Bundle {
     /// Time between two samples of the metrics.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parsed_duration)]
     metrics_interval: Duration,
-    /// What to capture; can be given several times [default: everything].
+    /// Data to capture; can be repeated [default: all targets].
     #[arg(long, value_enum, value_delimiter = ',')]
     target: Vec<Target>,
     /// Format of the captured log.
@@ -161,7 +161,7 @@ impl Run for Bundle {
         let path = self.output.take().unwrap_or_else(|| name.into());
         let output = Output::create(path, self.compress != Some(false))?;
         let duration = strongroom_kit::duration::go(self.duration);
-        cx.complain(&format!("Capturing for {duration}; Ctrl-C ends it early."));
+        cx.complain(&format!("Capturing for {duration}; press Ctrl-C to stop early."));
         let mut capture = self.capture(&mut api, &targets)?;
         let index = json!({
             "version": 1,

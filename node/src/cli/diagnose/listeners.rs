@@ -174,7 +174,7 @@ fn check_tls(name: &str, tls: &ListenerTls, host: Option<&ServerName<'_>>, repor
         report.add(name, Status::Warn, message);
     }
     if std::fs::metadata(&tls.key_file).is_ok_and(|key| key.mode() & 0o004 != 0) {
-        let message = format!("every user can read {}", tls.key_file.display());
+        let message = format!("{} is world-readable", tls.key_file.display());
         report.add(name, Status::Warn, message);
     }
 }

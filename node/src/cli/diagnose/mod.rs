@@ -31,7 +31,7 @@ enum Group {
 pub(crate) struct Diagnose {
     #[command(flatten)]
     files: Files,
-    /// Checks to skip; can be given several times.
+    /// Checks to skip; can be repeated.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CHECKS")]
     skip: Vec<Group>,
     /// Has no effect: all results are printed.
@@ -125,7 +125,7 @@ impl Run for Diagnose {
                 report.add_findings(Status::Fail, &error.problems);
             }
             Ok(loaded) => {
-                report.add("Configuration", Status::Ok, "it is valid");
+                report.add("Configuration", Status::Ok, "the configuration is valid");
                 report.add_findings(Status::Warn, &loaded.warnings);
                 let runtime = tokio::runtime::Runtime::new().map_err(|error| {
                     Failure::Local(format!("the runtime could not be started: {error}"))
@@ -149,7 +149,7 @@ impl Diagnose {
             (Group::Peers, "Peers"),
         ] {
             match group {
-                _ if self.skip.contains(&group) => report.add(name, Status::Skip, "by -skip"),
+                _ if self.skip.contains(&group) => report.add(name, Status::Skip, "skipped with -skip"),
                 Group::Storage => storage::check(config, report),
                 Group::Listener => listeners::check(config, &server, report).await,
                 Group::Autounseal => Box::pin(seal::check(config, &server, report)).await,

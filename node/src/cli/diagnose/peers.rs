@@ -24,7 +24,7 @@ const MAX_SKEW: u64 = 5;
 
 pub(super) async fn check(config: &Config, report: &mut Report) {
     if config.storage.retry_join.is_empty() {
-        return report.add(NAME, Status::Skip, "there is no retry_join");
+        return report.add(NAME, Status::Skip, "no retry_join is configured");
     }
     let mut peers = Vec::new();
     for join in &config.storage.retry_join {
@@ -54,7 +54,7 @@ async fn urls(peers: &Peers) -> Result<Vec<String>, String> {
         } => {
             let found = provider.addresses().await?;
             if found.is_empty() {
-                return Err(format!("auto_join {provider:?} finds no node"));
+                return Err(format!("auto_join {provider:?} found no nodes"));
             }
             let url = |ip| format!("{scheme}://{}", SocketAddr::new(ip, *port));
             Ok(found.into_iter().map(url).collect())
@@ -96,7 +96,7 @@ async fn check_peer(url: &str, tls: &TlsParameters, cluster_id: Option<&str>) ->
         (Some(true), _) => (Status::Warn, "it is sealed".to_owned()),
         (None, _) => (
             Status::Warn,
-            "its response is not that of sys/health".to_owned(),
+            "it did not return a valid sys/health response".to_owned(),
         ),
     }
 }
@@ -107,7 +107,7 @@ async fn check_cluster_port(url: &str, tls: &TlsParameters) -> (Status, String) 
     let Some((_, address)) = address.and_then(|address| address.split_once("://")) else {
         return (
             Status::Warn,
-            "it is unsealed, and knows no leader".to_owned(),
+            "it is unsealed, but has no leader".to_owned(),
         );
     };
     let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect(address)).await;

@@ -78,7 +78,7 @@ async fn ask(url: &str) -> Outcome {
     } else if is(&status, "sealed", false) {
         (
             Status::Ok,
-            "is unsealed; the seal settings in the files were not tried",
+            "is unsealed; the seal settings in the files were not tested",
             &status,
         )
     } else {
@@ -127,7 +127,7 @@ async fn check_stopped(config: &Config, report: &mut Report) {
 /// Why the seal is not tried.
 fn obstacle(config: &Config, named: &NamedSeal, is_initialized: bool) -> Option<Outcome> {
     if named.seal.is_opened_by_hand() {
-        return Some((Status::Skip, "operators unseal this node".to_owned()));
+        return Some((Status::Skip, "this node is unsealed manually".to_owned()));
     }
     if named.disabled && !is_initialized {
         return Some((Status::Skip, "it is disabled".to_owned()));
@@ -178,7 +178,7 @@ async fn use_seal(
     if let Some(bundle) = bundle {
         hsm.open(&bundle.config).await?;
         return Ok(match bundle.try_open(hsm).await {
-            Ok(()) => (Status::Ok, "it opens this node's keys".to_owned()),
+            Ok(()) => (Status::Ok, "the seal decrypts this node's keys".to_owned()),
             Err(error) => (Status::Fail, chain(&error)),
         });
     }

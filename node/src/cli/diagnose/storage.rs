@@ -56,7 +56,7 @@ pub(super) fn check(config: &Config, report: &mut Report) {
     let (status, message) = match room_above_reserve(&nearest, config.storage.disk_reserve) {
         Ok(0) => (
             Status::Fail,
-            "free space is below the reserve, so writes are refused".to_owned(),
+            "free space is below the reserve, so writes are rejected".to_owned(),
         ),
         Ok(room) => (
             if room < LOW_ROOM {

@@ -18,16 +18,18 @@ use crate::cli::{
 /// `kv metadata …`.
 #[derive(Subcommand)]
 pub(crate) enum Metadata {
-    /// Remove a secret with all its versions.
+    /// Permanently delete a secret's metadata and all its versions.
     Delete(OnServer<Delete>),
-    /// Print what is kept beside a secret's versions.
+    /// Print a secret's metadata and version history.
     Get(OnServer<WithFormat<Get>>),
-    /// Change settings of a secret; those that are not named stay as they are.
+    /// Update individual metadata fields of a secret.
+    ///
+    /// Omitted fields are unchanged.
     #[command(
         after_help = "Example:\n  $ strongroom kv metadata patch -mount=kv -custom-metadata=owner=ops app"
     )]
     Patch(OnServer<WithFormat<Patch>>),
-    /// Write settings of a secret.
+    /// Create or update a secret's metadata.
     #[command(
         after_help = "Example:\n  $ strongroom kv metadata put -mount=kv -max-versions=5 -delete-version-after=3h25m19s app"
     )]
@@ -111,16 +113,16 @@ impl Run for Get {
 /// Settings of a secret. Serialised they are the request's body.
 #[derive(Args, Serialize)]
 struct Settings {
-    /// Whether writers must name the newest version (-cas).
+    /// Require check-and-set (-cas) for every write to the secret.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     cas_required: Option<bool>,
-    /// How long versions are kept [default: as the store says].
+    /// Time after which a new version is deleted [default: the mount's setting].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     delete_version_after: Option<String>,
-    /// How many versions are kept [default: as the store says].
+    /// Number of versions to keep [default: the mount's setting].
     #[arg(long, value_name = "NUMBER")]
     max_versions: Option<u64>,
-    /// Something to know about the secret; can be given several times.
+    /// Custom metadata to set; can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     #[serde(skip)]
     custom_metadata: Vec<(String, String)>,
@@ -164,7 +166,7 @@ impl Run for Put {
 pub(crate) struct Patch {
     #[command(flatten)]
     settings: Settings,
-    /// Name of custom metadata to remove; can be given several times.
+    /// Custom metadata key to remove; can be repeated.
     #[arg(long, value_name = "KEY")]
     remove_custom_metadata: Vec<String>,
     #[command(flatten)]

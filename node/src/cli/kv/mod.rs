@@ -26,43 +26,44 @@ use super::{
 pub(crate) enum Kv {
     /// Delete a secret, or versions of it.
     ///
-    /// A store that keeps versions hides them until "strongroom kv undelete". It is no error if there is nothing.
+    /// In KV version 2 this is a soft delete, which "strongroom kv undelete" reverses. The command also succeeds if the secret does not
+    /// exist.
     #[command(after_help = "Example:\n  $ strongroom kv delete -mount=kv app")]
     Delete(OnServer<WithFormat<Delete>>),
-    /// Remove versions of a secret for good.
+    /// Permanently destroy versions of a secret.
     #[command(after_help = "Example:\n  $ strongroom kv destroy -mount=kv -versions=1,2 app")]
     Destroy(OnServer<WithFormat<Destroy>>),
-    /// Let a store keep versions from now on.
+    /// Upgrade a KV version 1 mount to version 2.
     #[command(after_help = "Example:\n  $ strongroom kv enable-versioning kv")]
     EnableVersioning(OnServer<WithFormat<EnableVersioning>>),
-    /// Print a secret.
+    /// Read a secret.
     #[command(
         after_help = "Example:\n  $ strongroom kv get -mount=kv app\n  $ strongroom kv get kv/app"
     )]
     Get(OnServer<WithField<Get>>),
-    /// List the names of secrets.
+    /// List secrets.
     ///
-    /// Those that end in a slash have more below.
+    /// Keys that end in a slash are folders.
     #[command(after_help = "Example:\n  $ strongroom kv list kv/")]
     List(OnServer<WithFormat<List>>),
-    /// See and change what is kept beside a secret's versions.
+    /// Read and change the metadata of secrets.
     #[command(subcommand)]
     Metadata(Metadata),
-    /// Change some fields of a secret.
+    /// Update individual fields of a secret.
     ///
-    /// In a store that keeps versions. Data are given as for "strongroom kv put".
+    /// Requires KV version 2. Pass data as for "strongroom kv put".
     #[command(after_help = "Example:\n  $ strongroom kv patch -mount=kv app password=y")]
     Patch(OnServer<WithField<Patch>>),
-    /// Write a secret, replacing what was there.
+    /// Write a secret, replacing all its fields.
     ///
-    /// Data are KEY=VALUE pairs. A value that starts with an "@" is read from that file, the value "-" from standard input. "@FILE" and "-"
-    /// alone take a whole JSON object.
+    /// Pass data as KEY=VALUE pairs. KEY=@FILE reads the value from a file, and KEY=- from standard input. "@FILE" or "-" without a key
+    /// reads a JSON object.
     #[command(after_help = "Example:\n  $ strongroom kv put -mount=kv app password=x")]
     Put(OnServer<WithField<Put>>),
-    /// Write an older version of a secret again, as the newest one.
+    /// Restore an earlier version of a secret as a new version.
     #[command(after_help = "Example:\n  $ strongroom kv rollback -mount=kv -version=2 app")]
     Rollback(OnServer<WithField<Rollback>>),
-    /// Show deleted versions of a secret again.
+    /// Restore deleted versions of a secret.
     #[command(after_help = "Example:\n  $ strongroom kv undelete -mount=kv -versions=3 app")]
     Undelete(OnServer<WithFormat<Undelete>>),
 }
@@ -87,9 +88,9 @@ impl Run for Kv {
 /// Which secret, as one types it.
 #[derive(Args)]
 struct Named {
-    /// Where the store is mounted; PATH is then the secret's path in it.
+    /// Mount path of the KV engine; PATH is then relative to it.
     ///
-    /// Without this flag PATH holds both.
+    /// Without this flag, PATH includes the mount path.
     #[arg(long)]
     mount: Option<String>,
     path: String,
@@ -146,7 +147,7 @@ fn locate(api: &mut Api, mount: Option<&str>, path: &str) -> Result<Place, Failu
         .pointer("/data/path")
         .and_then(Value::as_str)
         .map(sanitize)
-        .ok_or_else(|| Failure::Remote("the server did not say where the mount is".to_owned()))?;
+        .ok_or_else(|| Failure::Remote("the server did not return the mount path".to_owned()))?;
     let version = answer.pointer("/data/options/version");
     let below = match &named {
         Some(_) => shown.clone(),
@@ -176,7 +177,7 @@ fn nothing_at(path: &str) -> Failure {
 /// `kv get`.
 #[derive(Args)]
 pub(crate) struct Get {
-    /// Version to read, if the store keeps versions [default: the newest].
+    /// Version to read; KV version 2 only [default: the latest].
     #[arg(long, value_name = "NUMBER")]
     version: Option<u64>,
     #[command(flatten)]
@@ -267,9 +268,9 @@ fn show_written(cx: &mut Context<'_>, path: &str, answer: &Value) -> Result<(), 
 /// `kv put`.
 #[derive(Args)]
 pub(crate) struct Put {
-    /// Write only if this is the newest version; 0: only if there is none.
+    /// Check-and-set: write only if this is the current version, or with 0, only if the secret does not exist.
     ///
-    /// For a store that keeps versions.
+    /// KV version 2 only.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     cas: Option<i64>,
     #[command(flatten)]
@@ -312,22 +313,22 @@ fn version(data: &Map<String, Value>, cas: Option<i64>) -> Value {
 /// How a secret is patched.
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Way {
-    /// The server changes the fields.
+    /// Send an HTTP PATCH request.
     Patch,
-    /// The secret is read, changed here, and written if it is still the same.
+    /// Read the secret, modify it locally, and write it back with check-and-set.
     Rw,
 }
 
 /// `kv patch`.
 #[derive(Args)]
 pub(crate) struct Patch {
-    /// Write only if this is the newest version.
+    /// Check-and-set: write only if this is the current version.
     #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
     cas: Option<i64>,
-    /// How to do it [default: patch, or rw if the server refuses that].
+    /// Update method [default: patch, falling back to rw if the server denies it].
     #[arg(long, value_enum)]
     method: Option<Way>,
-    /// Field to remove; can be given several times.
+    /// Field to remove; can be repeated.
     #[arg(long, value_name = "KEY")]
     remove_data: Vec<String>,
     #[command(flatten)]
@@ -404,7 +405,7 @@ fn read_and_write(
 /// `kv list`.
 #[derive(Args)]
 pub(crate) struct List {
-    /// Where the store is mounted; PATH is then a path in it, or nothing.
+    /// Mount path of the KV engine; PATH is then optional and relative to it.
     #[arg(long)]
     mount: Option<String>,
     #[arg(required_unless_present = "mount")]
@@ -423,7 +424,7 @@ impl Run for List {
 /// `kv enable-versioning`.
 #[derive(Args)]
 pub(crate) struct EnableVersioning {
-    /// Where the store is mounted.
+    /// Mount path of the KV engine.
     mount: String,
 }
 

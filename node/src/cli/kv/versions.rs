@@ -15,7 +15,7 @@ use crate::cli::{
 /// `kv delete`.
 #[derive(Args)]
 pub(crate) struct Delete {
-    /// Versions to delete, such as 1,2 [default: the newest].
+    /// Versions to delete, such as 1,2 [default: the latest].
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',')]
     versions: Vec<u64>,
     #[command(flatten)]
@@ -51,7 +51,7 @@ fn numbers(versions: &[u64]) -> Value {
 /// Versions of a secret.
 #[derive(Args)]
 struct Versions {
-    /// Which versions, such as 1,2.
+    /// Comma-separated version numbers, such as 1,2.
     #[arg(long, value_name = "NUMBERS", value_delimiter = ',', required = true)]
     versions: Vec<u64>,
     #[command(flatten)]
@@ -102,7 +102,7 @@ impl Run for Destroy {
 /// `kv rollback`.
 #[derive(Args)]
 pub(crate) struct Rollback {
-    /// Version that is to be the newest again.
+    /// Version to restore.
     #[arg(long, value_name = "NUMBER")]
     version: u64,
     #[command(flatten)]

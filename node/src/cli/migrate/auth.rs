@@ -107,7 +107,7 @@ impl Migration {
         let id = self.source.need(&id_path)?;
         self.put(&id_path, id)?;
         if !self.source.list(&format!("{path}/secret-id"))?.is_empty() {
-            self.note(path, "secret ids cannot be read: give out new ones, or register them by custom-secret-id");
+            self.note(path, "secret IDs cannot be read: generate new ones, or register the existing ones with custom-secret-id");
         }
         Ok(())
     }

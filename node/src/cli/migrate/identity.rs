@@ -66,7 +66,7 @@ impl Migration {
             .accessors
             .get(&field::<String>(alias, "mount_accessor")?);
         let accessor = accessor.ok_or_else(|| {
-            Error::Refused("an alias is of an auth method that has not moved".to_owned())
+            Error::Refused("an alias belongs to an auth method that was not migrated".to_owned())
         })?;
         let mut wanted = pick(alias, &["custom_metadata", "name"]);
         wanted.insert("mount_accessor".to_owned(), accessor.as_str().into());
@@ -88,7 +88,7 @@ impl Migration {
             let old: Vec<String> = field(group, name)?;
             let new: Vec<_> = old.iter().filter_map(|id| ids.get(id).cloned()).collect();
             if new.len() < old.len() {
-                self.note(path, "some of its members have not moved");
+                self.note(path, "some of its members were not migrated");
             }
             wanted.insert(name.to_owned(), new.into());
         }

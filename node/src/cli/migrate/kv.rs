@@ -180,7 +180,7 @@ impl Migration {
             (Some(_), "") | (None, _) => {}
             (Some(_), time) => self.note(
                 &secret.at("metadata"),
-                &format!("version {number} was to be deleted at {time}: its time starts anew"),
+                &format!("version {number} was scheduled for deletion at {time}: its timer restarts on the target"),
             ),
         }
         Ok(data)

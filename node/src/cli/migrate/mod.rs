@@ -34,13 +34,13 @@ const INCOMPLETE: u8 = 3;
 const LEFT_BEHIND: [(&str, &str); 8] = [
     (
         "identity/mfa/login-enforcement",
-        "logins need NO SECOND FACTOR until this is set up again",
+        "logins require NO MFA until this is configured again",
     ),
     ("identity/oidc/client", "register the client again"),
-    ("identity/oidc/role", "make the role and its key again"),
+    ("identity/oidc/role", "create the role and its key again"),
     (
         "sys/namespaces",
-        "migrate it by itself, with -from-namespace",
+        "migrate it separately, with -from-namespace",
     ),
     ("sys/policies/egp", "Sentinel policies are not enforced"),
     ("sys/policies/rgp", "Sentinel policies are not enforced"),
@@ -51,22 +51,22 @@ const LEFT_BEHIND: [(&str, &str); 8] = [
 /// `migrate`.
 #[derive(Args)]
 pub(crate) struct Migrate {
-    /// Address of the Vault or OpenBao to copy from.
+    /// Address of the source Vault or OpenBao server.
     #[arg(long, value_name = "ADDRESS")]
     from: String,
-    /// File with the CA certificates (PEM) that its certificate is verified by.
+    /// File with the CA certificates (PEM) to verify the source's certificate with.
     #[arg(long, value_name = "FILE")]
     from_ca_cert: Option<String>,
-    /// File with a certificate (PEM) to show to it.
+    /// File with a client certificate (PEM) to present to the source.
     #[arg(long, value_name = "FILE")]
     from_client_cert: Option<String>,
     /// File with the private key (PEM) of -from-client-cert.
     #[arg(long, value_name = "FILE")]
     from_client_key: Option<String>,
-    /// Its namespace to copy.
+    /// Namespace of the source to copy.
     #[arg(long, value_name = "NAMESPACE")]
     from_namespace: Option<String>,
-    /// Go on after an earlier run: what both servers have is made as it is at the source.
+    /// Continue an earlier run. Items that exist on both servers are overwritten from the source.
     #[arg(long)]
     resume: bool,
 }
@@ -90,7 +90,7 @@ impl Run for Migrate {
             .map_err(|error| Failure::Local(format!("error reading token: {error}")))?;
         if token.trim().is_empty() {
             return Err(Failure::Local(
-                "Give a token for the source, in STRONGROOM_FROM_TOKEN or on standard input."
+                "Provide a token for the source, in STRONGROOM_FROM_TOKEN or on standard input."
                     .to_owned(),
             ));
         }
@@ -106,7 +106,7 @@ impl Run for Migrate {
             .map_err(|error| Failure::Remote(format!("Error migrating: {error}")))?;
         if let Some(path) = shared.filter(|_| !self.resume) {
             return Err(Failure::Local(format!(
-                "Both servers have {path}. Nothing was changed. With -resume, what both have is overwritten."
+                "{path} exists on both servers. Nothing was changed. Use -resume to overwrite items that exist on both."
             )));
         }
         let outcome = migration.run(cx);
@@ -241,7 +241,7 @@ impl Migration {
             for name in self.names(&folder)? {
                 let path = format!("{folder}{name}");
                 if matches!(name.trim_end_matches('/'), "" | "." | "..") {
-                    self.note(&path, "no request can name this path");
+                    self.note(&path, "this path cannot be addressed in a request");
                 } else if name.ends_with('/') {
                     folders.push(path);
                 } else {
@@ -277,7 +277,7 @@ impl Report {
             not_moved,
         } = self;
         cx.print(&format!(
-            "Copied: {copied}. Already there: {unchanged}. Not moved, or only in part: {}.\n",
+            "Copied: {copied}. Already present: {unchanged}. Not or partly migrated: {}.\n",
             not_moved.len()
         ))?;
         for (path, reasons) in not_moved {
@@ -287,6 +287,6 @@ impl Report {
                 reasons.join("; ")
             ))?;
         }
-        cx.print("Tokens, leases and cubbyholes never move: clients log in again.\n")
+        cx.print("Tokens, leases and cubbyholes are not migrated: clients must log in again.\n")
     }
 }

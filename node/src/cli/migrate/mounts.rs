@@ -115,7 +115,7 @@ impl Migration {
                 if there.kind == mount.kind && there.is_versioned() == mount.is_versioned() => {}
             Some(_) => {
                 return Err(Error::Refused(
-                    "the target has another type of mount there".to_owned(),
+                    "the target has a mount of a different type at this path".to_owned(),
                 ));
             }
             None => {

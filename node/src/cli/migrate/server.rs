@@ -45,7 +45,7 @@ impl Server {
 
     pub(super) fn need(&mut self, path: &str) -> Result<Object, Error> {
         self.read(path)?
-            .ok_or_else(|| Error::Refused(format!("the {} has nothing at {path}", self.name)))
+            .ok_or_else(|| Error::Refused(format!("the {} returned no data at {path}", self.name)))
     }
 
     pub(super) fn list(&mut self, folder: &str) -> Result<BTreeSet<String>, Error> {
@@ -91,7 +91,7 @@ impl Server {
         {
             let why = errors.as_deref().unwrap_or_default().join(", ");
             return Error::Refused(format!(
-                "the {} answers {}: {why}",
+                "the {} returned {}: {why}",
                 self.name,
                 status.as_u16()
             ));
@@ -132,7 +132,7 @@ pub(super) fn field<T: DeserializeOwned + Default>(
     match object.get(name) {
         None | Some(Value::Null) => Ok(T::default()),
         Some(value) => T::deserialize(value)
-            .map_err(|_| Error::Refused(format!("{name} in an answer cannot be read"))),
+            .map_err(|_| Error::Refused(format!("the response has an invalid {name}"))),
     }
 }
 

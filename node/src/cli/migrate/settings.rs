@@ -60,7 +60,7 @@ impl Migration {
             if text.lines().any(names_id) {
                 this.note(
                     path,
-                    "its templates use ids of entities, aliases or groups, which are new",
+                    "its templates use entity, alias or group IDs, which differ on the target",
                 );
             }
             policy.insert("policy".to_owned(), text.into());
@@ -93,7 +93,7 @@ impl Migration {
         };
         all_kept(&wanted, |name, _| before.contains_key(name)).map_err(|why| {
             Error::Refused(format!(
-                "{why}, and has one of this name without: check or delete that"
+                "{why}, and already has an item of this name without those settings: check or delete it"
             ))
         })?;
         self.put(path, wanted)
@@ -130,7 +130,7 @@ fn all_kept(wanted: &Object, is_kept: impl Fn(&str, &Value) -> bool) -> Result<(
         return Ok(());
     }
     Err(Error::Refused(format!(
-        "the target does not take {}",
+        "the target does not support {}",
         lost.join(", ")
     )))
 }

@@ -91,7 +91,7 @@ impl Candidate {
         .map_err(archive_error)?;
         let part = |name: &'static str| {
             core.get(name)
-                .ok_or_else(|| bad(format!("the snapshot holds no {name}")))
+                .ok_or_else(|| bad(format!("the snapshot contains no {name}")))
         };
         let needs = collector.finish().map_err(bad)?;
         let config = needs.config.clone();
@@ -143,7 +143,7 @@ impl Candidate {
                     .collect();
                 tracing::warn!(
                     sealed_by = keys.join(", "),
-                    "a snapshot of another seal was refused"
+                    "rejected a snapshot from a different seal"
                 );
                 Err(SnapshotError::OtherSeal)
             }
@@ -194,8 +194,7 @@ fn keys_error(error: OpenKeyringError) -> SnapshotError {
         return unavailable(why);
     }
     bad(format!(
-        "the snapshot's keys cannot be opened with this HSM, so that nobody could read what it holds; nothing was \
-         changed: {why}"
+        "the snapshot's keys cannot be opened with this HSM, so its data would be unreadable; nothing was changed: {why}"
     ))
 }
 
@@ -203,13 +202,13 @@ pub(crate) fn archive_error(error: ArchiveError) -> SnapshotError {
     if let ArchiveError::Caller(error) = error {
         return spool_error(error);
     }
-    tracing::info!(error = %chain(&error), "a snapshot file was refused");
+    tracing::info!(error = %chain(&error), "rejected a snapshot file");
     bad(error.to_string())
 }
 
 pub(crate) fn spool_error(error: io::Error) -> SnapshotError {
     unavailable(format!(
-        "keeping the snapshot in the data directory while it is checked failed: {error}"
+        "storing the snapshot in the data directory for verification failed: {error}"
     ))
 }
 
@@ -230,10 +229,10 @@ async fn spool(
         let frame = match tokio::time::timeout(STALL, upload.frame()).await {
             Ok(None) => break,
             Ok(Some(Ok(frame))) => frame,
-            Ok(Some(Err(_))) => return Err(bad("the upload was cut off; nothing was changed")),
+            Ok(Some(Err(_))) => return Err(bad("the upload was interrupted; nothing was changed")),
             Err(_elapsed) => {
                 return Err(bad(format!(
-                    "nothing was sent for {} seconds; nothing was changed",
+                    "no data was received for {} seconds; nothing was changed",
                     STALL.as_secs()
                 )));
             }
@@ -268,11 +267,11 @@ async fn look_for_room(
     }
     tracing::warn!(
         room_mib = found >> 20,
-        "a restore was refused: the disk of the data directory would fall below its reserve"
+        "rejected a restore: free space in the data directory would fall below the reserve"
     );
     Err(SnapshotError::NoRoom(format!(
-        "there is no room for the snapshot on the leader, which keeps it in its data directory while it is checked: the \
-         disk may take {} MiB more before its reserve (`disk_reserve`) is touched; nothing was changed",
+        "not enough disk space for the snapshot on the leader, which stores it in its data directory for verification: only {} MiB are \
+         free above the reserve (`disk_reserve`); nothing was changed",
         found >> 20
     )))
 }

@@ -82,7 +82,7 @@ impl JoinGate {
         }));
         given
             .challenge(config, term, server_id)
-            .unwrap_or_else(|| Err(JoinError::Failed("a new secret is too old".to_owned())))
+            .unwrap_or_else(|| Err(JoinError::Failed("the join challenge expired before it was issued".to_owned())))
     }
 
     /// Verifies an answer and uses its challenge up. Gives what the grant is to be proved with.
@@ -159,7 +159,7 @@ impl Given {
         };
         let Some(secret) = self.secrets.iter().find(made_of).cloned() else {
             return refused(
-                "the challenge has expired, or leadership has changed since; ask for a new one",
+                "the challenge has expired, or leadership has changed; request a new challenge",
             );
         };
         if !constant_time_eq(&proof(&secret.secret, request), &answer) {
@@ -169,7 +169,7 @@ impl Given {
         }
         let void = self.joined.get(&request.server_id);
         if void.is_some_and(|(_, last)| number <= *last) {
-            return refused("a node of this name has joined since; ask for a new challenge");
+            return refused("a node with this name has joined in the meantime; request a new challenge");
         }
         let joined = (Instant::now(), self.last);
         self.joined.insert(request.server_id.clone(), joined);

@@ -120,7 +120,7 @@ pub(crate) async fn await_entropy(config: &Config, hsm: &Hsm) -> Result<(), Init
     let seeded = tokio::time::timeout(FIRST_SEED, strongroom_seal::entropy::seeded()).await;
     seeded.map_err(|_| {
         InitError::Hsm(format!(
-            "the HSM has given no entropy yet: {}",
+            "the HSM has not provided entropy yet: {}",
             hsm.health()
         ))
     })
@@ -141,7 +141,7 @@ pub(crate) async fn bootstrap(config: &Config, dir: &Path) -> Result<HalfInit, I
             // What an interrupted join has left.
             if !strongroom_raft::remove_unused_log(dir).map_err(|e| failed(&e))? {
                 return Err(InitError::Failed(
-                    "the data directory holds data but no node.json; put that file back, or start with an empty directory"
+                    "the data directory contains data but no node.json; restore that file, or start with an empty directory"
                         .to_owned(),
                 ));
             }
@@ -224,7 +224,7 @@ impl HalfInit {
             |why: String| SnapshotError::Unavailable(format!("nothing was restored: {why}"));
         match self.finished() {
             Ok(None) => {}
-            Ok(Some(_)) => return Err(failed("the node is initialized already".to_owned())),
+            Ok(Some(_)) => return Err(failed("the node is already initialized".to_owned())),
             Err(error) => return Err(failed(chain(&error))),
         }
         let ca = cluster_tls::generate_ca(&self.identity.cluster_id)
@@ -236,7 +236,7 @@ impl HalfInit {
         staging::commit(&self.raft, id, candidate, &keyring).await?;
         match self.finished() {
             Ok(Some(bundle)) => Ok(bundle),
-            Ok(None) => Err(failed("the seal data is not in the state".to_owned())),
+            Ok(None) => Err(failed("the seal data is missing from storage".to_owned())),
             Err(error) => Err(failed(chain(&error))),
         }
     }
@@ -292,7 +292,7 @@ impl HalfInit {
         batch.deletes.push(core_key(bundle::SEAL_INTENT));
         if !wanted() {
             return Err(InitError::Failed(
-                "the client went away before the keys were made; nothing was initialized"
+                "the client disconnected before the keys were generated; nothing was initialized"
                     .to_owned(),
             ));
         }
@@ -300,7 +300,7 @@ impl HalfInit {
         let bundle = self
             .finished()
             .map_err(|error| InitError::Failed(chain(&error)))?
-            .ok_or_else(|| InitError::Failed("the seal data is not in the state".to_owned()))?;
+            .ok_or_else(|| InitError::Failed("the seal data is missing from storage".to_owned()))?;
         let result = InitResult {
             recovery_keys,
             break_glass_keys,
@@ -385,7 +385,7 @@ async fn add_break_glass(
         .await
         .map_err(hsm_error)?;
     if hsm.awaits_break_glass(&config).is_some() {
-        let why = "break_glass in the configuration is for a cluster whose seal is lost: remove it";
+        let why = "break_glass is only for a cluster whose seal is lost: remove it from the configuration";
         return Err(InitError::BadRequest(why.to_owned()));
     }
     hsm.open(&config).await.map_err(hsm_error)?;

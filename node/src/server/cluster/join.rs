@@ -72,7 +72,7 @@ pub(crate) async fn admit(
         .add_node(info)
         .await
         .map_err(|error| JoinError::Unavailable(chain(&error)))?;
-    tracing::info!(raft_id, name = %request.server_id, "a node joined; it votes when it has caught up");
+    tracing::info!(raft_id, name = %request.server_id, "a node joined; it becomes a voter when it has caught up");
     let seal_bundle =
         serde_json::to_string(bundle).map_err(|error| JoinError::Failed(error.to_string()))?;
     Ok(JoinGrant {
@@ -99,7 +99,7 @@ fn refuse_name_in_use(status: &Status, request: &AnswerRequest) -> Result<(), Jo
     match in_use {
         None => Ok(()),
         Some(member) => Err(JoinError::Refused(format!(
-            "a node named {} is alive at {}; give every node its own node_id",
+            "a node named {} is already running at {}; give every node a unique node_id",
             member.info.name, member.info.cluster_addr
         ))),
     }
@@ -213,7 +213,7 @@ pub(crate) async fn open_challenge(
     }
     let blob = BASE64
         .decode(&challenge.challenge)
-        .map_err(|_| JoinError::Failed(format!("{} sent a bad challenge", target.address)))?;
+        .map_err(|_| JoinError::Failed(format!("{} sent an invalid challenge", target.address)))?;
     let secret = hsm
         .unwrap_core(gate::CHALLENGE_PATH, &blob)
         .await
@@ -259,7 +259,7 @@ pub(crate) async fn finish(
     let grant: JoinGrant = put(&target, "answer", &answer).await?;
     if !gate::is_proved(&secret, &answer.answer, &grant) {
         return Err(JoinError::Failed(format!(
-            "what {} answered is not from the leader that gave the challenge",
+            "the response from {} is not from the leader that issued the challenge",
             target.address
         )));
     }
@@ -299,7 +299,7 @@ fn discard_half_initialized(dir: &Path) -> std::io::Result<()> {
     }
     files::sync_dir(dir)?;
     if any {
-        tracing::info!("removed the data of an initialization that was never finished");
+        tracing::info!("removed the data of an incomplete initialization");
     }
     Ok(())
 }
@@ -366,7 +366,7 @@ async fn put<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
     .map_err(|error| unusable(chain(&error)))?;
     let status = response.status();
     let parsed: serde_json::Value = serde_json::from_slice(response.body())
-        .map_err(|_| unusable(format!("answered {status} and no JSON")))?;
+        .map_err(|_| unusable(format!("returned {status} without a JSON body")))?;
     if !status.is_success() {
         let text = parsed
             .pointer("/errors/0")
@@ -375,7 +375,7 @@ async fn put<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
         return Err(unusable(format!("{status}: {text}")));
     }
     let data = parsed.get("data").cloned().unwrap_or_default();
-    serde_json::from_value(data).map_err(|error| unusable(format!("unexpected answer: {error}")))
+    serde_json::from_value(data).map_err(|error| unusable(format!("unexpected response: {error}")))
 }
 
 #[cfg(test)]

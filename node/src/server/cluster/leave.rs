@@ -48,7 +48,7 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
             ) if Instant::now() < until => tokio::time::sleep(PAUSE).await,
             Err(error) => {
                 tracing::warn!(
-                    "this node stops without leaving the cluster: {}",
+                    "this node is stopping without leaving the cluster: {}",
                     chain(&error)
                 );
                 return false;
@@ -57,7 +57,7 @@ pub(crate) async fn leave(raft: &Raft, dir: &Path) -> bool {
     }
     if let Err(error) = files::write_atomically(dir, MARK, b"") {
         // The next start finds out that the node was removed, and says what to do.
-        tracing::error!(%error, "the node has left the cluster, but could not take a note of it");
+        tracing::error!(%error, "the node has left the cluster, but could not record that on disk");
     }
     tracing::info!("this node has left the cluster");
     true
@@ -85,8 +85,7 @@ pub(crate) fn move_aside(dir: &Path) -> io::Result<()> {
     files::sync_dir(dir)?;
     tracing::info!(
         path = %aside.display(),
-        "this node left the cluster at its last stop and joins anew; its former data, which nobody needs any more, was \
-         moved aside"
+        "this node left the cluster at its last shutdown and is rejoining; its previous data is obsolete and was moved aside"
     );
     Ok(())
 }

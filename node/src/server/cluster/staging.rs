@@ -188,7 +188,7 @@ type Rows = Vec<(Bytes, Bytes)>;
 
 fn read_chunks(mut file: File, chunks: &mpsc::Sender<Rows>) -> Result<Whole, ArchiveError> {
     file.rewind().map_err(ArchiveError::Caller)?;
-    let gone = || io::Error::other("the restore has ended");
+    let gone = || io::Error::other("the restore was aborted");
     let (mut chunk, mut bytes) = (Rows::new(), 0);
     let whole = archive::read(file, |_, row| {
         let more = row.key.len() + row.value.len() + 16;

@@ -58,9 +58,9 @@ pub(crate) enum BundleError {
     File(#[from] std::io::Error),
     #[error("{FILE} in the data directory is damaged: {0}")]
     Damaged(String),
-    #[error("the seal data has format {0}, this version knows {FORMAT}; run a newer version")]
+    #[error("the seal data has format {0}, but this version supports {FORMAT}; run a newer version")]
     Format(u32),
-    #[error("reading the seal data from the state failed")]
+    #[error("reading the seal data from storage failed")]
     State(#[from] StateError),
 }
 
@@ -69,7 +69,7 @@ pub(crate) enum BundleError {
 pub(crate) enum OpenKeyringError {
     #[error(transparent)]
     Hsm(#[from] HsmError),
-    #[error("the keyring does not open under the root key")]
+    #[error("the root key does not decrypt the keyring")]
     Keyring(#[from] KeyringError),
     #[error("the seal data is damaged: {0}")]
     Damaged(&'static str),
@@ -107,7 +107,7 @@ impl SealBundle {
         let file = match (Self::load(dir), &state) {
             (Err(BundleError::Damaged(why)), Some(_)) => {
                 tracing::warn!(
-                    "{FILE} in the data directory is damaged ({why}): it is replaced by the copy in the state"
+                    "{FILE} in the data directory is damaged ({why}); replacing it with the copy in Raft storage"
                 );
                 None
             }
@@ -122,7 +122,7 @@ impl SealBundle {
                     .is_none_or(|file| file.index == state.index && *file != state) =>
             {
                 if let Err(error) = state.save(dir) {
-                    tracing::warn!(error = %chain(&error), "{FILE} could not be written; the copy in the state is used");
+                    tracing::warn!(error = %chain(&error), "{FILE} could not be written; using the copy in Raft storage");
                 }
                 Some(state)
             }

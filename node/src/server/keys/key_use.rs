@@ -110,7 +110,8 @@ impl Drop for Told {
 pub(crate) fn warning(encryptions: u64) -> Option<String> {
     (encryptions >= WARN_FROM).then(|| {
         format!(
-            "the barrier's key has encrypted {encryptions} values; from {MAX_ENCRYPTIONS} on writes are refused until it is replaced: `operator rotate`"
+            "the barrier key has encrypted {encryptions} values; at {MAX_ENCRYPTIONS}, writes are rejected until it is rotated with \
+             `operator rotate`"
         )
     })
 }

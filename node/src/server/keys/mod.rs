@@ -79,7 +79,7 @@ impl Keys {
         match tokio::time::timeout(PATIENCE, newer).await {
             Ok(_) => Ok(()),
             Err(_) => Err(BarrierError::HsmUnavailable(
-                "the cluster's keys were replaced, and this node's HSM has not opened the new ones yet"
+                "the cluster's keys were rotated, and this node's HSM has not decrypted the new keys yet"
                     .to_owned(),
             )),
         }

@@ -56,7 +56,7 @@ impl Rows {
 
     pub(crate) fn part(&self, name: &'static str) -> Result<&[u8], String> {
         let found = self.found.get(name);
-        let (_, value) = found.ok_or_else(|| format!("{name} is not in the state"))?;
+        let (_, value) = found.ok_or_else(|| format!("{name} is missing from storage"))?;
         Ok(value)
     }
 

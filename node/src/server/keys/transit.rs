@@ -100,7 +100,7 @@ fn text(answer: &Value, field: &str) -> Result<Zeroizing<String>, HsmError> {
 
 fn strange() -> HsmError {
     HsmError::KeyServer {
-        why: "it answered something that is not transit's".to_owned(),
+        why: "the response is not from a transit engine".to_owned(),
     }
 }
 
@@ -121,12 +121,12 @@ async fn send(
     let mut headers = HeaderMap::new();
     let token = settings.token.get().map_err(failed)?;
     let mut token = HeaderValue::from_str(&token)
-        .map_err(|_| failed("the token holds characters that cannot be sent".to_owned()))?;
+        .map_err(|_| failed("the token contains characters that are invalid in an HTTP header".to_owned()))?;
     token.set_sensitive(true);
     headers.insert(HeaderName::from_static("x-vault-token"), token);
     if !settings.namespace.is_empty() {
         let namespace = HeaderValue::from_str(&settings.namespace)
-            .map_err(|_| failed("the namespace cannot be sent".to_owned()))?;
+            .map_err(|_| failed("the namespace contains characters that are invalid in an HTTP header".to_owned()))?;
         headers.insert(HeaderName::from_static("x-vault-namespace"), namespace);
     }
     let url = format!("{}/v1/{path}", settings.address);
@@ -183,7 +183,7 @@ async fn renewed(settings: &TransitSeal) -> Result<Option<u64>, String> {
     if fact("renewable") != Some(&Value::Bool(true)) {
         tracing::warn!(
             seconds = ttl,
-            "the token of seal \"transit\" cannot be renewed: nodes do not unseal when its time is over"
+            "the token of seal \"transit\" cannot be renewed: nodes cannot unseal after it expires"
         );
         return Ok(None);
     }
@@ -193,5 +193,5 @@ async fn renewed(settings: &TransitSeal) -> Result<Option<u64>, String> {
     let lease = lease.and_then(Value::as_u64).filter(|seconds| *seconds > 0);
     lease
         .map(Some)
-        .ok_or_else(|| "the answer names no time".to_owned())
+        .ok_or_else(|| "the response contains no TTL".to_owned())
 }

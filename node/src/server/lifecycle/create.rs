@@ -28,8 +28,8 @@ use crate::{
 /// How long the answer to an init waits for the node to serve; the keys exist by then, so it is given in any case.
 pub(crate) const INIT_GRACE: Duration = Duration::from_secs(10);
 /// Recovery keys and root token are given out once.
-pub(crate) const LOST_INIT: &str = "the client of the initialization went away before its answer: recovery keys and root token are \
-    lost; wipe the data directory and initialize again";
+pub(crate) const LOST_INIT: &str = "the client disconnected before it received the initialization response, so the recovery keys and root \
+    token are lost; wipe the data directory and initialize again";
 
 /// Carries out an init.
 pub(crate) async fn initialize(
@@ -95,13 +95,13 @@ pub(crate) async fn restore(
         let bundle = half.restore(&hsm, candidate, id).await?;
         if let Err(error) = shared.hsm.open_restored(&bundle.config).await {
             // Unsealing tries again.
-            tracing::warn!(error = %chain(&error), "opening the keys of the restored data failed");
+            tracing::warn!(error = %chain(&error), "decrypting the keys of the restored data failed");
         }
         Ok((report, bundle))
     };
     let failed = |error: InitError| {
         let why = if matches!(error, InitError::AlreadyInitialized) {
-            "another node is in a cluster already; restore there".to_owned()
+            "another node is already in a cluster; restore the snapshot there".to_owned()
         } else {
             chain(&error)
         };
@@ -171,7 +171,7 @@ impl<'a> ClusterCreation<'a> {
         for stanza in configured {
             targets.extend(join::targets(stanza).await.map_err(|why| {
                 InitError::Failed(format!(
-                    "there may be a cluster already, so nothing was done: {why}"
+                    "a cluster may already exist, so nothing was done: {why}"
                 ))
             })?);
         }
@@ -231,7 +231,7 @@ pub(crate) fn reply_when_ready<T: Send + 'static, E: std::error::Error + Send + 
             Some(node.into())
         }
         Err(error) => {
-            tracing::warn!(error = %chain(&error), "initialization did not succeed");
+            tracing::warn!(error = %chain(&error), "initialization failed");
             // Nobody to tell if the caller has gone away.
             let _ = reply.send(Err(error));
             None

@@ -22,13 +22,13 @@ use crate::{
 /// Nodes to join that are tried in turn: each that does not answer costs seconds of a round.
 const MAX_TARGETS: usize = 16;
 /// For `seal-status`.
-pub(crate) const WAITS: &str = "the node waits for unseal keys (`operator unseal`)";
+pub(crate) const WAITS: &str = "the node is waiting for unseal keys (`operator unseal`)";
 
 /// There is a cluster to join, and only its operators can let this node prove that it may.
 pub(crate) fn wait_for_unseal_keys(shared: &Shared, config: SealConfig) {
     let why = WAITS.to_owned();
     if !matches!(&**shared.phase.load(), Phase::Joining { config: known, .. } if *known == config) {
-        tracing::info!("there is a cluster to join; {WAITS}");
+        tracing::info!("found a cluster to join; {WAITS}");
     }
     shared.set_phase(Phase::Joining { config, why });
 }
@@ -71,7 +71,7 @@ async fn first_challenge(
     let all = reasons
         .into_iter()
         .reduce(|all, next| JoinError::Unavailable(format!("{all}; {next}")));
-    Err(all.unwrap_or_else(|| JoinError::Unavailable("auto_join finds no node".to_owned())))
+    Err(all.unwrap_or_else(|| JoinError::Unavailable("auto_join found no nodes".to_owned())))
 }
 
 /// A join asked for through the API. With `retry` the target joins the list and the caller gets `false` at once. `None`: it joins as
@@ -101,7 +101,7 @@ pub(crate) async fn ordered_join(
             .iter()
             .any(|(other, _)| other.peers.is(&target.address));
         if !known && retrying.len() >= MAX_TARGETS {
-            let why = format!("{MAX_TARGETS} nodes to join are being tried already");
+            let why = format!("already trying to join {MAX_TARGETS} nodes, which is the limit");
             answer(reply, Err(JoinError::BadRequest(why.clone())));
             return Some(Err(JoinError::BadRequest(why)));
         }
@@ -110,7 +110,7 @@ pub(crate) async fn ordered_join(
         }
         answer(reply, Ok(false));
         return Some(Err(JoinError::Unavailable(
-            "the node asked for has not been tried yet".to_owned(),
+            "the requested node has not been contacted yet".to_owned(),
         )));
     }
     let challenged =
@@ -146,7 +146,7 @@ pub(crate) async fn ordered_join(
 fn target_of(request: JoinRequest) -> Result<Target, JoinError> {
     if !request.auto_join.is_empty() {
         return Err(JoinError::BadRequest(
-            "auto_join is for the configuration only; name a node in leader_api_addr".to_owned(),
+            "auto_join is supported only in the configuration file; specify a node in leader_api_addr".to_owned(),
         ));
     }
     if request.leader_api_addr.is_empty() {

@@ -101,8 +101,8 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
             return Ok(Stage::Empty);
         }
         tracing::warn!(
-            "this node left the cluster at its last stop, and `leave_on_shutdown` is not set any more: to come back it \
-             needs an empty data directory"
+            "this node left the cluster at its last shutdown, and `leave_on_shutdown` is not set: to rejoin, start it with an empty data \
+             directory"
         );
     }
     let Some(identity) = Identity::load(dir).map_err(|error| unusable(chain(&error)))? else {
@@ -111,7 +111,7 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
     };
     if identity.name != shared.config.storage.node_id {
         return Err(unusable(format!(
-            "it belongs to node_id {:?}, the configuration says {:?}; a data directory keeps its node_id, also on another machine",
+            "it belongs to node_id {:?}, but the configuration specifies {:?}; a data directory keeps its node_id, even on another host",
             identity.name, shared.config.storage.node_id
         )));
     }
@@ -142,7 +142,7 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
         Some(bundle) => {
             bundle.save(dir).map_err(|error| unusable(chain(&error)))?;
             tracing::info!(
-                "an initialization that had been cut off after its last step is complete"
+                "completed an initialization that was interrupted after its last step"
             );
             Ok(SealedNode {
                 identity,
@@ -162,7 +162,7 @@ async fn uninitialized(
 ) -> Result<Stage, FatalError> {
     shared.set_phase(Phase::Uninitialized { why: None });
     tracing::info!(
-        "the node is not initialized; it waits for `operator init` or a cluster to join"
+        "the node is not initialized; waiting for `operator init` or a cluster to join"
     );
     let configured = configured_targets(shared)?;
     let mut retrying: Vec<_> = configured
@@ -415,9 +415,8 @@ async fn removed(
 ) -> Stage {
     let dir = shared.config.storage.path.display();
     tracing::error!(
-        "this node was removed from the cluster and serves nothing any more ({why}). To take it back: stop it, move \
-         {dir} away, and start it with an empty data directory; it joins under its name and gets everything from the \
-         others"
+        "this node was removed from the cluster and does not serve requests ({why}). To rejoin: stop it, move {dir} away, and start it \
+         with an empty data directory; it joins under the same name and replicates the data from the other nodes"
     );
     shared.set_phase(Phase::Removed {
         config: bundle.config.clone(),

@@ -54,7 +54,7 @@ pub(super) fn refuse_without_data(dir: &Path) -> Result<(), String> {
     if !peers_file(dir).exists() {
         return Ok(());
     }
-    Err("it has raft/peers.json but no data to recover. Check the storage path and that its volume is mounted; a node that is to \
-         join with an empty data directory needs no such file"
+    Err("it has raft/peers.json but no data to recover. Check the storage path and that its volume is mounted; a node that joins with an \
+        empty data directory does not need this file"
         .to_owned())
 }

@@ -15,7 +15,7 @@ pub(crate) enum FatalError {
     Storage(String),
     #[error("this version cannot stay in the cluster: {0}")]
     FeatureLevel(String),
-    #[error("{0} panicked; the node cannot do without it")]
+    #[error("the critical task {0} panicked")]
     Task(&'static str),
     #[error("the development server could not be prepared: {0}")]
     Development(String),

@@ -156,14 +156,14 @@ pub(crate) async fn start(
     let serve = serving::keep(Arc::clone(shared), Arc::clone(&running), keyring);
     running.spawn_critical("serving", stop, serve);
     let tidy = restore::tidy(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("clearing up after restores", stop, tidy);
-    running.spawn_critical("clearing away", stop, sweep::sweep(Arc::clone(&running)));
+    running.spawn_critical("restore cleanup", stop, tidy);
+    running.spawn_critical("expiration sweep", stop, sweep::sweep(Arc::clone(&running)));
     let snapshots = auto::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("snapshots on a schedule", stop, snapshots);
+    running.spawn_critical("scheduled snapshots", stop, snapshots);
     let trials = unseal_trial::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("trials to unseal again", stop, trials);
+    running.spawn_critical("unseal checks", stop, trials);
     running.spawn_critical(
-        "looking for seals that are away",
+        "seal recovery",
         stop,
         unseal_trial::mend(Arc::clone(shared)),
     );
@@ -174,15 +174,15 @@ pub(crate) async fn start(
     let audit = recovery::audit(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("auditing a recovery", stop, audit);
     let rotate = rotation::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("rotation of keys", stop, rotate);
+    running.spawn_critical("key rotation", stop, rotate);
     let replace = seal_key::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("replacing the seal key", stop, replace);
+    running.spawn_critical("seal key rotation", stop, replace);
     let change_ca = cluster_ca::run(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("replacing the cluster's CA", stop, change_ca);
+    running.spawn_critical("cluster CA rotation", stop, change_ca);
     let renew = rotation::renew(Arc::clone(shared), Arc::clone(&running));
-    running.spawn_critical("encrypting by new keys", stop, renew);
+    running.spawn_critical("re-encryption", stop, renew);
     let follow = autopilot::follow_leadership(Arc::clone(&running));
-    running.spawn_critical("following who leads", stop, follow);
+    running.spawn_critical("leadership tracking", stop, follow);
     let settling = Arc::clone(&running);
     running.spawn_critical("readiness", stop, async move {
         settling.readiness.settle(&settling.raft).await;

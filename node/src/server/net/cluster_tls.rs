@@ -48,7 +48,7 @@ pub(crate) struct ClusterCa {
 /// Why certificates could not be made or used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterTlsError {
-    #[error("making a cluster certificate failed")]
+    #[error("generating a cluster certificate failed")]
     Mint(#[from] rcgen::Error),
     #[error("the cluster CA in the keyring is not usable")]
     Ca(#[source] rustls::Error),
@@ -170,7 +170,7 @@ impl NodeIdentity {
         let new = Current::new(keyring, &self.name)?;
         if new.digest != self.current.load().digest {
             self.current.store(Arc::new(new));
-            tracing::info!("this node knows others by another set of cluster CAs");
+            tracing::info!("updated the set of trusted cluster CAs");
         }
         Ok(())
     }

@@ -152,7 +152,7 @@ impl Forwarder {
         };
         tokio::time::timeout(LONGEST_STREAM, answer)
             .await
-            .unwrap_or_else(|_elapsed| Err(ForwardError::Unknown("no answer in time".to_owned())))
+            .unwrap_or_else(|_elapsed| Err(ForwardError::Unknown("the request timed out".to_owned())))
     }
 
     /// Sends `request` to the member with this Raft id, and to no other.
@@ -181,7 +181,7 @@ impl Forwarder {
         };
         tokio::time::timeout_at(deadline.into(), answer)
             .await
-            .unwrap_or_else(|_elapsed| Err(ForwardError::Unknown("no answer in time".to_owned())))
+            .unwrap_or_else(|_elapsed| Err(ForwardError::Unknown("the request timed out".to_owned())))
     }
 
     async fn wait_for_leader(&self, deadline: Instant) -> Result<u64, ForwardError> {
@@ -232,7 +232,7 @@ impl Forwarder {
             Ok(Ok(sender)) => sender,
             Ok(Err(why)) => return Err(Attempt::NotSent(Box::new(request), why)),
             Err(_elapsed) => {
-                let why = "connecting to the leader takes too long".to_owned();
+                let why = "connecting to the leader timed out".to_owned();
                 return Err(Attempt::NotSent(Box::new(request), why));
             }
         };
@@ -259,10 +259,10 @@ impl Forwarder {
             // A connection that broke says so itself and is replaced by the next request.
             answer = answer => answer,
             () = succeeded(self.raft.watch(), leader) => {
-                Err(Attempt::Unknown("another node leads, and the one before does not answer".to_owned()))
+                Err(Attempt::Unknown("leadership changed, and the previous leader does not respond".to_owned()))
             }
             () = tokio::time::sleep_until(deadline.into()) => {
-                Err(Attempt::Unknown("no answer in time".to_owned()))
+                Err(Attempt::Unknown("the request timed out".to_owned()))
             }
         }
     }
@@ -340,7 +340,7 @@ where
         .map_err(|error| chain(&error))?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
-            tracing::debug!(%error, "a forwarding connection ended");
+            tracing::debug!(%error, "a forwarding connection closed");
         }
     });
     Ok(sender)
@@ -370,7 +370,7 @@ impl Metrics {
     fn register() -> Self {
         describe_histogram!(
             "strongroom.forward_seconds",
-            "Forwarding a request to the leader, waiting for one included"
+            "Time to forward a request to the leader, including any wait for a leader"
         );
         describe_counter!(
             "strongroom.forwards_total",
@@ -477,7 +477,7 @@ pub(crate) async fn serve(
                 .initial_connection_window_size(16 << 20)
                 .serve_connection(TokioIo::new(incoming.stream), service);
             if let Err(error) = serving.await {
-                tracing::debug!(%error, from, "a forwarding connection ended");
+                tracing::debug!(%error, from, "a forwarding connection closed");
             }
         });
     }

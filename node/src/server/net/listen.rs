@@ -134,7 +134,7 @@ impl Accept for TcpListener {
     async fn next_client(&self) -> io::Result<(TcpStream, IpAddr)> {
         let (stream, from) = self.accept().await?;
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "TCP_NODELAY was refused");
+            tracing::debug!(%error, "TCP_NODELAY could not be set");
         }
         Ok((stream, from.ip()))
     }
@@ -187,7 +187,7 @@ pub(crate) async fn serve(
                 }
             });
             if client.hold(serving).await.is_err() {
-                tracing::debug!("a connection without a valid token made room for another");
+                tracing::debug!("closed an unauthenticated connection to admit a new one");
             }
         });
     }
@@ -208,7 +208,7 @@ async fn identify<S: AsyncRead + Unpin>(
     let (client, stream) = match named.await {
         Ok(Ok(Ok(named))) => named,
         Ok(Ok(Err(error))) => {
-            tracing::debug!(%error, "a connection was refused: PROXY protocol");
+            tracing::debug!(%error, "rejected a connection: PROXY protocol");
             return None;
         }
         Ok(Err(_)) | Err(_) => return None,
@@ -363,7 +363,7 @@ async fn connection<S>(
         .serve_connection(TokioIo::new(stream), service)
         .into_owned();
     if let Err(error) = watcher.watch(serving).await {
-        tracing::debug!(%error, "a client connection ended");
+        tracing::debug!(%error, "a client connection closed");
     }
 }
 

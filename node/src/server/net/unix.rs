@@ -62,7 +62,7 @@ async fn remove_stale(path: &Path) -> io::Result<()> {
     };
     if !metadata.file_type().is_socket() {
         return Err(io::Error::other(
-            "a file that is not a socket has this name",
+            "the path exists and is not a socket",
         ));
     }
     match UnixStream::connect(path).await {

@@ -458,14 +458,14 @@ impl Node for NodePort {
         let proved = running.gate.verify(running.raft.role().term, &request)?;
         let _admitting = running.admissions.try_read().map_err(|_| {
             JoinError::Unavailable(
-                "the feature level is being raised, or a snapshot restored; try again".to_owned(),
+                "the feature level is being raised, or a snapshot is being restored; try again".to_owned(),
             )
         })?;
         // The joiner supports the level of its challenge, and perhaps no higher one.
         let check_level = || match Rows::read(&running).and_then(|rows| rows.config()) {
             Ok(config) if config.level() == proved.feature_level() => Ok(()),
             Ok(_) => Err(JoinError::Unavailable(
-                "the feature level has changed; ask for a new challenge".to_owned(),
+                "the feature level has changed; request a new challenge".to_owned(),
             )),
             Err(why) => Err(JoinError::Unavailable(why)),
         };

@@ -71,7 +71,7 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
             return Ok(());
         }
         return Err(UnsealError::Refused(format!(
-            "this node unseals itself and takes no unseal keys; it is sealed because: {}",
+            "this node uses auto-unseal and does not accept unseal keys; it is sealed because: {}",
             shared.warnings(&shared.phase.load()).join("; ")
         )));
     }
@@ -103,18 +103,18 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
         {
             return Ok(());
         }
-        tracing::warn!("unseal keys were given that are not this cluster's");
+        tracing::warn!("the unseal keys provided do not belong to this cluster");
         return refused(
-            "invalid key: the keys that were given do not make up this cluster's; at least one is wrong, and all must be given again \
-             (a node that was away while they were replaced takes the old ones once more)",
+            "invalid key: the keys provided do not reconstruct this cluster's key; at least one is wrong, and all must be provided again \
+             (a node that was offline during a rekey needs the old keys once more)",
         );
     }
     if break_glass.is_some() {
         tracing::error!(
-            "operators have given the break-glass key: this node opens everything without its seal"
+            "the break-glass key was provided: this node decrypts all data without its seal"
         );
     } else {
-        tracing::info!("operators have given the unseal key");
+        tracing::info!("the unseal key was provided");
     }
     // A new seal key is kept by it.
     if shared.config.seal.is_opened_by_hand()
@@ -148,7 +148,7 @@ async fn for_snapshot(shared: &Shared, step: &UnsealStep) -> Option<Result<(), U
     };
     match progress {
         Progress::Accepted => {
-            tracing::info!("operators have given the unseal key of a snapshot");
+            tracing::info!("the unseal key of a snapshot was provided");
             *shared.unsealing.0.lock().await = Attempt::default();
             Some(Ok(()))
         }
@@ -159,7 +159,7 @@ async fn for_snapshot(shared: &Shared, step: &UnsealStep) -> Option<Result<(), U
         }
         Progress::Incomplete => Some(Ok(())),
         Progress::Invalid => Some(Err(UnsealError::Refused(
-            "invalid key: the keys that were given do not open the snapshot; all must be given again".to_owned(),
+            "invalid key: the keys provided do not decrypt the snapshot; all must be provided again".to_owned(),
         ))),
     }
 }
@@ -194,7 +194,7 @@ pub(crate) async fn audit_start(running: Arc<Running>, event: &'static str) {
         match core.audit_event(event, given_ms, deadline).await {
             Ok(()) => return,
             Err(error) => {
-                tracing::warn!(event, error = %chain(&error), "an event is not in the audit log yet")
+                tracing::warn!(event, error = %chain(&error), "writing an event to the audit log failed; retrying")
             }
         }
         tokio::time::sleep_until(deadline.into()).await;

@@ -28,7 +28,7 @@ pub(crate) fn vitals(shared: &Shared) -> Vitals {
         shared
             .config
             .break_glass
-            .then(|| "break_glass is set: operators unseal this node".to_owned())
+            .then(|| "break_glass is set: this node is unsealed manually".to_owned())
     });
     let seals = trial.iter().flat_map(|trial| &trial.seals);
     let away = seals.filter(|seal| seal.why.is_some());

@@ -10,7 +10,7 @@ use rustix::{
 /// Why the process could not be hardened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HardenError {
-    #[error("core dumps could not be turned off")]
+    #[error("core dumps could not be disabled")]
     CoreDumps(#[source] std::io::Error),
     #[error(
         "memory could not be locked (the limit is too low: set LimitMEMLOCK=infinity, give CAP_IPC_LOCK, or set \

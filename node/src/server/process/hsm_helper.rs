@@ -34,20 +34,20 @@ pub(crate) fn command(config: &Config, max_memory: u64) -> Helper {
 /// Runs a helper with the `arguments` after [`COMMAND`]; the exit code.
 pub(crate) fn main(arguments: &[String], start_log: fn(LogLevel, LogFormat)) -> u8 {
     let Some((level, format, lock_memory)) = parse(arguments) else {
-        eprintln!("{COMMAND} is started by the server, not by hand");
+        eprintln!("{COMMAND} is started by the server and cannot be run directly");
         return 1;
     };
     start_log(level, format);
     // When memory runs out, the kernel should take the helper. First: a hardened process may not write there.
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", "1000") {
-        tracing::info!(%error, "the HSM's helper process keeps the node's OOM score");
+        tracing::info!(%error, "the HSM helper process could not raise its OOM score");
     }
     match serve(lock_memory) {
         Ok(()) => 0,
         Err(error) => {
             tracing::error!(
                 error = chain(&*error),
-                "the HSM's helper process cannot go on"
+                "the HSM helper process failed"
             );
             1
         }

@@ -45,7 +45,7 @@ async fn notify(states: Vec<NotifyState<'static>>) {
     match tokio::time::timeout(TIMEOUT, sending).await {
         Ok(Ok(Ok(()))) => {}
         Ok(Ok(Err(error))) => tracing::warn!(%error, "the service manager could not be notified"),
-        Ok(Err(_)) | Err(_) => tracing::warn!("the service manager does not take notifications"),
+        Ok(Err(_)) | Err(_) => tracing::warn!("the service manager does not accept notifications"),
     }
 }
 

@@ -43,7 +43,7 @@ pub(crate) async fn replace(
         Ok(())
     };
     rotation::change(shared, running, request, deadline, change).await?;
-    tracing::info!("the cluster gets a new CA");
+    tracing::info!("rotating the cluster CA");
     Ok(())
 }
 
@@ -62,7 +62,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         };
         // Once per cause, or it fills the log.
         if why != last_why && !why.is_empty() {
-            tracing::info!("replacing the cluster's CA: {why}");
+            tracing::info!("rotating the cluster CA: {why}");
         }
         last_why = why;
     }
@@ -102,7 +102,7 @@ async fn advance(
         }
     }
     if !lacking.is_empty() {
-        return Ok(format!("the next step waits for {}", lacking.join(", ")));
+        return Ok(format!("the next step is waiting for {}", lacking.join(", ")));
     }
     let change = |keyring: &mut strongroom_seal::keyring::Keyring| {
         keyring.advance_ca();

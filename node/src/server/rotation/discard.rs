@@ -54,10 +54,10 @@ pub(crate) async fn confirm_unreadable(
         );
         match report.await {
             Err(error) => Err(format!(
-                "{name} cannot be asked whether it can read the value: {error}"
+                "checking whether {name} can read the value failed: {error}"
             )),
             Ok((theirs, _)) if theirs != *digest => Err(format!(
-                "{name} has another copy of the value; run `operator raft verify`"
+                "{name} has a different copy of the value; run `operator raft verify`"
             )),
             Ok((_, false)) if *lacks_key => Err(format!(
                 "{name} may still have the value's seal key; transfer leadership to it"

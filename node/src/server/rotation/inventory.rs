@@ -208,7 +208,7 @@ impl Inventory {
         let current = config.rekeys().to_string();
         for entry in &mut self.entries {
             if entry.name.is_shared() && entry.name.id == current {
-                let why = "these shares are the cluster's recovery keys now";
+                let why = "these shares are the cluster's current recovery keys";
                 entry.keep(ReasonCode::RecoveryKey, why.to_owned());
             }
         }
@@ -237,12 +237,12 @@ impl Inventory {
                 Some(0) => {}
                 Some(values) => {
                     let why = format!(
-                        "{values} stored value(s) need it and could not be re-encrypted; `unreadable` in sys/sealwrap/rewrap names them"
+                        "{values} stored value(s) need it and could not be re-encrypted; `unreadable` in sys/sealwrap/rewrap lists them"
                     );
                     entry.keep(ReasonCode::Values, why);
                 }
                 None if counts.unreadable > 0 => {
-                    let why = "some stored values could not be re-encrypted and may need it; `unreadable` in sys/sealwrap/rewrap names them";
+                    let why = "some stored values could not be re-encrypted and may need it; `unreadable` in sys/sealwrap/rewrap lists them";
                     entry.keep(ReasonCode::ValuesUnknown, why.to_owned());
                 }
                 None => {
@@ -375,7 +375,7 @@ impl Inventory {
                 entry.keep_configured(node, &format!("the disabled seal `{}`", key.seal));
             } else {
                 let why = format!(
-                    "the seal `{}` in the configuration of {node} names it",
+                    "the seal `{}` in the configuration of {node} refers to it",
                     key.seal
                 );
                 entry.keep(ReasonCode::NodeConfiguration, why);
@@ -400,7 +400,7 @@ impl Entry {
 
     fn keep_configured(&mut self, node: &str, setting: &str) {
         let why = format!(
-            "{setting} of {node} names it; when nothing else needs the key, remove that, and reload or restart the node"
+            "{setting} of {node} refers to it; when nothing else needs the key, remove that setting, and reload or restart the node"
         );
         self.keep(ReasonCode::StillConfigured, why);
     }

@@ -66,7 +66,7 @@ pub(super) async fn follow_configuration(
     let objections: Vec<_> = members.into_iter().filter_map(objection).collect();
     if !objections.is_empty() {
         return Ok(Some(Step::Waits(format!(
-            "the cluster uses {}, and changes to {} when every node is configured so; it waits for {}",
+            "the cluster uses {}, and changes to {} when every node is configured for it; waiting for {}",
             labels(&config.active_keys()),
             configured_labels(&own),
             objections.join("; ")
@@ -74,7 +74,7 @@ pub(super) async fn follow_configuration(
     }
     if let Some(anew) = anew {
         rows.put_config(running, &anew).await?;
-        tracing::info!("the seal key is kept by what the configuration names now");
+        tracing::info!("the seal key is now protected by the configured seal");
         return Ok(Some(Step::Done));
     }
     let intent = hsm.plan_configured(config).await.map_err(failed)?;
@@ -164,11 +164,11 @@ async fn try_cancel(shared: &Shared, running: &Running) -> Result<Vec<String>, S
         tracing::info!(
             version = next.version,
             label = next.label,
-            "the change of the seal key was cancelled"
+            "the seal key rotation was canceled"
         );
     } else {
         warnings.push(format!(
-            "no new seal key is waiting to take over; the cluster uses {active}"
+            "no seal key rotation is pending; the cluster uses {active}"
         ));
     }
     let members = running.key_surveys.next(shared, running).await;

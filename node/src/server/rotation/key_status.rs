@@ -23,8 +23,8 @@ use crate::server::{
 
 /// How long new unseal keys are held back for members to store what they open.
 const STORED_WITHIN: Duration = Duration::from_secs(5);
-const MIGRATION_PENDING: &str = "the new seal has not taken over yet; `strongroom status` of the leader says whether it needs shares";
-const KEY_PENDING: &str = "a new seal key has not taken over yet";
+const MIGRATION_PENDING: &str = "the new seal is not active yet; `strongroom status` on the leader shows whether it needs key shares";
+const KEY_PENDING: &str = "the new seal key is not active yet";
 
 /// All keys of the cluster, for its operators.
 pub(crate) async fn keys(shared: &Shared, running: &Running) -> Result<ClusterKeys, StorageError> {

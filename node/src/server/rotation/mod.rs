@@ -73,7 +73,7 @@ pub(crate) async fn rotate(
         keyring.rotate(clock::now_ms(), puts)
     };
     change(shared, running, request, deadline, add_key).await?;
-    tracing::info!("the barrier's key was replaced");
+    tracing::info!("rotated the barrier key");
     Ok(())
 }
 
@@ -112,7 +112,7 @@ pub(crate) async fn change_keyring(
     let turn = running.keys_turn.lock().await;
     let stored = SealBundle::from_state(&running.raft.state())
         .map_err(|error| StoreError::Fatal(chain(&error)))?
-        .ok_or_else(|| StoreError::Fatal("the keys are not in the state".to_owned()))?;
+        .ok_or_else(|| StoreError::Fatal("the keys are missing from storage".to_owned()))?;
     let (root_key, mut keyring) = stored.open_whole(&shared.hsm).await.map_err(open_error)?;
     change(&mut keyring).map_err(keyring_error)?;
     let wrapped = wrap(shared, &root_key, &keyring).await?;
@@ -204,7 +204,7 @@ pub(crate) async fn renew(shared: Arc<Shared>, running: Arc<Running>) {
         };
         let failure = stepped.err().map(|error| chain(&error));
         if let Some(why) = setback.lasting(failure, Instant::now()) {
-            tracing::warn!("encrypting anew what old keys protect: {why}");
+            tracing::warn!("re-encrypting data protected by old keys: {why}");
         }
     }
 }
@@ -244,7 +244,7 @@ async fn renew_some(
         Ok(())
     };
     change_keyring(shared, running, &RequestId::random(), deadline, change).await?;
-    tracing::info!(terms = ?retired, "old keys of the barrier are forgotten: nothing that is stored needs them");
+    tracing::info!(terms = ?retired, "removed old barrier keys that no stored data needs");
     Ok(false)
 }
 
@@ -255,7 +255,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         tokio::time::sleep(jittered(POLL)).await;
         let failure = rotate_if_due(&shared, &running).await.err();
         if let Some(why) = setback.lasting(failure.map(|error| chain(&error)), Instant::now()) {
-            tracing::error!("the barrier's key is to be replaced, and that fails: {why}");
+            tracing::error!("rotating the barrier key failed: {why}");
         }
     }
 }
@@ -270,7 +270,7 @@ async fn rotate_if_due(shared: &Shared, running: &Running) -> Result<(), Storage
     let Some(why) = config.is_due(&storage.barrier().status(), clock::now_ms()) else {
         return Ok(());
     };
-    tracing::info!("replacing the barrier's key because of {why}");
+    tracing::info!("rotating the barrier key because of {why}");
     let deadline = Instant::now() + STEP;
     match rotate(shared, running, &RequestId::random(), deadline).await {
         // Another node leads, and looks after it.

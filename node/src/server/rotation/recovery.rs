@@ -187,7 +187,7 @@ async fn row(running: &Running, name: &'static str) -> Result<(u64, Vec<u8>), St
 }
 
 fn missing(name: &str) -> StoreError {
-    StoreError::Fatal(format!("{name} is not in the state"))
+    StoreError::Fatal(format!("{name} is missing from storage"))
 }
 
 fn open_error(error: OpenKeyringError) -> StorageError {

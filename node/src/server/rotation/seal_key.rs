@@ -57,7 +57,8 @@ const POLL: Duration = Duration::from_secs(2);
 /// How long who has asked for a new key waits for it to take over.
 const WAITS: Duration = Duration::from_secs(10);
 /// After a rekey.
-const NEEDS_UNSEAL_KEYS: &str = "the new seal key takes over when every node has been given the current unseal keys (`operator unseal`, also if it is unsealed)";
+const NEEDS_UNSEAL_KEYS: &str = "the new seal key becomes active when every node has received the current unseal keys (`operator unseal`, \
+    even if the node is unsealed)";
 
 /// Takes part in the replacement of the seal key, and leads it while this node leads. Runs as long as the node.
 pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
@@ -89,9 +90,9 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         let why = why.unwrap_or_default();
         // Once per cause, or it fills the log.
         if let Some(why) = setback.lasting(is_trouble.then(|| why.clone()), Instant::now()) {
-            tracing::warn!("replacing the seal key: {why}");
+            tracing::warn!("rotating the seal key: {why}");
         } else if why != last_why && !why.is_empty() {
-            tracing::info!("replacing the seal key: {why}");
+            tracing::info!("rotating the seal key: {why}");
         }
         last_why = why;
     }
@@ -134,7 +135,7 @@ async fn advance(
         let unlike = unlike().await.map_err(failed)?;
         if !unlike.is_empty() {
             return Ok(Some(format!(
-                "the cluster changes to the seals {} when every node is configured so; it waits for {}",
+                "the cluster changes to the seals {} when every node is configured for them; waiting for {}",
                 seals.join(", "),
                 unlike.join(", ")
             )));
@@ -162,7 +163,7 @@ async fn advance(
     };
     if !take_operators_key(shared, running).await? {
         return Ok(Some(format!(
-            "{NEEDS_UNSEAL_KEYS}; it waits for {} first",
+            "{NEEDS_UNSEAL_KEYS}; waiting for {} first",
             shared.config.storage.node_id
         )));
     }
@@ -185,7 +186,7 @@ async fn abandon(
     tracing::info!(
         version = key.version,
         label = key.label,
-        "a new seal key was given up: its seals are lost, or no node is configured for it any more"
+        "abandoned a new seal key: its seals are lost, or no node is configured for it"
     );
     Ok(None)
 }
@@ -203,7 +204,7 @@ async fn activate(
     let mut lacking = lacking.map_err(failed)?;
     if !lacking.is_empty() && shared.config.seal.is_opened_by_hand() && config.rekeys() > 0 {
         return Ok(Some(format!(
-            "{NEEDS_UNSEAL_KEYS}; it waits for {}",
+            "{NEEDS_UNSEAL_KEYS}; waiting for {}",
             lacking.join(", ")
         )));
     }
@@ -212,7 +213,7 @@ async fn activate(
     }
     if !lacking.is_empty() {
         return Ok(Some(format!(
-            "the new key `{}` takes over when every node has found it in its HSM; it waits for {}",
+            "the new key `{}` becomes active when every node has found it in its HSM; waiting for {}",
             key.label,
             lacking.join(", ")
         )));
@@ -274,7 +275,7 @@ async fn prepare(
             tracing::info!(
                 version = key.version,
                 label = key.label,
-                "a new seal key is prepared"
+                "prepared a new seal key"
             );
             let key = SealKey {
                 created_ms: Some(clock::now_ms()),
@@ -355,7 +356,7 @@ async fn take_over(
     tracing::info!(
         version = next.version,
         label = next.label,
-        "a new seal key has taken over"
+        "the new seal key is active"
     );
     Ok(())
 }
@@ -391,15 +392,17 @@ pub(crate) async fn replace(
         let rows = Rows::read(running).map_err(unavailable)?;
         let config = rows.config().map_err(unavailable)?;
         if config.prepared().is_some() || rows.intent().map_err(unavailable)?.is_some() {
-            let why = "the seal key is being replaced already; sys/sealwrap/rewrap says how far that is, and DELETE sys/rotate/seal cancels it";
+            let why = "a seal key rotation is already in progress; sys/sealwrap/rewrap shows its progress, and DELETE sys/rotate/seal \
+                cancels it";
             return Err(ClusterError::Refused(why.to_owned()));
         }
         if shared.hsm.has_other_seals(&config) {
-            let why = "the leader's configuration names other seals than the cluster has; that change brings a new seal key";
+            let why = "the leader is configured with different seals than the cluster uses; that migration already creates a new seal key";
             return Err(ClusterError::Refused(why.to_owned()));
         }
         if names_former_key(&config, &shared.hsm.configured_keys()) {
-            let why = "the leader's configuration names a former seal key; configure the active one, or wait until the cluster has changed back";
+            let why = "the leader is configured with a previous seal key; configure the active one, or wait until the cluster has changed \
+                back";
             return Err(ClusterError::Refused(why.to_owned()));
         }
         let planned = shared.hsm.plan_next(&config, true).await;
@@ -440,14 +443,14 @@ pub(crate) async fn replace(
             // The reason is stored right after the intent is dropped.
             (false, None) if !std::mem::replace(&mut is_dropped, true) => {}
             (false, None) => {
-                let why = "the change of the seal key was cancelled";
+                let why = "the seal key rotation was canceled";
                 return Err(ClusterError::Refused(why.to_owned()));
             }
             // The intent was given up.
             (false, Some(why)) => return Err(ClusterError::Refused(why.to_string())),
             (true, trouble) if Instant::now() >= until => {
                 let why = trouble.map_or_else(
-                    || "the HSM takes its time".to_owned(),
+                    || "the HSM has not finished yet".to_owned(),
                     |why| why.to_string(),
                 );
                 return Ok(Some(why));

@@ -52,7 +52,7 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         let schedules = match snapshot_auto::schedules(&core).await {
             Ok(schedules) => schedules,
             Err(error) => {
-                tracing::warn!(error = %chain(&error), "the schedules of snapshots could not be read");
+                tracing::warn!(error = %chain(&error), "the snapshot schedules could not be read");
                 continue;
             }
         };
@@ -89,7 +89,7 @@ async fn attempt(
     };
     match taken {
         Ok(path) => {
-            tracing::info!(schedule = name, file = %path.display(), "a snapshot was taken");
+            tracing::info!(schedule = name, file = %path.display(), "saved a scheduled snapshot");
             Outcome {
                 last_error: String::new(),
                 last_url: format!("file://{}", path.display()),
@@ -98,7 +98,7 @@ async fn attempt(
             }
         }
         Err(why) => {
-            tracing::error!(schedule = name, %why, "a snapshot was not taken");
+            tracing::error!(schedule = name, %why, "a scheduled snapshot failed");
             Outcome {
                 last_error: why,
                 consecutive_errors: outcome.consecutive_errors.saturating_add(1),
@@ -236,7 +236,7 @@ fn check_space(schedule: &Schedule, there: &[Kept], size: u64) -> io::Result<()>
     let limit = schedule.local_max_space;
     if limit > 0 && used.saturating_add(size) > limit {
         return Err(io::Error::other(format!(
-            "the snapshot needs about {size} bytes and {used} are used already; local_max_space allows {limit}"
+            "the snapshot needs about {size} bytes and {used} are already used; local_max_space allows {limit}"
         )));
     }
     Ok(())
@@ -246,8 +246,7 @@ fn check_space(schedule: &Schedule, there: &[Kept], size: u64) -> io::Result<()>
 fn check_room(room: u64, size: u64) -> io::Result<()> {
     if size > room {
         return Err(io::Error::other(format!(
-            "the snapshot needs about {size} bytes, and the disk, which is that of the data directory, may take {room} more \
-             before its reserve (`disk_reserve`) is touched"
+            "the snapshot needs about {size} bytes, but the data directory's disk has only {room} free above its reserve (`disk_reserve`)"
         )));
     }
     Ok(())

@@ -50,7 +50,7 @@ pub(crate) async fn change_peer(
         Err(MembershipError::IsLeader) => {
             tracing::info!(
                 ?change,
-                "the leader is meant: another node takes over first"
+                "the membership change targets the leader; transferring leadership first"
             );
             raft.transfer_leader(Next::Best, deadline)
                 .await
@@ -130,7 +130,7 @@ pub(crate) async fn follow_leadership(running: Arc<Running>) {
                 Err(error) => {
                     let why = chain(&error);
                     if why != last_why {
-                        tracing::error!("autopilot goes on without its settings: {why}");
+                        tracing::error!("autopilot continues without its configuration: {why}");
                         last_why = why;
                     }
                 }

@@ -33,9 +33,9 @@ pub(crate) const CALL: &str = "restore-proof";
 /// How long a proof may take on one node, waiting for an earlier one included.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-const GIVE_UNSEAL_KEYS: &str = "this node has not been given the unseal keys of the snapshot's time; give them to it with `operator \
-    unseal` within an hour, and restore again";
-const NEEDS_OPERATORS: &str = "it takes unseal keys or break-glass shares that this node has not been given for its configuration; \
+const GIVE_UNSEAL_KEYS: &str = "this node does not have the unseal keys that were valid when the snapshot was taken; provide them with \
+    `operator unseal` within an hour, and restore again";
+const NEEDS_OPERATORS: &str = "it requires unseal keys or break-glass shares that this node has not received for its configuration; \
     restore into an empty node, which asks for them";
 
 /// What the leader sends.

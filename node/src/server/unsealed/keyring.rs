@@ -36,7 +36,7 @@ pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
             if trouble.take().is_some() {
                 running.trouble.store(None);
                 running.keys_are_old.store(false, Ordering::Relaxed);
-                tracing::info!("the newest keys are open");
+                tracing::info!("decrypted the newest keys");
             }
             continue;
         };
@@ -54,7 +54,7 @@ pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
             let deadline = Instant::now() + TRANSFER;
             let handed = running.raft.transfer_leader(Next::Anybody, deadline).await;
             if let Err(error) = handed {
-                tracing::warn!(error = %chain(&error), "no other node leads instead of this one, which cannot open the newest keys");
+                tracing::warn!(error = %chain(&error), "this node cannot decrypt the newest keys, and transferring leadership failed");
             }
             Instant::now()
         } else {
@@ -68,7 +68,7 @@ pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
 /// Takes over what is newer in the state than the keys in use.
 async fn learn(shared: &Shared, running: &Running, keys: &Keys) -> Result<(), String> {
     let failed =
-        |why: String| format!("the cluster's keys were replaced; opening the new ones: {why}");
+        |why: String| format!("the cluster's keys were rotated; decrypting the new keys: {why}");
     let _turn = running.keys_turn.lock().await;
     let known = running.bundle.load_full();
     let stored = match SealBundle::from_state(&running.raft.state()) {
@@ -99,10 +99,10 @@ async fn learn(shared: &Shared, running: &Running, keys: &Keys) -> Result<(), St
     fail_point("keys-opened");
     if let Err(error) = newer.save(&shared.config.storage.path) {
         // The copy in the state is newer, so that the next start does without.
-        tracing::error!(error = %chain(&error), "the new seal data could not be kept in a file");
+        tracing::error!(error = %chain(&error), "the new seal data could not be written to disk");
     }
     running.bundle.store(Arc::new(newer));
     running.seal_key_wanted.notify_one();
-    tracing::info!(term, "this node works by new keys");
+    tracing::info!(term, "this node switched to the new keys");
     Ok(())
 }

@@ -128,8 +128,8 @@ pub(crate) fn decide(
     if unreachable().next().is_some() && !(may_skip && has_majority) {
         let gaps: Vec<_> = unreachable().filter_map(MemberProof::gap).collect();
         let remedy = if has_majority {
-            "the snapshot needs other keys than the cluster's active one (`snapshot inspect` lists them): start or remove such a node, \
-             or use -force to restore without its proof"
+            "the snapshot needs keys other than the cluster's active one (`snapshot inspect` lists them): start or remove such a node, or \
+             use -force to restore without its proof"
         } else {
             "a majority of the voters must respond"
         };
@@ -141,8 +141,8 @@ pub(crate) fn decide(
     let gaps: Vec<_> = members.iter().filter_map(MemberProof::gap).collect();
     if !(gaps.is_empty() || may_skip) {
         return Err(bad(format!(
-            "the snapshot needs other keys than the cluster's active one, so nothing was changed: {}; upgrade such a node, or make \
-             sure that it has the keys that `snapshot inspect` lists and use -force",
+            "the snapshot needs keys other than the cluster's active one, so nothing was changed: {}; upgrade such a node, or make sure \
+             that it has the keys that `snapshot inspect` lists and use -force",
             gaps.join("; ")
         )));
     }

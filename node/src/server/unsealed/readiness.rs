@@ -159,7 +159,7 @@ pub(crate) async fn request_vote(raft: &Raft, alias: &watch::Sender<Option<Strin
         if *alias.borrow() != needed {
             if needed.is_some() {
                 tracing::info!(
-                    "the cluster cannot lose another voter: asking the older leader for a vote"
+                    "the cluster cannot lose another voter: requesting promotion from the leader, which runs an older version"
                 );
             }
             alias.send_replace(needed);

@@ -61,7 +61,7 @@ pub(crate) async fn restore(
         return checked;
     }
     let mut report =
-        checked.inspect_err(|error| tracing::info!(%error, "a restore was refused"))?;
+        checked.inspect_err(|error| tracing::info!(%error, "rejected a restore"))?;
     tracing::warn!(
         snapshot = %candidate.whole.meta.id,
         cluster = %candidate.whole.meta.strongroom.cluster_id,
@@ -76,7 +76,7 @@ pub(crate) async fn restore(
         Ok(())
     });
     let carried_out = staging::or_abort(raft, turn.id, steps).await;
-    carried_out.inspect_err(|error| tracing::error!(%error, "the restore was not carried out"))?;
+    carried_out.inspect_err(|error| tracing::error!(%error, "the restore failed"))?;
     tracing::warn!(snapshot = %candidate.whole.meta.id, "the snapshot is restored");
     let deadline = Instant::now() + SERVES;
     while Instant::now() < deadline && !serves_after(running, before) {
@@ -222,7 +222,7 @@ pub(crate) async fn tidy(shared: Arc<Shared>, running: Arc<Running>) {
         }
         match raft.end_restore(id, before, Instant::now() + STEP).await {
             RestoreEnd::Aborted => {
-                tracing::warn!("a restore that was cut off is cleared; it has changed nothing");
+                tracing::warn!("cleaned up an interrupted restore; it had changed nothing");
             }
             RestoreEnd::Committed | RestoreEnd::Unknown => {}
         }

@@ -103,7 +103,7 @@ pub(crate) async fn on_empty_node(
                     "{why}; if that key is lost, -allow-data-loss restores the snapshot with {lost} unreadable value(s)"
                 )));
             }
-            warnings.push(format!("{lost} value(s) are unreadable until their seal key is back; sys/sealwrap/rewrap names them"));
+            warnings.push(format!("{lost} value(s) are unreadable until their seal key is available again; sys/sealwrap/rewrap lists them"));
             hsm
         }
     };
@@ -139,7 +139,7 @@ async fn current_keys(
         });
     }
     let bundle = SealBundle::from_state(&state).map_err(|error| unavailable(chain(&error)))?;
-    let bundle = bundle.ok_or_else(|| unavailable("the keys are not in the state".to_owned()))?;
+    let bundle = bundle.ok_or_else(|| unavailable("the keys are missing from storage".to_owned()))?;
     let keyring = bundle.open(&shared.hsm).await.map_err(|error| {
         unavailable(format!(
             "node {} cannot open the cluster's current keys, so nothing was changed: {}",
@@ -191,7 +191,7 @@ fn key_warning(restored: &SealConfig, current: &SealConfig) -> Option<String> {
     let warning = if restored.active() == current.active() {
         return None;
     } else if is_by_hand {
-        "after the restore, nodes are unsealed by the unseal keys of the snapshot's time"
+        "after the restore, nodes need the unseal keys that were valid when the snapshot was taken"
     } else {
         "after the restore, the cluster depends on the snapshot's seal keys again: repeat any later `operator seal rotate`, and check sys/sealwrap/keys before destroying any key"
     };

@@ -147,7 +147,7 @@ impl Location {
 /// Records that this node writes the snapshots of `schedule`, and forgets locations that hold none any more. Blocks.
 pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
     let mut locations = load(data_dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the directories of earlier snapshot schedules are forgotten");
+        tracing::warn!(%error, "the list of earlier snapshot directories could not be read and was reset");
         BTreeSet::new()
     });
     let location = Location {

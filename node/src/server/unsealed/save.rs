@@ -121,7 +121,7 @@ impl Snapshot {
             };
             let written = self.write(out, &runtime).and_then(|mut out| out.flush());
             if let Err(error) = written {
-                tracing::warn!(%error, "a snapshot was not sent to its end");
+                tracing::warn!(%error, "a snapshot download did not complete");
                 // The reader must not take what it has for the whole.
                 let _ = runtime.block_on(tokio::time::timeout(STALL, pieces.send(Err(error))));
             }
@@ -272,11 +272,11 @@ impl Write for ToReader {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(io::Error::new(
                 io::ErrorKind::BrokenPipe,
-                "the client went away",
+                "the client disconnected",
             )),
             Err(_elapsed) => Err(io::Error::new(
                 io::ErrorKind::TimedOut,
-                "the client takes nothing",
+                "the client stopped reading",
             )),
         }
     }

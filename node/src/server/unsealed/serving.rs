@@ -38,8 +38,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(50);
 /// A joiner to which nothing has been sent for so long says so.
 const NOTHING_CAME: Duration = Duration::from_secs(10);
-const NOTHING_SENT: &str = "joined, but no data have come: the leader does not reach this node's cluster_addr, or it was removed \
-    from the cluster since (`operator raft list-peers` on another node tells). If it was, start it with an empty data directory";
+const NOTHING_SENT: &str = "joined, but received no data: the leader cannot reach this node's cluster_addr, or the node has since been \
+    removed from the cluster (check `operator raft list-peers` on another node). If it was removed, start it with an empty data \
+    directory";
 
 /// Serves by `keyring` as soon as the state is where it belongs, and by others when a restore brings them. Runs as long
 /// as the node.
@@ -54,7 +55,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
                 let (newer, opened) = open_newest(&shared, &running).await;
                 if let Err(error) = newer.save(&shared.config.storage.path) {
                     // The copy in the state is newer, so that the next start does without.
-                    tracing::error!(error = %chain(&error), "the new seal data could not be kept in a file");
+                    tracing::error!(error = %chain(&error), "the new seal data could not be written to disk");
                 }
                 bundle = Arc::new(newer);
                 running.bundle.store(Arc::clone(&bundle));
@@ -73,7 +74,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
             running.core.store(Some(Arc::new(served)));
             running.between.store(false, Ordering::Release);
             shared.changed.notify_waiters();
-            tracing::info!("the node serves");
+            tracing::info!("the node is serving requests");
             let state = running.raft.state();
             tokio::select! {
                 _ = state.restored(bundle.restores) => {}
@@ -89,7 +90,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
         running.raft.state().restored(bundle.restores).await;
         running.between.store(true, Ordering::Release);
         running.core.store(None);
-        tracing::info!("a restore has replaced the data; opening their keys");
+        tracing::info!("a restore has replaced the data; decrypting its keys");
     }
 }
 
@@ -150,12 +151,12 @@ async fn open_newest(shared: &Shared, running: &Running) -> (SealBundle, Keyring
                 }
                 Err(why) => why,
             },
-            Ok(None) => "the restored data hold no keys".to_owned(),
+            Ok(None) => "the restored data contains no keys".to_owned(),
             Err(error) => chain(&error),
         };
         // From here on it may take long: requests are refused instead of held.
         running.between.store(false, Ordering::Release);
-        let why = format!("opening the keys of the restored data: {why}");
+        let why = format!("decrypting the keys of the restored data: {why}");
         let known = running.trouble.swap(Some(Arc::new(why.clone())));
         // Once per cause, or a waiting node fills the log.
         if known.is_none_or(|known| *known != why) {

@@ -22,7 +22,7 @@ const NOTICE: Duration = Duration::from_millis(1500);
 const TRANSFER: Duration = Duration::from_secs(3);
 /// For `seal-status`.
 pub(crate) const SEALED: &str =
-    "this node was sealed by request (`operator seal`); it unseals itself when it is started again";
+    "this node was sealed by request (`operator seal`); restart it to auto-unseal";
 
 /// Transfers leadership, has the node forget its keys, and waits until nothing is served by them.
 pub(crate) async fn seal(shared: &Shared, running: &Running) {
@@ -48,7 +48,7 @@ pub(crate) async fn shut_down(running: &Running) {
     running.core.store(None);
     let closing = tokio::time::timeout(CLOSE, running.raft.shutdown());
     if closing.await.is_err() {
-        tracing::error!("the stores did not close in time; the next start replays their log");
+        tracing::error!("storage did not close in time; the next start replays its log");
     }
 }
 
@@ -104,7 +104,7 @@ async fn transfer_leadership(raft: &Raft) {
     }
     let deadline = Instant::now() + TRANSFER;
     match raft.transfer_leader(Next::Anybody, deadline).await {
-        Ok(()) => tracing::info!("leadership was handed over"),
-        Err(error) => tracing::warn!(error = %chain(&error), "leadership was not handed over"),
+        Ok(()) => tracing::info!("transferred leadership"),
+        Err(error) => tracing::warn!(error = %chain(&error), "leadership transfer failed"),
     }
 }

@@ -30,7 +30,7 @@ pub(crate) async fn sweep(running: Arc<Running>) {
         let (core, broom) = broom.insert(known.unwrap_or_else(|| (core, Broom::default())));
         if let Err(error) = broom.sweep(core, clock::now_ms()).await {
             // The next round goes on, here or on the next leader.
-            tracing::debug!(%error, "clearing away what is out of time was cut off");
+            tracing::debug!(%error, "the expiration sweep was interrupted");
         }
     }
 }

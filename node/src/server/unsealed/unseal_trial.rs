@@ -110,10 +110,10 @@ fn tell(tried: &UnsealTrial, is_first: bool) {
     if tried.since_ms == tried.tried_ms {
         match &tried.why {
             Some(why) => tracing::error!(
-                "the HSM does not open the keys: this node serves, and would stay sealed if it were restarted: {why}"
+                "the HSM cannot decrypt the keys: this node is serving requests, but would stay sealed after a restart: {why}"
             ),
             None if is_first => {}
-            None => tracing::info!("this node could unseal itself again"),
+            None => tracing::info!("this node can auto-unseal again"),
         }
     }
     for seal in tried
@@ -122,8 +122,8 @@ fn tell(tried: &UnsealTrial, is_first: bool) {
         .filter(|seal| seal.since_ms == tried.tried_ms)
     {
         match &seal.why {
-            Some(why) => tracing::warn!(seal = seal.name, "a seal is away: {why}"),
-            None => tracing::info!(seal = seal.name, "a seal answers"),
+            Some(why) => tracing::warn!(seal = seal.name, "a seal is unavailable: {why}"),
+            None => tracing::info!(seal = seal.name, "a seal is available"),
         }
     }
 }
