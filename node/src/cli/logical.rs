@@ -86,7 +86,7 @@ impl Run for Read {
         let answer = or_nothing(cx.api()?.ask(Method::GET, &path, &query))
             .map_err(|error| error.during(&format!("Error reading {path}")))?;
         match answer {
-            Some(answer) => secret::print(cx, &answer),
+            Some(answer) => secret::print(cx, &secret::with_envelope(answer)),
             None => Err(nothing_at(&path)),
         }
     }
@@ -164,7 +164,7 @@ pub(crate) fn written(
     answer: Result<Option<Value>, ApiError>,
 ) -> Result<(), Failure> {
     match answer.map_err(|error| error.during(&format!("Error writing data to {path}")))? {
-        Some(answer) => secret::print(cx, &answer),
+        Some(answer) => secret::print(cx, &secret::with_envelope(answer)),
         None if cx.format == Format::Table => {
             cx.print(&format!("Success! Data written to: {path}\n"))
         }

@@ -1,7 +1,7 @@
 //! Printing what the server answered: one field, a table, or the whole as JSON or YAML.
 
 use serde::Serialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     Context, Failure,
@@ -71,6 +71,30 @@ pub(crate) fn is_empty(answer: &Value) -> bool {
         .all(|name| answer.get(name).is_none_or(Value::is_null))
 }
 
+/// Puts a response that has no envelope, such as that of `identity/oidc/introspect`, into one: its fields become the data.
+pub(crate) fn with_envelope(response: Value) -> Value {
+    let is_bare = response.as_object().is_some_and(|fields| {
+        let has = |name: &&str| fields.contains_key(*name);
+        !["request_id", "lease_id", "data", "auth", "wrap_info"]
+            .iter()
+            .any(has)
+            && fields
+                .keys()
+                .any(|name| name != "errors" && name != "warnings")
+    });
+    if !is_bare {
+        return response;
+    }
+    json!({
+        "request_id": "",
+        "lease_id": "",
+        "lease_duration": 0,
+        "renewable": false,
+        "warnings": response.get("warnings"),
+        "data": response,
+    })
+}
+
 /// Prints an answer as the flags ask.
 ///
 /// # Errors
@@ -119,7 +143,7 @@ fn wrapped(text: &str) -> String {
     lines.join("\n")
 }
 
-/// One field of the data, or of the authentication or wrapping.
+/// One field of the data, or of the lease, the authentication or the wrapping.
 ///
 /// # Errors
 /// It is not there.
@@ -143,6 +167,7 @@ pub(crate) fn print_field(
     };
     let found = found
         .or_else(|| answer.get("data").and_then(|data| data.get(field)))
+        .or_else(|| answer.pointer(envelope_pointer(field)?))
         .filter(|value| !value.is_null());
     match found {
         Some(value) => print_value(cx, value),
@@ -150,6 +175,22 @@ pub(crate) fn print_field(
             "Field {field:?} not present in secret"
         ))),
     }
+}
+
+/// Where the envelope has `field`. Unlike in Vault, a data field of the same name takes precedence, so that it stays readable.
+fn envelope_pointer(field: &str) -> Option<&'static str> {
+    Some(match field {
+        "request_id" => "/request_id",
+        "lease_id" => "/lease_id",
+        "lease_duration" => "/lease_duration",
+        "renewable" | "lease_renewable" => "/renewable",
+        "identity_policies" => "/auth/identity_policies",
+        "wrapping_token_ttl" => "/wrap_info/ttl",
+        "wrapping_token_creation_time" => "/wrap_info/creation_time",
+        "wrapping_token_creation_path" => "/wrap_info/creation_path",
+        "wrapped_accessor" => "/wrap_info/wrapped_accessor",
+        _ => return None,
+    })
 }
 
 /// A bare value: text as it is and without a line break unless a person reads it; `-format=json` quotes it.

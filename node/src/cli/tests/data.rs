@@ -7,6 +7,50 @@ pub(super) const V2: &str = r#"{"data":{"path":"kv/","type":"kv","options":{"ver
 pub(super) const SECRET: &str = r#"{"request_id":"r","lease_id":"","renewable":false,"lease_duration":2764800,"data":{"password":"x"},"wrap_info":null,"warnings":null,"auth":null}"#;
 
 #[test]
+fn field_selects_from_the_envelope() {
+    let leased = r#"{"request_id":"r","lease_id":"db/1","renewable":true,"lease_duration":60,"data":{"user":"u"}}"#;
+    let shadowed = r#"{"lease_id":"","data":{"lease_id":"stored"}}"#;
+    for (field, response, expected) in [
+        ("lease_id", leased, "db/1"),
+        ("lease_duration", leased, "60"),
+        ("refresh_interval", leased, "60"),
+        ("renewable", leased, "true"),
+        ("lease_renewable", leased, "true"),
+        ("request_id", leased, "r"),
+        ("lease_id", shadowed, "stored"),
+        ("wrapping_token_ttl", r#"{"wrap_info":{"ttl":30}}"#, "30"),
+    ] {
+        let line = format!("read -field={field} a");
+        let outcome = against(&line, vec![get("GET /v1/a", response)]);
+        assert_eq!(
+            (outcome.code, outcome.out.as_str()),
+            (0, expected),
+            "{field}"
+        );
+    }
+}
+
+#[test]
+fn a_response_without_an_envelope_is_printed_as_data() {
+    let script = || {
+        vec![Exchange {
+            request: "PUT /v1/a",
+            body: r#"{"token":"t"}"#,
+            status: 200,
+            answer: r#"{"active":false,"error":"expired"}"#,
+        }]
+    };
+    assert_eq!(
+        against("write a token=t", script()).out,
+        "Key       Value\n---       -----\nactive    false\nerror     expired\n"
+    );
+    assert_eq!(
+        against("write -field=active a token=t", script()).out,
+        "false"
+    );
+}
+
+#[test]
 fn kv_without_versions() {
     let written = |body| {
         vec![
