@@ -23,7 +23,7 @@ use super::{
     tokens::Token,
 };
 
-/// Keeps secrets, unseals itself by an HSM, and speaks the Vault HTTP API.
+/// A secrets server with HSM auto-unseal, compatible with the Vault HTTP API.
 #[derive(Parser)]
 #[command(
     name = "strongroom",

@@ -78,7 +78,9 @@ impl Flags {
             return refused("-dev-plugin-dir: external plugins are not supported");
         }
         if self.dev_three_node {
-            return refused("-dev-three-node is not supported; use deploy/try-it to start a test cluster");
+            return refused(
+                "-dev-three-node is not supported; use deploy/try-it to start a test cluster",
+            );
         }
         if !self.dev && !self.dev_tls {
             return Ok(None);
@@ -283,9 +285,9 @@ mod tests {
     #[test]
     fn what_cannot_be_had_is_said() {
         for (line, why) in [
-            (&["--dev", "--dev-plugin-dir=/x"][..], "no external plugins"),
+            (&["--dev", "--dev-plugin-dir=/x"][..], "external plugins"),
             (&["--dev-three-node"], "deploy/try-it"),
-            (&["--dev", "--dev-root-token-id=a "], "spaces around it"),
+            (&["--dev", "--dev-root-token-id=a "], "trailing spaces"),
             (&["--dev", "--dev-root-token-id=a\nb"], "control characters"),
         ] {
             match wanted(line, &[]) {

@@ -99,9 +99,8 @@ fn generate_password(cx: &mut Context<'_>) -> Result<(), Failure> {
     let length = status(&mut api)?.get("otp_length").and_then(Value::as_u64);
     let length = length.and_then(|length| usize::try_from(length).ok());
     let length = length.filter(|length| (1..=1024).contains(length));
-    let length = length.ok_or_else(|| {
-        Failure::Remote("the server did not return the OTP length".to_owned())
-    })?;
+    let length = length
+        .ok_or_else(|| Failure::Remote("the server did not return the OTP length".to_owned()))?;
     let password = rand::rng().sample_iter(Alphanumeric).take(length);
     let password: String = password.map(char::from).collect();
     print_one(cx, "otp", &password)
@@ -135,7 +134,7 @@ fn begin(
         .unwrap_or_default();
     if revoke_others && begun.get("revoke_others") != Some(&Value::Bool(true)) {
         return Err(Failure::Remote(
-            "This server does not support -revoke-others: cancel the generation with -cancel, and start it again without the flag".to_owned(),
+            "This server does not support -revoke-others: cancel the generation with -cancel, and restart it without the flag".to_owned(),
         ));
     }
     if password.is_empty() && pgp_key.is_empty() && cx.format == Format::Table {

@@ -94,21 +94,18 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
         "oidc",
         Takes::Browser,
         &[
+            ("role", "Role name. Defaults to the mount's default role."),
+            ("port", "Local port of the callback listener [8250]."),
             (
-                "role",
-                "Role name. Defaults to the mount's default role.",
+                "listenaddress",
+                "Local address of the callback listener [localhost].",
             ),
-            (
-                "port",
-                "Local port of the callback listener [8250].",
-            ),
-            ("listenaddress", "Local address of the callback listener [localhost]."),
             ("callbackmethod", "Scheme of the redirect URI [http]."),
+            ("callbackhost", "Host of the redirect URI [localhost]."),
             (
-                "callbackhost",
-                "Host of the redirect URI [localhost].",
+                "callbackport",
+                "Port of the redirect URI, if it differs from port.",
             ),
-            ("callbackport", "Port of the redirect URI, if it differs from port."),
             ("skip_browser", "Only print the login URL [false]."),
         ],
     ),
@@ -116,10 +113,7 @@ const METHODS: &[(&str, Takes, Parameters)] = &[
 
 const PASSWORD: Parameters = &[
     ("username", "Username."),
-    (
-        "password",
-        "Password. Prompted for if omitted.",
-    ),
+    ("password", "Password. Prompted for if omitted."),
 ];
 
 const TOKEN_OF_ROLE: Parameters = &[("role", "Role name."), ("jwt", "Signed JWT.")];

@@ -87,7 +87,11 @@ pub(super) fn log_in(
     let until = Instant::now() + LONGEST;
     while let Some(mut stream) = accept(&listener, until) {
         let Some(mut query) = returned(&mut stream, &state) else {
-            answer_browser(stream, 404, "This callback does not belong to the login in progress.");
+            answer_browser(
+                stream,
+                404,
+                "This callback does not belong to the login in progress.",
+            );
             continue;
         };
         query.push(("client_nonce".to_owned(), nonce));
@@ -98,7 +102,11 @@ pub(super) fn log_in(
                 Ok(answer.unwrap_or_default())
             }
             Err(error) => {
-                answer_browser(stream, 400, "The login failed. See the terminal for details.");
+                answer_browser(
+                    stream,
+                    400,
+                    "The login failed. See the terminal for details.",
+                );
                 Err(error.during("Error authenticating"))
             }
         };

@@ -384,9 +384,9 @@ fn print_new(cx: &mut Context<'_>, answer: &Value, words: &Words) -> Result<(), 
         ));
     } else {
         text.push_str(&format!(
-            "These {shares} shares are NOT valid yet: keep the old ones. Give each share to a different person. The new shares replace \
-             the\n\
-             old ones when a threshold of them has been verified with:\n\n  strongroom operator {} -verify -nonce={nonce}\n",
+            "These {shares} shares are NOT valid yet: keep the old ones. Give each share to a different person.\n\
+             The new shares replace the old ones when a threshold of them has been verified with:\n\n  \
+             strongroom operator {} -verify -nonce={nonce}\n",
             words.command
         ));
     }

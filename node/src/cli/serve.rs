@@ -330,7 +330,9 @@ fn reset_library(cx: &mut Context<'_>, config: &config::Config, name: &str) -> R
         library.ok_or_else(|| Failure::Local(format!("no kms_library has the name {name:?}")))?;
     match strongroom_seal::hsm::managed::reset_guards(library) {
         Ok(true) => cx.print("Success! PINs of managed keys will be tried once more.\n"),
-        Ok(false) => cx.print("This node has not tried a PIN with this library, so there is no PIN guard to reset.\n"),
+        Ok(false) => cx.print(
+            "This node has not tried a PIN with this library, so there is no PIN guard to reset.\n",
+        ),
         Err(error) => Err(Failure::Local(format!(
             "writing in {} failed: {error}",
             library.guards.display()

@@ -135,8 +135,12 @@ impl Target {
             return Ok(());
         };
         let written = File::open(&aside).map_err(|error| error.to_string())?;
-        archive::read(written, |_, _| Ok(()))
-            .map_err(|error| format!("incomplete snapshot, the file was discarded: {}", chain(&error)))?;
+        archive::read(written, |_, _| Ok(())).map_err(|error| {
+            format!(
+                "incomplete snapshot, the file was discarded: {}",
+                chain(&error)
+            )
+        })?;
         let kept = self
             .file
             .sync_all()

@@ -376,11 +376,11 @@ fn cluster() {
         "Success! Rotated key\n\nKey Term            1\nInstall Time        23 Nov 26 21:41 UTC\nEncryption Count    18\n"
     );
     for (status, answer, out) in [
-        (204, "", "Success! A new seal key has taken over.\n"),
+        (204, "", "Success! The new seal key is active.\n"),
         (
             200,
             r#"{"warnings":["it waits for node-3"]}"#,
-            "The new seal key has not taken over yet. See: strongroom read sys/sealwrap/rewrap\n",
+            "The new seal key is not active yet. See: strongroom read sys/sealwrap/rewrap\n",
         ),
     ] {
         let rotate = Exchange {

@@ -38,7 +38,7 @@ settings! {
     ENABLE_MULTISEAL: bool = Setting::new("enable_multiseal", false);
     /// Write mount data without [seal wrap](../concepts/seals.md). Use the same value on all nodes
     DISABLE_SEALWRAP: bool = Setting::new("disable_sealwrap", false);
-    /// Unseal with [break-glass shares](../concepts/seals.md), after the seal is lost
+    /// Unseal with [break-glass shares](../hsm/migration.md), after the seal is lost
     BREAK_GLASS: bool = Setting::new("break_glass", false);
     /// Log level: `trace`, `debug`, `info`, `warn` or `error`
     LOG_LEVEL: LogLevel = Setting::new("log_level", LogLevel::Info).env("LOG_LEVEL");
@@ -165,7 +165,9 @@ fn refuse_ha_storage(top: &mut Section, report: &mut Report) {
         for entry in top.take_all(key) {
             report.problem(
                 &entry.at,
-                format!("{key} is not supported: storage \"raft\" already provides high availability"),
+                format!(
+                    "{key} is not supported: storage \"raft\" already provides high availability"
+                ),
             );
         }
     }

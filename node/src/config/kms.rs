@@ -38,7 +38,9 @@ pub(super) fn check(
         let title = format!("kms_library {:?}", block.label);
         let mut section = top.inner(title, block.at, block.entries);
         let checked = match library(&mut section, data_dir, report) {
-            _ if block.label != "pkcs11" => Err("the only supported kms_library type is \"pkcs11\""),
+            _ if block.label != "pkcs11" => {
+                Err("the only supported kms_library type is \"pkcs11\"")
+            }
             Ok(new) if libraries.iter().any(|known| known.name == new.name) => {
                 Err("another kms_library has this name")
             }
@@ -71,8 +73,7 @@ fn library(
         .filter(|name| name.chars().all(is_plain))
         .ok_or("kms_library needs a name of letters, digits, '-' and '_'")?;
     let path = path.ok_or("kms_library needs library, the absolute path of a PKCS#11 module")?;
-    let data_dir =
-        data_dir.ok_or("kms_library needs storage \"raft\", to record rejected PINs")?;
+    let data_dir = data_dir.ok_or("kms_library needs storage \"raft\", to record rejected PINs")?;
     Ok(Library {
         guards: data_dir.join(GUARDS).join(&name),
         name,

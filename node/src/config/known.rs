@@ -13,9 +13,9 @@ const UNIX_ONLY: &str = "it applies only to listener \"unix\"";
 const OWN_CACHE: &str = "caches are bounded and always consistent";
 const OWN_TUNING: &str = "it is tuned automatically";
 const PULL_ONLY: &str = "metrics are scraped from sys/metrics, not pushed";
-const ALL_SHOWN: &str = "metrics cannot be filtered";
-const NO_LEASE_METRICS: &str = "no metric groups leases by time or mount";
-const NO_MOUNT_METRICS: &str = "no metric names a mount";
+const ALL_SHOWN: &str = "all metrics are exported, and their number is bounded";
+const NO_LEASE_METRICS: &str = "no metric groups leases by expiry time";
+const NO_MOUNT_METRICS: &str = "there are no rollback metrics";
 const CORS: &str = "write it to sys/config/cors";
 const LATER: &str = "it is not supported";
 
@@ -26,7 +26,10 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("allow_audit_log_prefixing", AUDIT_BY_API),
     ("allow_unauthenticated_workflows", NOT_HERE),
     ("audit", AUDIT_BY_API),
-    ("cluster_cipher_suites", "the cluster port uses only TLS 1.3"),
+    (
+        "cluster_cipher_suites",
+        "the cluster port uses only TLS 1.3",
+    ),
     (
         "default_max_request_duration",
         "set max_request_duration in the listener",
@@ -85,7 +88,10 @@ pub(super) const TOP: &[(&str, &str)] = &[
     ("service_registration", LATER),
     ("unsafe_allow_api_audit_creation", AUDIT_BY_API),
     ("unsafe_cross_namespace_identity", NOT_HERE),
-    ("unsafe_relative_paths", "relative paths are always rejected"),
+    (
+        "unsafe_relative_paths",
+        "relative paths are always rejected",
+    ),
     ("user_lockout", "tune the auth method: user_lockout_config"),
 ];
 
@@ -171,7 +177,10 @@ pub(super) const SEAL: &[(&str, &str)] = &[
         "default_hmac_key_label",
         "every wrapped value identifies its key",
     ),
-    ("default_key_label", "every wrapped value identifies its key"),
+    (
+        "default_key_label",
+        "every wrapped value identifies its key",
+    ),
     ("health_check_enabled", "the HSM is always monitored"),
     ("health_check_interval", "the HSM is always monitored"),
     (

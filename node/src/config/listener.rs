@@ -101,7 +101,10 @@ pub(super) fn check_all(
             let unix = check_unix(top, block, report);
             let path = &unix.socket.path;
             if sockets.iter().any(|earlier| earlier.socket.path == *path) {
-                report.problem(&at, format!("{} is used by more than one listener", path.display()));
+                report.problem(
+                    &at,
+                    format!("{} is used by more than one listener", path.display()),
+                );
             }
             sockets.push(unix);
             continue;
@@ -111,7 +114,10 @@ pub(super) fn check_all(
         };
         for earlier in &listeners {
             if earlier.address == listener.address {
-                report.problem(&at, format!("{} is used by more than one listener", listener.address));
+                report.problem(
+                    &at,
+                    format!("{} is used by more than one listener", listener.address),
+                );
             }
         }
         listeners.push(listener);

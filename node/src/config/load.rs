@@ -130,7 +130,10 @@ fn expand(paths: &[PathBuf], report: &mut Report) -> Vec<PathBuf> {
         }
         match directory(path) {
             Ok(found) if found.is_empty() => {
-                report.problem(&whole(path), "the directory contains no *.hcl or *.json file");
+                report.problem(
+                    &whole(path),
+                    "the directory contains no *.hcl or *.json file",
+                );
             }
             Ok(found) => files.extend(found),
             Err(error) => report.problem(&whole(path), format!("cannot be read: {error}")),

@@ -1,4 +1,5 @@
-//! Tests of the declared settings: the tables of `docs/configuration.md` are made from them, and the parser reads them all.
+//! Tests of the declared settings: the tables of `docs/reference/configuration.md` are generated from them, and the parser
+//! reads them all.
 
 use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 
@@ -87,7 +88,7 @@ fn table(rows: &[Row]) -> String {
 
 #[test]
 fn the_tables_of_the_page_are_the_declarations() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
     let written = std::fs::read_to_string(&path).unwrap();
     let (mut stanzas, mut heading, mut parts) = (stanzas(), "", Vec::new());
     for part in written.split("\n\n") {

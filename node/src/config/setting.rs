@@ -1,6 +1,7 @@
 //! The declaration of a setting: key, default, environment variable and help text.
 //!
-//! The parser reads a setting through its declaration, and `reference.rs` makes the tables of `docs/configuration.md` from it.
+//! The parser reads a setting through its declaration, and `reference.rs` generates the tables of
+//! `docs/reference/configuration.md` from it.
 
 /// One setting whose default is a `T`.
 #[derive(Clone, Copy)]

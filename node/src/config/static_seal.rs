@@ -92,9 +92,7 @@ fn key(reader: &mut Reader<'_>, [id, key]: [Setting; 2]) -> Option<StaticKey> {
     };
     let decoded = bytes.and_then(|bytes| {
         decode(&bytes).ok_or_else(|| {
-            format!(
-                "{key_name} must be 32 bytes, in hexadecimal, in base64, or raw in a file"
-            )
+            format!("{key_name} must be 32 bytes, in hexadecimal, in base64, or raw in a file")
         })
     });
     match decoded {

@@ -118,8 +118,8 @@ fn a_pkcs11_uri_stands_for_settings() {
     for (uri, want) in [
         ("hunter2", "must begin"),
         ("pkcs11:hunter2", "without ="),
-        ("pkcs11:hunter2=x", "no other attribute"),
-        ("pkcs11:type=cert", "no other attribute"),
+        ("pkcs11:hunter2=x", "supports only the attributes"),
+        ("pkcs11:type=cert", "supports only the attributes"),
         ("pkcs11:?pin-value=hunter2%", "%25"),
         ("pkcs11:?pin-value=hunter2;token=t", "must have &"),
         ("pkcs11:?pin-source=|hunter2", "absolute path"),
@@ -136,7 +136,7 @@ fn entropy_augmentation_needs_an_hsm() {
     let text = format!("{GOOD}{stanza}");
     assert!(load_text(&text, &[]).unwrap().config.augments_entropy);
     assert!(!load_text(GOOD, &[]).unwrap().config.augments_entropy);
-    assert!(problems(&text.replace("augmentation", "only"))[0].contains("the only kind"));
+    assert!(problems(&text.replace("augmentation", "only"))[0].contains("the only supported"));
     let (without_seal, _) = GOOD.split_once("seal ").unwrap();
     assert!(problems(&format!("{without_seal}{stanza}"))[0].contains("needs seal"));
 }
@@ -244,7 +244,7 @@ fn load_balancers_are_believed_when_they_are_listed() {
         ),
         (
             r#"x_forwarded_for_authorized_addrs = "lb.example.com""#,
-            "no IP address and no network",
+            "not an IP address or a CIDR block",
         ),
         (
             "x_forwarded_for_authorized_addrs = [1]",
@@ -252,7 +252,7 @@ fn load_balancers_are_believed_when_they_are_listed() {
         ),
         (
             r#"x_forwarded_for_client_cert_header = "a b""#,
-            "no name of a header",
+            "not a valid header name",
         ),
         (
             r#"x_forwarded_for_client_cert_header_decoders = "HEX""#,
@@ -465,7 +465,7 @@ uii = true
         r#"3:17: listener "tcp": tls_disable must be true or false"#,
         r#"4:26: listener "tcp": max_request_duration must be a duration such as "30s" or "1h""#,
         r#"6:9: storage "raft": path must be set to the data directory"#,
-        r#"7:13: storage "raft": node_id must not hold spaces or control characters"#,
+        r#"7:13: storage "raft": node_id must not contain spaces or control characters"#,
         r#"8:28: storage "raft": performance_multiplier must be a whole number from 0 to 10"#,
         r#"9:23: storage "raft": snapshot_interval must be from 5ms to 24h"#,
         "11:17: retry_join: auto_join: tag_key must be set",
@@ -473,7 +473,7 @@ uii = true
         r#"14:6: seal "pkcs11": pin must be set (the PIN, or file://PATH, env://NAME, string://PIN)"#,
         r#"14:6: seal "pkcs11": slot, token_label or serial must be set"#,
         r#"15:9: seal "pkcs11": lib must be a path, with at least one /"#,
-        r#"16:15: seal "pkcs11": mechanism: CKM_AES_CBC (0x1082) and CKM_RSA_PKCS (0x0001) are open to padding attacks and not supported; use 0x1087, 0x1085 or 0x0009"#,
+        r#"16:15: seal "pkcs11": mechanism: CKM_AES_CBC (0x1082) and CKM_RSA_PKCS (0x0001) are vulnerable to padding attacks and not supported; use 0x1087, 0x1085 or 0x0009"#,
         "18:12: api_addr must be a URL such as https://host:8200",
         "19:1: uii is not a known setting; did you mean ui?",
     ]
@@ -550,7 +550,7 @@ fn telemetry_is_vaults() {
         ),
         (
             "telemetry {\n  metrics_prefix = \"a-b\"\n}\n",
-            "metrics_prefix may hold letters",
+            "metrics_prefix can contain only letters",
         ),
         (
             "telemetry {\n  retention = 1\n}\n",
@@ -658,7 +658,7 @@ fn single_mistakes() {
         (
             "storage \"raft\"",
             "storage \"rafts\"",
-            "c.hcl:6:9: storage \"rafts\" is not a known storage; use storage \"raft\"",
+            "c.hcl:6:9: storage \"rafts\" is not a known storage type; use storage \"raft\"",
         ),
         (
             "seal \"pkcs11\"",
@@ -708,7 +708,7 @@ fn single_mistakes() {
         (
             "\nstorage",
             "\nha_storage \"raft\" {\n}\nstorage",
-            "c.hcl:6:1: ha_storage is not supported: storage \"raft\" is highly available by itself",
+            "c.hcl:6:1: ha_storage is not supported: storage \"raft\" already provides high availability",
         ),
         (
             "\nstorage",
@@ -749,8 +749,8 @@ fn tls_files_are_tried() {
     assert_eq!(problems(&tls(&cert, &key)), Vec::<String>::new());
     for (cert, key, want) in [
         (&cert, &other_key, "is not the key of the certificate"),
-        (&junk, &key, "holds no PEM certificate"),
-        (&cert, &junk, "holds no unencrypted PEM private key"),
+        (&junk, &key, "contains no PEM certificate"),
+        (&cert, &junk, "contains no unencrypted PEM private key"),
         (&files.path().join("none"), &key, "cannot be read"),
     ] {
         let found = problems(&tls(cert, key));
@@ -776,7 +776,11 @@ fn files_and_directories_merge() {
 
     let empty = tempfile::tempdir().unwrap();
     let error = load(&[empty.path().to_owned()], &Environment::fixed(&[])).unwrap_err();
-    assert!(error.to_string().contains("holds no *.hcl or *.json file"));
+    assert!(
+        error
+            .to_string()
+            .contains("contains no *.hcl or *.json file")
+    );
     let error = load(
         &[PathBuf::from("/nonexistent/c.hcl")],
         &Environment::fixed(&[]),
@@ -890,7 +894,7 @@ fn keys_without_an_hsm() {
         assert_eq!(ids(&loaded), ["2026-1"]);
         assert!(loaded.config.storage.temporary);
         let warned = short(&loaded.warnings).join("\n");
-        for warning in ["everything is gone", "no HSM protects the keys"] {
+        for warning in ["all data is lost", "no HSM protects the keys"] {
             assert!(warned.contains(warning), "{warned}");
         }
     }
@@ -933,12 +937,12 @@ fn keys_without_an_hsm() {
             more(&format!(
                 "previous_key_id = \"a\"\nprevious_key = \"{hex}\""
             )),
-            "one key must have one id",
+            "exactly one ID",
         ),
         (more("curent_key = \"\""), "did you mean current_key?"),
         (
             GOOD.replace("\"raft\"", "\"inmem\"").replace("path ", "#"),
-            "forgets that a PIN was refused",
+            "cannot record rejected PINs",
         ),
     ] {
         let found = problems(&text);
@@ -969,7 +973,10 @@ fn a_development_server_takes_more_settings_and_no_other_storage() {
     assert_eq!(with_more.warnings.len(), 1, "{:?}", with_more.warnings);
     let raft = files.write("raft.hcl", "storage \"raft\" {\n path = \"d\"\n}\n");
     let refused = load_development(&settings, &[raft], &none).unwrap_err();
-    assert!(refused.to_string().contains("keeps nothing"), "{refused}");
+    assert!(
+        refused.to_string().contains("does not persist data"),
+        "{refused}"
+    );
 }
 
 #[test]
@@ -1013,11 +1020,11 @@ fn a_key_of_another_cluster() {
         ("address = \"other\"\ntoken = \"t\"", "https://"),
         (
             "address = \"http://127.0.0.1:8200\"\ntoken = \"t\"",
-            "this node's own",
+            "points to this node",
         ),
         (
             "address = \"http://o\"\ntoken = \"t\"\ntls_client_cert = \"/c\"",
-            "belong together",
+            "must be set together",
         ),
         (
             "address = \"http://o\"\ntoken = \"env://NONE\"",

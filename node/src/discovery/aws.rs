@@ -56,7 +56,11 @@ impl Instances {
                     secret_access_key,
                     token,
                 }),
-                _ => return Err("access_key_id and secret_access_key must be set together".to_owned()),
+                _ => {
+                    return Err(
+                        "access_key_id and secret_access_key must be set together".to_owned()
+                    );
+                }
             },
         })
     }

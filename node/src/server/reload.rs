@@ -55,7 +55,8 @@ async fn reload(shared: &Shared) -> Result<(), String> {
     // PIN guards are in the data directory: another one would know of no refused PIN.
     if config.storage.path != shared.config.storage.path {
         return Err(
-            "the configuration specifies a different data directory, which requires a restart".to_owned(),
+            "the configuration specifies a different data directory, which requires a restart"
+                .to_owned(),
         );
     }
     let unchanged: Vec<_> = after

@@ -55,7 +55,8 @@ impl Served {
 }
 
 /// For `seal-status`, and for who would have it join again.
-pub(crate) const REMOVED: &str = "this node was removed from the cluster; to rejoin, start it with an empty data directory";
+pub(crate) const REMOVED: &str =
+    "this node was removed from the cluster; to rejoin, start it with an empty data directory";
 
 /// For `seal-status`, as long as it is so.
 const NO_HSM: &str =
@@ -64,8 +65,7 @@ const NO_HSM: &str =
 /// For `seal-status`, when the configuration names another seal than the cluster has.
 const MIGRATION: &str = "the cluster's seal differs from the one in this node's configuration; to migrate, provide the recovery or unseal \
     keys with `operator unseal -migrate`";
-const MIGRATES: &str =
-    "the seal migration starts when every node has the new seal and the leader is authorized to migrate";
+const MIGRATES: &str = "the seal migration starts when every node has the new seal and the leader is authorized to migrate";
 
 /// For `seal-status`, as long as it is so.
 const BREAK_GLASS: &str = "break_glass is set: if the cluster has a break-glass key, unseal this node with its shares (`operator unseal \

@@ -180,7 +180,9 @@ pub(crate) fn write<W: Write>(
         .write_all(header(STATE, meta.size)?.as_bytes())?;
     let (written, state_sum) = write_rows(tar.get_mut(), each)?;
     if written != meta.size {
-        return Err(io::Error::other("the size of the entries differs from the computed size"));
+        return Err(io::Error::other(
+            "the size of the entries differs from the computed size",
+        ));
     }
     let padding = usize::try_from(written.next_multiple_of(512) - written).unwrap_or(0);
     tar.get_mut()
@@ -260,7 +262,9 @@ pub(crate) fn read(
     let sealed = small(&mut entries, SEALED)?;
     if let Some(more) = entries.next() {
         more.map_err(ArchiveError::Broken)?;
-        return Err(ArchiveError::Layout("it contains unexpected files".to_owned()));
+        return Err(ArchiveError::Layout(
+            "it contains unexpected files".to_owned(),
+        ));
     }
     conclude(tar.into_inner())?;
     let expected = sums(&Sha256::digest(&meta_json), &state_sum);
@@ -496,10 +500,10 @@ mod tests {
         for (bytes, want) in [
             (b"no gzip".to_vec(), "gzip: invalid header"),
             (Vec::new(), "gzip: invalid header"),
-            (gz(b"short"), "cut off or damaged"),
-            (gz(&tar("other", b"")), "not a snapshot of Strongroom"),
-            (gz(&tar(META, b"{}")), "not a snapshot of Strongroom"),
-            (gz(&tar(META, b"[")), "does not parse"),
+            (gz(b"short"), "truncated or damaged"),
+            (gz(&tar("other", b"")), "not a Strongroom snapshot"),
+            (gz(&tar(META, b"{}")), "not a Strongroom snapshot"),
+            (gz(&tar(META, b"[")), "cannot be parsed"),
             (
                 gz(&tar(META, br#"{"Strongroom":{"format":9}}"#)),
                 "it has format 9",

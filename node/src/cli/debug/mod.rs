@@ -161,7 +161,9 @@ impl Run for Bundle {
         let path = self.output.take().unwrap_or_else(|| name.into());
         let output = Output::create(path, self.compress != Some(false))?;
         let duration = strongroom_kit::duration::go(self.duration);
-        cx.complain(&format!("Capturing for {duration}; press Ctrl-C to stop early."));
+        cx.complain(&format!(
+            "Capturing for {duration}; press Ctrl-C to stop early."
+        ));
         let mut capture = self.capture(&mut api, &targets)?;
         let index = json!({
             "version": 1,

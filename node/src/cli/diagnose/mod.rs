@@ -149,7 +149,9 @@ impl Diagnose {
             (Group::Peers, "Peers"),
         ] {
             match group {
-                _ if self.skip.contains(&group) => report.add(name, Status::Skip, "skipped with -skip"),
+                _ if self.skip.contains(&group) => {
+                    report.add(name, Status::Skip, "skipped with -skip")
+                }
                 Group::Storage => storage::check(config, report),
                 Group::Listener => listeners::check(config, &server, report).await,
                 Group::Autounseal => Box::pin(seal::check(config, &server, report)).await,

@@ -105,10 +105,7 @@ async fn check_cluster_port(url: &str, tls: &TlsParameters) -> (Status, String) 
     let leader = read(url, tls, "sys/leader").await.unwrap_or_default();
     let address = leader.get("leader_cluster_address").and_then(Value::as_str);
     let Some((_, address)) = address.and_then(|address| address.split_once("://")) else {
-        return (
-            Status::Warn,
-            "it is unsealed, but has no leader".to_owned(),
-        );
+        return (Status::Warn, "it is unsealed, but has no leader".to_owned());
     };
     let connected = tokio::time::timeout(TIMEOUT, TcpStream::connect(address)).await;
     match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {

@@ -125,7 +125,7 @@ fn a_bad_variable_is_named() {
     assert!(
         outcome
             .err
-            .contains("inline PEM holds no usable PEM certificate"),
+            .contains("inline PEM contains no usable PEM certificate"),
         "{}",
         outcome.err
     );

@@ -96,13 +96,9 @@ fn the_command_line_is_judged_before_anything_is_sent() {
         (
             "secrets enable -max-lease-ttl=x kv",
             1,
-            "not a duration such as 30s",
+            "expected a duration such as 30s",
         ),
-        (
-            "secrets enable -options=x kv",
-            1,
-            "not of the form KEY=VALUE",
-        ),
+        ("secrets enable -options=x kv", 1, "expected KEY=VALUE"),
         (
             "operator init -recovery-shares=x",
             1,
@@ -126,7 +122,11 @@ fn the_command_line_is_judged_before_anything_is_sent() {
         ("proxy", 1, "Run \"vault proxy\" or \"bao proxy\""),
         ("list -format=raw x", 1, "only supported by \"read\""),
         ("monitor -log-level=loud", 1, "invalid value 'loud'"),
-        ("events subscribe -x y", 1, "Strongroom sends no events"),
+        (
+            "events subscribe -x y",
+            1,
+            "Strongroom does not publish events",
+        ),
         (
             "read -header=X-Vault-Token=x y",
             1,
@@ -253,12 +253,12 @@ fn configurations_are_checked() {
     assert_eq!(
         outcome.out,
         format!(
-            "warning: {shown}:14:1: disable_cache has no effect: caches are bounded and kept right by themselves\nSuccess! The configuration is valid.\n"
+            "warning: {shown}:14:1: disable_cache has no effect: caches are bounded and always consistent\nSuccess! The configuration is valid.\n"
         )
     );
     let outcome = execute(&line("seal-reset-pin-guard"), &[], "");
     assert_eq!(
-        (outcome.code, outcome.out.contains("nothing to forget")),
+        (outcome.code, outcome.out.contains("no PIN guard to reset")),
         (0, true)
     );
     std::fs::create_dir(&data).unwrap();

@@ -68,7 +68,7 @@ fn shares_are_replaced() {
                     VERIFIED,
                 ),
             ],
-            "Success! The rotation is complete: the new shares are valid, and the old ones are void.\n",
+            "Success! The rotation is complete: the new shares are valid, and the old ones are invalid.\n",
         ),
         (
             "rekey -target=recovery -status",
@@ -128,7 +128,7 @@ fn shares_are_replaced() {
     );
     let name = execute("operator rotate-keys -init -pgp-keys=keybase:x", &[], "");
     assert!(
-        name.code == 1 && name.err.contains("not looked up"),
+        name.code == 1 && name.err.contains("lookups are not supported"),
         "{}",
         name.err
     );

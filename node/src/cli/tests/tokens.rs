@@ -87,7 +87,7 @@ fn the_password_is_taken_off_here() {
             "-decode=IiM -otp=J",
             1,
             "",
-            "it has 2 bytes and the one-time password 1",
+            "the token has 2 bytes, but the one-time password has 1",
         ),
         ("-decode=*** -otp=J", 1, "", "not valid base64"),
     ] {

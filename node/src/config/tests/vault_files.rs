@@ -205,7 +205,7 @@ fn unix_listeners() {
         ("tls_require_and_verify_client_cert = true", "has no TLS"),
         (
             "} listener \"unix\" {",
-            "/run/vault.sock is listened on twice",
+            "/run/vault.sock is used by more than one listener",
         ),
     ] {
         assert!(problems(&with(settings))[0].contains(want), "{settings}");

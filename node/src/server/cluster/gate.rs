@@ -80,9 +80,11 @@ impl JoinGate {
             term,
             since: Instant::now(),
         }));
-        given
-            .challenge(config, term, server_id)
-            .unwrap_or_else(|| Err(JoinError::Failed("the join challenge expired before it was issued".to_owned())))
+        given.challenge(config, term, server_id).unwrap_or_else(|| {
+            Err(JoinError::Failed(
+                "the join challenge expired before it was issued".to_owned(),
+            ))
+        })
     }
 
     /// Verifies an answer and uses its challenge up. Gives what the grant is to be proved with.
@@ -169,7 +171,9 @@ impl Given {
         }
         let void = self.joined.get(&request.server_id);
         if void.is_some_and(|(_, last)| number <= *last) {
-            return refused("a node with this name has joined in the meantime; request a new challenge");
+            return refused(
+                "a node with this name has joined in the meantime; request a new challenge",
+            );
         }
         let joined = (Instant::now(), self.last);
         self.joined.insert(request.server_id.clone(), joined);

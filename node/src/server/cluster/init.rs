@@ -8,7 +8,7 @@
 //! - Before step 5 the node is not initialized, and a later init goes on from the recorded intent: no second HSM key.
 //! - Step 5 is not taken when the client no longer waits for its result: recovery shares and root token are given out once.
 //!
-//! Source: `docs/hsm.md`, section on the key's first generation.
+//! Source: `docs/hsm/setup.md`, "Key generation".
 
 use std::{
     path::Path,

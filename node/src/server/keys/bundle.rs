@@ -58,7 +58,9 @@ pub(crate) enum BundleError {
     File(#[from] std::io::Error),
     #[error("{FILE} in the data directory is damaged: {0}")]
     Damaged(String),
-    #[error("the seal data has format {0}, but this version supports {FORMAT}; run a newer version")]
+    #[error(
+        "the seal data has format {0}, but this version supports {FORMAT}; run a newer version"
+    )]
     Format(u32),
     #[error("reading the seal data from storage failed")]
     State(#[from] StateError),

@@ -120,13 +120,17 @@ async fn send(
     client.set_proxies(Proxies::of_process());
     let mut headers = HeaderMap::new();
     let token = settings.token.get().map_err(failed)?;
-    let mut token = HeaderValue::from_str(&token)
-        .map_err(|_| failed("the token contains characters that are invalid in an HTTP header".to_owned()))?;
+    let mut token = HeaderValue::from_str(&token).map_err(|_| {
+        failed("the token contains characters that are invalid in an HTTP header".to_owned())
+    })?;
     token.set_sensitive(true);
     headers.insert(HeaderName::from_static("x-vault-token"), token);
     if !settings.namespace.is_empty() {
-        let namespace = HeaderValue::from_str(&settings.namespace)
-            .map_err(|_| failed("the namespace contains characters that are invalid in an HTTP header".to_owned()))?;
+        let namespace = HeaderValue::from_str(&settings.namespace).map_err(|_| {
+            failed(
+                "the namespace contains characters that are invalid in an HTTP header".to_owned(),
+            )
+        })?;
         headers.insert(HeaderName::from_static("x-vault-namespace"), namespace);
     }
     let url = format!("{}/v1/{path}", settings.address);

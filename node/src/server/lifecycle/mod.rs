@@ -141,9 +141,7 @@ async fn on_disk(shared: &Shared) -> Result<Stage, FatalError> {
         }
         Some(bundle) => {
             bundle.save(dir).map_err(|error| unusable(chain(&error)))?;
-            tracing::info!(
-                "completed an initialization that was interrupted after its last step"
-            );
+            tracing::info!("completed an initialization that was interrupted after its last step");
             Ok(SealedNode {
                 identity,
                 bundle,
@@ -161,9 +159,7 @@ async fn uninitialized(
     stop: &CancellationToken,
 ) -> Result<Stage, FatalError> {
     shared.set_phase(Phase::Uninitialized { why: None });
-    tracing::info!(
-        "the node is not initialized; waiting for `operator init` or a cluster to join"
-    );
+    tracing::info!("the node is not initialized; waiting for `operator init` or a cluster to join");
     let configured = configured_targets(shared)?;
     let mut retrying: Vec<_> = configured
         .iter()

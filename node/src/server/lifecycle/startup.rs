@@ -182,7 +182,7 @@ pub(crate) async fn start(
     let renew = rotation::renew(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("re-encryption", stop, renew);
     let follow = autopilot::follow_leadership(Arc::clone(&running));
-    running.spawn_critical("leadership tracking", stop, follow);
+    running.spawn_critical("following who leads", stop, follow);
     let settling = Arc::clone(&running);
     running.spawn_critical("readiness", stop, async move {
         settling.readiness.settle(&settling.raft).await;

@@ -152,7 +152,9 @@ impl Forwarder {
         };
         tokio::time::timeout(LONGEST_STREAM, answer)
             .await
-            .unwrap_or_else(|_elapsed| Err(ForwardError::Unknown("the request timed out".to_owned())))
+            .unwrap_or_else(|_elapsed| {
+                Err(ForwardError::Unknown("the request timed out".to_owned()))
+            })
     }
 
     /// Sends `request` to the member with this Raft id, and to no other.
@@ -181,7 +183,9 @@ impl Forwarder {
         };
         tokio::time::timeout_at(deadline.into(), answer)
             .await
-            .unwrap_or_else(|_elapsed| Err(ForwardError::Unknown("the request timed out".to_owned())))
+            .unwrap_or_else(|_elapsed| {
+                Err(ForwardError::Unknown("the request timed out".to_owned()))
+            })
     }
 
     async fn wait_for_leader(&self, deadline: Instant) -> Result<u64, ForwardError> {
@@ -370,7 +374,7 @@ impl Metrics {
     fn register() -> Self {
         describe_histogram!(
             "strongroom.forward_seconds",
-            "Time to forward a request to the leader, including any wait for a leader"
+            "Forwarding a request to the leader, waiting for one included"
         );
         describe_counter!(
             "strongroom.forwards_total",

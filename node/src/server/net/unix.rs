@@ -61,9 +61,7 @@ async fn remove_stale(path: &Path) -> io::Result<()> {
         return Ok(());
     };
     if !metadata.file_type().is_socket() {
-        return Err(io::Error::other(
-            "the path exists and is not a socket",
-        ));
+        return Err(io::Error::other("the path exists and is not a socket"));
     }
     match UnixStream::connect(path).await {
         Ok(_) => Err(io::Error::other("another process listens on it")),

@@ -123,7 +123,7 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             "strongroom.barrier_key_encryptions",
             &[],
             float(core.storage().barrier().status().encryptions),
-            "Values that the active barrier key has encrypted in the whole cluster; at 4294967296 writes are rejected",
+            "Values that the active barrier key has encrypted in the whole cluster; at 4294967296 writes are refused",
         );
         gauges.add(
             "strongroom.feature_level",
@@ -144,14 +144,14 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             "strongroom.keys_are_old",
             &[],
             truth(old.load(std::sync::atomic::Ordering::Relaxed)),
-            "1 while this node's HSM cannot decrypt the cluster's newest keys",
+            "1 while the cluster has newer keys than this node, whose HSM does not open them",
         );
     }
     gauges.add(
         "strongroom.hsm_available",
         &[],
         truth(shared.seal_health(&shared.phase.load()) == strongroom_seal::hsm::Health::Ok),
-        "1 while the HSM responds",
+        "1 while the HSM answers",
     );
     let trial = running.as_ref();
     if let Some(trial) = trial.and_then(|running| running.unseal_trial.load_full()) {
@@ -159,14 +159,14 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             "strongroom.could_unseal",
             &[],
             truth(trial.why.is_none()),
-            "1 while this unsealed node could auto-unseal after a restart",
+            "1 while this node, which is unsealed, could unseal itself again",
         );
         for seal in &trial.seals {
             gauges.add(
                 "strongroom.seal_available",
                 &[("seal", &seal.name)],
                 truth(seal.why.is_none()),
-                "1 while this seal of a multi-seal configuration responds",
+                "1 while this one of several seals answers",
             );
         }
     }
@@ -174,7 +174,7 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
         "strongroom.leaving",
         &[],
         truth(shared.leaving.load(std::sync::atomic::Ordering::Relaxed)),
-        "1 while the node is shutting down",
+        "1 once the node was told to stop",
     );
 }
 
@@ -188,7 +188,7 @@ fn disk(gauges: &mut Gauges, dir: &Path) {
         "strongroom.disk_free_bytes",
         &[],
         bytes(stat.f_bavail),
-        "Free space available to the node on the data directory's disk",
+        "Room left for the node on the data directory's disk",
     );
     gauges.add(
         "strongroom.disk_size_bytes",
@@ -321,7 +321,7 @@ fn snapshots(gauges: &mut Gauges, stats: &strongroom_raft::SnapshotStats) {
         (
             "log_purged_index",
             stats.purged,
-            "Log index up to which the log is compacted into a snapshot",
+            "Log index up to which a snapshot stands in for the log",
         ),
         (
             "snapshot_bytes",
@@ -376,7 +376,7 @@ fn snapshots(gauges: &mut Gauges, stats: &strongroom_raft::SnapshotStats) {
         (
             "snapshot_install_seconds",
             stats.last_install,
-            "Time that applying entries was paused to install the last snapshot",
+            "Time applying stood still for the last snapshot installed",
         ),
     ] {
         gauges.add(&format!("strongroom.{name}"), &[], time.as_secs_f64(), help);
@@ -412,7 +412,7 @@ fn peers(gauges: &mut Gauges, status: &strongroom_raft::Status) {
                 "strongroom.peer_last_contact_seconds",
                 &labels,
                 ack.as_secs_f64(),
-                "Time since a member last responded to the leader",
+                "Time since a member last answered the leader",
             );
         }
     }

@@ -458,7 +458,8 @@ impl Node for NodePort {
         let proved = running.gate.verify(running.raft.role().term, &request)?;
         let _admitting = running.admissions.try_read().map_err(|_| {
             JoinError::Unavailable(
-                "the feature level is being raised, or a snapshot is being restored; try again".to_owned(),
+                "the feature level is being raised, or a snapshot is being restored; try again"
+                    .to_owned(),
             )
         })?;
         // The joiner supports the level of its challenge, and perhaps no higher one.

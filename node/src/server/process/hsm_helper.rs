@@ -45,10 +45,7 @@ pub(crate) fn main(arguments: &[String], start_log: fn(LogLevel, LogFormat)) -> 
     match serve(lock_memory) {
         Ok(()) => 0,
         Err(error) => {
-            tracing::error!(
-                error = chain(&*error),
-                "the HSM helper process failed"
-            );
+            tracing::error!(error = chain(&*error), "the HSM helper process failed");
             1
         }
     }

@@ -45,7 +45,10 @@ impl Scratch {
                 return Ok(Self { path, _lock: lock });
             }
         }
-        let why = format!("could not create and lock a temporary directory in {}", place.display());
+        let why = format!(
+            "could not create and lock a temporary directory in {}",
+            place.display()
+        );
         Err(io::Error::other(why))
     }
 

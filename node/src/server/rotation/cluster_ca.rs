@@ -102,7 +102,10 @@ async fn advance(
         }
     }
     if !lacking.is_empty() {
-        return Ok(format!("the next step is waiting for {}", lacking.join(", ")));
+        return Ok(format!(
+            "the next step is waiting for {}",
+            lacking.join(", ")
+        ));
     }
     let change = |keyring: &mut strongroom_seal::keyring::Keyring| {
         keyring.advance_ca();

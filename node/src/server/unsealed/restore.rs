@@ -60,8 +60,7 @@ pub(crate) async fn restore(
     if options.verify_only {
         return checked;
     }
-    let mut report =
-        checked.inspect_err(|error| tracing::info!(%error, "rejected a restore"))?;
+    let mut report = checked.inspect_err(|error| tracing::info!(%error, "rejected a restore"))?;
     tracing::warn!(
         snapshot = %candidate.whole.meta.id,
         cluster = %candidate.whole.meta.strongroom.cluster_id,

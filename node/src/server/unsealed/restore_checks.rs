@@ -139,7 +139,8 @@ async fn current_keys(
         });
     }
     let bundle = SealBundle::from_state(&state).map_err(|error| unavailable(chain(&error)))?;
-    let bundle = bundle.ok_or_else(|| unavailable("the keys are missing from storage".to_owned()))?;
+    let bundle =
+        bundle.ok_or_else(|| unavailable("the keys are missing from storage".to_owned()))?;
     let keyring = bundle.open(&shared.hsm).await.map_err(|error| {
         unavailable(format!(
             "node {} cannot open the cluster's current keys, so nothing was changed: {}",

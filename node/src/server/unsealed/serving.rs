@@ -38,9 +38,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(50);
 /// A joiner to which nothing has been sent for so long says so.
 const NOTHING_CAME: Duration = Duration::from_secs(10);
-const NOTHING_SENT: &str = "joined, but received no data: the leader cannot reach this node's cluster_addr, or the node has since been \
-    removed from the cluster (check `operator raft list-peers` on another node). If it was removed, start it with an empty data \
-    directory";
+const NOTHING_SENT: &str = "joined, but received no data: the leader cannot reach this node's cluster_addr, or the node was removed \
+    from the cluster after it joined (check `operator raft list-peers` on another node). If it was removed, start it with an empty \
+    data directory";
 
 /// Serves by `keyring` as soon as the state is where it belongs, and by others when a restore brings them. Runs as long
 /// as the node.
