@@ -1,6 +1,6 @@
 # One node, for trying Strongroom on a server or for a small installation that can live with a restart now and then.
 # It can become three later: give each new node one of the files in three-nodes/, and their retry_join this node.
-# Every key: docs/configuration.md. Check a file with: strongroom operator validate-config -config=FILE
+# Every key: docs/reference/configuration.md. Check a file with: strongroom operator validate-config -config=FILE
 
 cluster_name = "strongroom"
 api_addr     = "https://strongroom.example.com:8200"

@@ -14,6 +14,8 @@ pub const NODES_AWAY: &[&str] = &[
     "joining:",
     "no connection to a member",
     "a membership change did not work out",
+    "leadership transfer failed",
+    // Version 0.1.0.
     "leadership was not handed over",
     "it was elected meanwhile",
 ];

@@ -1,5 +1,5 @@
 # Node 1 of three. The three files differ in names and addresses only.
-# Every key: docs/configuration.md. Check a file with: strongroom operator validate-config -config=FILE
+# Every key: docs/reference/configuration.md. Check a file with: strongroom operator validate-config -config=FILE
 
 cluster_name = "strongroom"
 api_addr     = "https://strongroom-1.example.com:8200"

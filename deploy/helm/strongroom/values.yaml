@@ -1,5 +1,5 @@
 # Settings of the chart. docs/containers.md goes through an installation; every key of the server's own configuration is in
-# docs/configuration.md.
+# docs/reference/configuration.md.
 
 image:
   repository: strongroom

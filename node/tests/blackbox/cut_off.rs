@@ -215,7 +215,7 @@ fn a_joiner_that_the_leader_does_not_reach_says_so() {
         cut: [(leader, 3), (3, leader)].into(),
     });
     cluster.start_node(3);
-    let warning = cluster.wait_warning(3, "joined, but no data have come");
+    let warning = cluster.wait_warning(3, "joined, but received no data");
     println!("{warning}");
     assert_eq!(cluster.health(3), 503);
     cluster.network().heal();

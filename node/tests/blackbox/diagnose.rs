@@ -42,7 +42,7 @@ fn a_wrong_pin_is_tried_once_by_diagnose_and_server_together() {
     assert!(
         diagnose(&cluster)
             .stdout
-            .contains("it opens this node's keys")
+            .contains("the seal decrypts this node's keys")
     );
 
     set_pin(&mut cluster, "not-the-pin");

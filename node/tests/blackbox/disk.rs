@@ -132,7 +132,7 @@ fn a_full_disk() {
         "the disk is nearly full",
         "the disk is full but for",
         "this node should not lead",
-        "a restore was refused",
+        "rejected a restore",
         "No space left",
         "a request was not carried out",
         "syncing the Raft log failed",

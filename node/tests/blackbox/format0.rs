@@ -363,7 +363,7 @@ fn damage_is_an_error_that_names_the_cause() {
         (&data, &wal, recycle, "a record of an invalid kind"),
         (&data, &table, cut, "Corruption"),
         (&data, &data.join("node.json"), renumber, "another node"),
-        (&snapshot, &snapshot, cut, "cut off"),
+        (&snapshot, &snapshot, cut, "truncated"),
         (
             &snapshot,
             &snapshot,
@@ -437,5 +437,5 @@ fn another_hsm_key_converts_nothing() {
     let (token, label) = (fixture.cluster.token(1), "strongroom-seal");
     token.remove_key(label);
     token.make_key(label, "5352");
-    fixture.assert_refused(&[&fixture.data()], "opening the keyring failed");
+    fixture.assert_refused(&[&fixture.data()], "decrypting the keyring failed");
 }

@@ -89,7 +89,7 @@ fn a_second_hsm_is_added_fails_and_outlives_the_first() {
                     let _ = cluster.strongroom(1, &["operator", "step-down", "-to=node-1"]);
                 }
                 let said = cluster.client(1).get("sys/sealwrap/rewrap").text();
-                said.contains("configured so; it waits for node-2")
+                said.contains("configured for them; waiting for node-2")
                     .then_some(())
             });
         }
@@ -120,7 +120,7 @@ fn a_second_hsm_is_added_fails_and_outlives_the_first() {
     });
     cluster.wait_all();
     assert_readable(&cluster, &["before", "partial"]);
-    cluster.wait_warning(1, "the seal `pkcs11` is away");
+    cluster.wait_warning(1, "the seal `pkcs11` is unavailable");
     let _ = cluster
         .strongroom(1, &["operator", "raft", "snapshot", "restore", &snapshot])
         .ok();
@@ -234,7 +234,7 @@ fn seals_are_added_changed_and_removed_by_sighup() {
     };
     for (seal, expected) in [
         ("seal {", "failed"),
-        ("", "takes a restart"),
+        ("", "requires a restart"),
         (&second, "none of these seals has the cluster's key"),
         (&second.replace("name = \"second\"", ""), "failed"),
         (&first.replace(PIN, "wrong-pin"), "the token has refused it"),

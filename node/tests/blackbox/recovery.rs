@@ -307,7 +307,7 @@ fn all_addresses_change_while_the_logs_differ() {
     cluster.init();
     cluster.unseal(1);
     for node in [2, 3] {
-        cluster.wait_warning(node, "waits for unseal keys");
+        cluster.wait_warning(node, "waiting for unseal keys");
     }
     unseal(&cluster, &[2, 3]);
     cluster.wait_all();

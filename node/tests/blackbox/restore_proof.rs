@@ -342,7 +342,7 @@ fn the_active_key_needs_no_proof_of_an_unreachable_member_and_a_ca_rotation_is_k
     cluster.resume(frozen);
     wait_for("the three steps of the CA rotation", TIMEOUT, || {
         let log = cluster.log_text(frozen);
-        (log.matches("another set of cluster CAs").count() >= 3).then_some(())
+        (log.matches("set of trusted cluster CAs").count() >= 3).then_some(())
     });
     assert!(cluster.terminate(frozen).success());
     cluster.start_node(frozen);
@@ -427,11 +427,11 @@ fn a_restore_brings_back_unseal_keys_after_the_new_ones_were_lost() {
     let _ = post(&cluster, &client, "-verify", "new").expect(200);
     // The old ones are still in its memory, which does not show that operators have them.
     let why = refusal(&cluster, &client, "old", 400);
-    assert!(why.contains("give them to it"), "{why}");
+    assert!(why.contains("provide them with"), "{why}");
     give_unseal_keys(&cluster);
     let report = post(&cluster, &client, "-verify", "old").expect(200).text();
     assert!(
-        report.contains("unseal keys of the snapshot's time"),
+        report.contains("valid when the snapshot was taken"),
         "{report}"
     );
     assert_filled(&cluster, "live");

@@ -205,14 +205,14 @@ fn a_prepared_key_is_cancelled_or_given_up() {
     let client = cluster.client(1);
     std::thread::scope(|scope| {
         let rotation = scope.spawn(|| client.put("sys/rotate/seal", &json!({})));
-        wait_waiting(&cluster, 2, "`right-5` takes over when");
+        wait_waiting(&cluster, 2, "`right-5` becomes active when");
         let _ = cluster.client(2).delete("sys/rotate/seal").expect(204);
         assert_ne!(rotation.join().unwrap().status, 204);
     });
     wait_fully_wrapped(&cluster, 4);
     wait_retired(&cluster, 2, "right-5", &[]);
     let again = cluster.client(1).delete("sys/rotate/seal").expect(200);
-    assert!(again.text().contains("no new seal key is waiting"));
+    assert!(again.text().contains("no seal key rotation is pending"));
     cluster.assert_no_panics();
 }
 
@@ -246,7 +246,7 @@ fn a_static_key_changes_when_every_member_has_the_new_one() {
     };
     let (follower, leader) = (cluster.follower(), cluster.leader());
     reload(&mut cluster, leader, &[new, old]);
-    wait_waiting(&cluster, leader, "when every node is configured so");
+    wait_waiting(&cluster, leader, "when every node is configured for");
     wait_key(&cluster, follower, "k1", "active", &["active"]);
     wait_key(
         &cluster,

@@ -219,7 +219,7 @@ fn a_sealed_node_takes_unseal_keys_again() {
         let given = put(json!({"key": wrong})).expect(200).json();
         assert_eq!(progress(&given), (true, 1, 2, 3));
         let refused = put(json!({"key": keys[1]})).expect(400);
-        assert!(refused.errors()[0].contains("all must be given again"));
+        assert!(refused.errors()[0].contains("all must be provided again"));
         for (body, why) in [
             (json!({}), "'key' must be specified"),
             (json!({"key": "?"}), "valid hex or base64"),
@@ -240,7 +240,7 @@ fn a_sealed_node_takes_unseal_keys_again() {
     cluster.assert_logs_clean(&[
         STARTING,
         NODES_AWAY,
-        &["unseal keys were given", "was sealed"],
+        &["unseal keys provided", "was sealed"],
     ]);
 }
 
@@ -375,7 +375,7 @@ fn new_unseal_keys_take_the_place_of_the_old_ones() {
         scope.spawn(|| cluster.strongroom(1, &["operator", "seal", "rotate"]).ok());
         wait_for("the rotation to wait for node 3", PATIENCE, || {
             let said = cluster.client(1).get("sys/sealwrap/rewrap").text();
-            said.contains("also if it is unsealed); it waits for node-3")
+            said.contains("even if the node is unsealed); waiting for node-3")
                 .then_some(())
         });
         assert!(!takes(&cluster, 3, &old) && takes(&cluster, 3, &new));

@@ -151,9 +151,9 @@ fn what_is_not_a_whole_snapshot_changes_nothing() {
         (
             "cut",
             whole[..whole.len() - 20].to_vec(),
-            "cut off or damaged",
+            "truncated or damaged",
         ),
-        ("half", whole[..whole.len() / 2].to_vec(), "cut off"),
+        ("half", whole[..whole.len() / 2].to_vec(), "truncated"),
         ("flipped", flipped, "failed"),
         ("empty", Vec::new(), "gzip: invalid header"),
     ] {
@@ -322,7 +322,7 @@ fn a_leader_killed_in_the_middle_leaves_everything_as_it_was() {
     if outcome.code != 0 {
         // Whoever leads now finds what was staged.
         wait_for("the cut-off restore to be cleared", PATIENCE, || {
-            let cleared = |node| cluster.log_text(node).contains("it has changed nothing");
+            let cleared = |node| cluster.log_text(node).contains("it had changed nothing");
             (1..=3).any(cleared).then_some(())
         });
     }
@@ -420,7 +420,7 @@ fn a_restore_finds_one_node_catching_up_and_one_without_its_hsm() {
     }
     assert!(cluster.log_text(behind).contains("installed a snapshot"));
     // The keys are others, and only the HSM opens them.
-    let warning = cluster.wait_warning(without_hsm, "opening the keys of the restored data");
+    let warning = cluster.wait_warning(without_hsm, "decrypting the keys of the restored data");
     println!("the node without its HSM says: {warning}");
     let refused = cluster.client(without_hsm).get("plain/large-0");
     assert_eq!(refused.status, 503, "{}", refused.text());

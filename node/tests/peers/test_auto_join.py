@@ -83,10 +83,10 @@ def test_kubernetes(first):
     (first.files / "token").write_text("expired")
     node = first.joiner(f'provider=k8s namespace=vault label_selector="app=a,tier in (b, c)" service_account_dir={first.files}')
     with stand_in(api, tls) as url, node.started(KUBERNETES_SERVICE_HOST="localhost", KUBERNETES_SERVICE_PORT=str(urlsplit(url).port)):
-        assert "may be a cluster already, so nothing was done: auto_join provider=k8s: Kubernetes answers 401" in node.initialize().text
-        assert "configuration only" in node.ask("PUT", "sys/storage/raft/join", {"auto_join": TAGGED}).text
+        assert "may already exist, so nothing was done: auto_join provider=k8s: Kubernetes returned 401" in node.initialize().text
+        assert "only in the configuration file" in node.ask("PUT", "sys/storage/raft/join", {"auto_join": TAGGED}).text
         (first.files / "token").write_text("renewed\n")
-        node.says("finds no node")
+        node.says("found no nodes")
         pods[:] = [{"phase": "Running", "podIP": f"127.0.1.{number}"} for number in range(65)]
         assert "more than 64" in node.initialize().text
         # Nobody listens at the first.
@@ -113,14 +113,14 @@ def test_aws(first, aws):
     launch("another")
     setting = f"{TAGGED} endpoint={aws.url}"
     with stand_in(metadata) as url, first.joiner(setting).started(AWS_EC2_METADATA_SERVICE_ENDPOINT=url, AWS_EC2_METADATA_DISABLED="false") as node:
-        node.says("finds no node")
+        node.says("found no nodes")
         launch("secrets & more")
         node.says("joined the cluster")
     env = {"AWS_REGION": "us-east-1", "AWS_ACCESS_KEY_ID": aws.own[0], "AWS_SECRET_ACCESS_KEY": aws.own[1]}
     with first.joiner(setting, name="another").started(**env) as node:
         node.says("invalid peer certificate")
     with first.joiner(f"{setting} access_key_id={aws.own[0]} secret_access_key=hush").started(**env) as node:
-        assert "EC2 answers 40" in node.initialize().text
+        assert "EC2 returned 40" in node.initialize().text
         assert "hush" not in node.log.read_text()
 
 
@@ -129,7 +129,7 @@ def test_answers_that_are_not_of_ec2(first):
         answer = b""
         with first.joiner(f"{TAGGED} endpoint={url} region=r access_key_id=a secret_access_key=b").started() as node:
             for answer in [b"<html/>", *(level * 100_000 for level in [b"<a>", b"<a>/>", b"<a><!--</a></a>-->", b"<a><?a </a></a>?>"])]:
-                assert "no list of instances" in node.initialize().text
+                assert "not a list of instances" in node.initialize().text
 
 
 @pytest.mark.parametrize(
@@ -139,7 +139,7 @@ def test_answers_that_are_not_of_ec2(first):
         ('provider=dns name="hush', {}, "must be pairs"),
         ("provider=dns name=a name=b", {}, "each key once"),
         ("provider=dns name=a hush==", {}, "are provider, name"),
-        (f"{TAGGED} secret_access_key=hush", {}, "belong together"),
+        (f"{TAGGED} secret_access_key=hush", {}, "must be set together"),
         (TAGGED, {"auto_join_scheme": "ftp"}, "http or https"),
         (TAGGED, {"leader_api_addr": "https://a"}, "either leader_api_addr or auto_join"),
     ],
