@@ -1,4 +1,5 @@
-//! Tests of the declared settings: the tables of `docs/configuration.md` are made from them, and the parser reads them all.
+//! Tests of the declared settings: the tables of `docs/reference/configuration.md` are generated from them, and the parser
+//! reads them all.
 
 use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 
@@ -18,7 +19,7 @@ const WRITE: &str = "STRONGROOM_WRITE_DOCS";
 fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
     vec![
         ("Top level", "@", check::table()),
-        ("The log file", "@", log::table()),
+        ("Log file", "@", log::table()),
         ("`listener \"tcp\"`", "listener \"tcp\" {@}", listener::table()),
         ("Request limits of a listener", "listener \"tcp\" {@}", super::json_limits::table()),
         ("`telemetry` in a listener", "listener \"tcp\" {\ntelemetry {@}\n}", telemetry::listener_table()),
@@ -26,7 +27,7 @@ fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
         ("`telemetry`", "telemetry {@}", telemetry::table()),
         ("`storage \"raft\"`", "storage \"raft\" {@}", storage::table()),
         ("`retry_join`", "storage \"raft\" {\nretry_join {@}\n}", storage::retry_join_table()),
-        ("Every `seal`", "seal \"shamir\" {@}", seals::table()),
+        ("Common `seal` settings", "seal \"shamir\" {@}", seals::table()),
         ("`seal \"pkcs11\"`", "seal \"pkcs11\" {@}", seal::table()),
         ("`kms_library \"pkcs11\"`", "kms_library \"pkcs11\" {@}", kms::table()),
         ("`entropy \"seal\"`", "entropy \"seal\" {@}", entropy::table()),
@@ -67,9 +68,9 @@ impl Row {
 fn table(rows: &[Row]) -> String {
     let has_variables = rows.iter().any(|row| row.variable.is_some());
     let mut table = String::from(if has_variables {
-        "| Key | Default | Environment | |\n|---|---|---|---|"
+        "| Key | Default | Environment | Description |\n|---|---|---|---|"
     } else {
-        "| Key | Default | |\n|---|---|---|"
+        "| Key | Default | Description |\n|---|---|---|"
     });
     for row in rows {
         let variable = match row.variable {
@@ -87,7 +88,7 @@ fn table(rows: &[Row]) -> String {
 
 #[test]
 fn the_tables_of_the_page_are_the_declarations() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/configuration.md");
     let written = std::fs::read_to_string(&path).unwrap();
     let (mut stanzas, mut heading, mut parts) = (stanzas(), "", Vec::new());
     for part in written.split("\n\n") {
@@ -114,7 +115,8 @@ fn the_tables_of_the_page_are_the_declarations() {
         .find(|(old, new)| old != new);
     assert!(
         written == page,
-        "docs/configuration.md is not what the declarations say, from here on: {differs:?}\nhave it written: {WRITE}=1 cargo test --bin strongroom config::reference"
+        "docs/reference/configuration.md differs from the declarations, starting at: {differs:?}\n\
+         regenerate it: {WRITE}=1 cargo test --bin strongroom config::reference"
     );
 }
 

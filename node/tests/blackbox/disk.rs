@@ -132,7 +132,7 @@ fn a_full_disk() {
         "the disk is nearly full",
         "the disk is full except for",
         "this node is unfit to lead",
-        "a restore was refused",
+        "rejected a restore",
         "No space left",
         "a request could not be completed",
         "syncing the Raft log failed",
