@@ -50,7 +50,7 @@ pub enum OpenError {
     /// Written by a build that kept its log in RocksDB; see [`crate::format0`].
     #[error(
         "the data directory `{0}` has format 0, which this version must convert first; nothing was changed. Stop all nodes of the \
-         cluster and run `strongroom operator convert -config=CONFIG -from={0} -to=NEW-DIRECTORY`; see docs/upgrades.md",
+         cluster and run `strongroom operator convert -config=CONFIG -from={0} -to=NEW-DIRECTORY`; see docs/operations/upgrades.md",
         path.display()
     )]
     Format0 {
