@@ -1,0 +1,35 @@
+. "$HERE/cluster.sh"
+may_destroy() { strongroom operator seal may-destroy strongroom-seal; }
+install_hosts
+
+# A server that generates the key, on a host of its own.
+on 6
+fresh_server < <(sed -n '/^seal/,/^}/p' deploy/config/one-node.hcl)
+initialise
+enter 'seal rotate'
+wait_for may_destroy
+kill "$SERVER"
+
+form_cluster 3
+enter '-cf tokens.tar'
+on_nodes '2 3' enter '-xf tokens.tar'
+if may_destroy; then die 'the key is still in use'; fi
+relabel() { enter sys/health strongroom-1 "$NODE"; }
+on_nodes '1 2 3' relabel
+wait_for may_destroy
+enter sealwrap/rewrap
+[ "$(value fully_wrapped)" = true ]
+enter 'seal keys'; prints strongroom-seal-b
+enter may-destroy
+
+# Every node unseals without the old key.
+crash 1 2 3
+destroy() {
+  pkcs11-tool --module /usr/lib/softhsm/libsofthsm2.so --token-label strongroom --login --pin 12345678 --delete-object --type secrkey --id 01
+}
+on_nodes '1 2 3' destroy
+start 1 2 3
+voters 3
+has_secret before
+rest
+has_secret before

@@ -1,0 +1,35 @@
+. "$HERE/cluster.sh"
+cluster 4
+enter list-peers; prints strongroom-4
+enter sys/health; prints '"sealed":false'
+voters 4
+enter step-down
+voters 4
+# Naming the current leader is an error.
+if state '.leader == "strongroom-2"' >/dev/null; then enter -to= strongroom-2 strongroom-3; else enter -to=; fi
+voters 4
+enter remove-peer
+is_removed() { [ "$(curl -s -o /dev/null -w '%{http_code}' --cacert ca.pem https://strongroom-4.example.com:8200/v1/sys/health)" = 530 ]; }
+wait_for is_removed
+crash 4
+voters 3
+
+on 3
+enter 'systemctl start'
+wait_for api 3 kv/app
+voters 3
+
+# There is no load balancer, so the node that is addressed stays.
+cat >up <<'SH'
+#!/bin/sh
+run-node "${1#*-}" >"/run/logs/$1" 2>&1 &
+SH
+cat >down <<SH
+#!/bin/sh
+case \$1 in *-2) kill ${SERVICE[2]} ;; *-3) kill ${SERVICE[3]} ;; esac
+SH
+chmod +x up down
+enter 'operator replace' 'old-1=new-1 old-2=new-2 old-3=new-3' 'strongroom-2=strongroom-5 strongroom-3=strongroom-6'
+voters 3
+state '.voters | sort == ["strongroom-1", "strongroom-5", "strongroom-6"]'
+has_secret before

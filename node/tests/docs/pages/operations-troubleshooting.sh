@@ -1,0 +1,5 @@
+. "$HERE/cluster.sh"
+cluster 1
+VAULT_TOKEN='' enter 'strongroom status'
+before 'storage inspect'
+systemctl stop strongroom
