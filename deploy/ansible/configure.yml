@@ -11,7 +11,7 @@
   # Every task has the token among its arguments.
   no_log: "{{ not strongroom_show_secrets | default(false) | bool }}"
   tasks:
-    - name: Read what is enabled
+    - name: List mounts and auth methods
       ansible.builtin.uri: { url: "{{ api }}/sys/{{ item.table }}" }
       loop:
         - { table: mounts, wanted: "{{ strongroom_mounts | default({}) | dict2items }}" }
@@ -19,7 +19,7 @@
       check_mode: false
       register: enabled
 
-    - name: Enable what is missing
+    - name: Enable missing mounts and auth methods
       ansible.builtin.uri:
         url: "{{ item.0.url }}/{{ item.1.key }}"
         method: POST
@@ -36,7 +36,7 @@
       check_mode: false
       register: settings
 
-    - name: Write those that differ
+    - name: Write the settings that differ
       ansible.builtin.uri:
         url: "{{ item.url }}"
         method: POST

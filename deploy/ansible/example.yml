@@ -1,4 +1,4 @@
-# What configure.yml sets up. Paths and fields are the API's (docs/api.md).
+# Example input for configure.yml. Paths and fields are those of the API (docs/reference/api/README.md).
 strongroom_mounts:
   apps: { type: kv, options: { version: "2" }, seal_wrap: true }
 strongroom_auth_methods:

@@ -1,4 +1,4 @@
-# Installs or upgrades the nodes, one at a time, and stops at the first that does not come back. See docs/automation.md.
+# Installs or upgrades the nodes, one at a time, and stops at the first that does not become healthy. See docs/operations/automation.md.
 - name: Install Strongroom
   hosts: strongroom
   become: true

@@ -1,6 +1,6 @@
-# One node, for trying Strongroom on a server or for a small installation that can live with a restart now and then.
-# It can become three later: give each new node one of the files in three-nodes/, and their retry_join this node.
-# Every key: docs/configuration.md. Check a file with: strongroom operator validate-config -config=FILE
+# A single node, for evaluation or for a small installation that can tolerate downtime during restarts.
+# To add nodes later, start from the files in three-nodes/ and point their retry_join at this node.
+# All settings: docs/reference/configuration.md. To check a file: strongroom operator validate-config -config=FILE
 
 cluster_name = "strongroom"
 api_addr     = "https://strongroom.example.com:8200"
@@ -18,12 +18,12 @@ storage "raft" {
 }
 
 seal "pkcs11" {
-  # Your HSM's PKCS#11 module; this is SoftHSM's on Debian.
+  # Your HSM's PKCS#11 module. This is SoftHSM's path on Debian.
   lib         = "/usr/lib/softhsm/libsofthsm2.so"
   token_label = "strongroom"
-  # systemd hands the PIN over as a file (deploy/systemd/strongroom.service). No newline at its end.
+  # systemd provides the PIN as this file (deploy/systemd/strongroom.service).
   pin         = "file:///run/credentials/strongroom.service/hsm-pin"
   key_label   = "strongroom-seal"
-  # Lets `strongroom operator init` make the key when the token has none under this label. Nothing else ever makes one.
+  # Lets `operator init` generate the key if none has this label, and `operator seal rotate` generate the next one.
   generate_key = true
 }

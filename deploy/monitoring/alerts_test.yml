@@ -2,7 +2,7 @@
 rule_files: [alerts.yml]
 evaluation_interval: 10s
 tests:
-  - name: two nodes serve and one leads
+  - name: a healthy cluster
     interval: 10s
     input_series:
       - { series: 'up{job="strongroom",instance="a"}', values: "1x60" }
@@ -17,7 +17,7 @@ tests:
       - { eval_time: 5m, alertname: StrongroomSealed }
       - { eval_time: 5m, alertname: StrongroomHsmAway }
       - { eval_time: 5m, alertname: StrongroomDiskNearlyFull }
-  - name: nobody leads, an HSM is away, a disk is full
+  - name: no leader, an unavailable HSM and a full disk
     interval: 10s
     input_series:
       - { series: 'vault_core_active{job="strongroom",instance="a"}', values: "0x60" }
@@ -30,23 +30,23 @@ tests:
         exp_alerts:
           - exp_labels: { severity: page }
             exp_annotations:
-              summary: "No node leads, or the one that does cannot be scraped"
-              description: "Without a leader nothing can be written, and reads wait. A majority of the nodes must reach one another on their cluster ports."
+              summary: "The cluster has no leader, or the leader cannot be scraped"
+              description: "Without a leader, reads and writes wait and then fail. A majority of the voters must reach each other on their cluster ports. See docs/operations/quorum-loss.md."
       - eval_time: 5m
         alertname: StrongroomHsmAway
         exp_alerts:
           - exp_labels: { severity: page, job: strongroom, instance: a }
             exp_annotations:
-              summary: "The HSM does not answer a"
-              description: "Do not restart this node: it would stay sealed. It serves what needs no HSM and goes on by itself when the HSM is back. `strongroom status` says what the HSM answered."
+              summary: "a cannot reach its HSM"
+              description: "Do not restart this node: it would stay sealed. It serves requests that need no HSM, and reconnects automatically. `strongroom status` shows the error."
       - eval_time: 6m
         alertname: StrongroomDiskNearlyFull
         exp_alerts:
           - exp_labels: { severity: page, instance: a }
             exp_annotations:
               summary: "The disk of a is nearly full"
-              description: "Below the reserve it takes no writes. Make room by moving other things off the disk, never by deleting files of the data directory."
-  - name: seals, keys, leases and audit are in trouble at a, and well at b
+              description: "Below its reserve, the node rejects writes. Enlarge the disk or move other files off it. Never delete files in the data directory."
+  - name: seals, keys, leases and audit fail on a, and are healthy on b
     interval: 1m
     input_series:
       - { series: 'strongroom_could_unseal{instance="a"}', values: "0x15" }

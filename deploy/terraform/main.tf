@@ -1,4 +1,4 @@
-# What an application, "shop", needs of Strongroom, by HashiCorp's provider as it is. See docs/automation.md.
+# Configures Strongroom for an application, "shop", with HashiCorp's vault provider. See docs/operations/automation.md.
 
 terraform {
   required_providers {
@@ -6,17 +6,17 @@ terraform {
   }
 }
 
-# Takes VAULT_ADDR, VAULT_CACERT and VAULT_TOKEN.
+# Reads VAULT_ADDR, VAULT_CACERT and VAULT_TOKEN.
 provider "vault" {}
 
 variable "ttl" {
-  description = "Seconds that tokens and certificates last"
+  description = "TTL of tokens and certificates, in seconds"
   type        = number
   default     = 3600
 }
 
 variable "kubernetes_ca_cert" {
-  description = "In PEM; not needed where Strongroom runs in Kubernetes"
+  description = "CA certificate of the Kubernetes API, in PEM. Not needed if Strongroom runs in that cluster"
   type        = string
   default     = null
 }
@@ -36,7 +36,7 @@ resource "vault_kv_secret_backend_v2" "apps" {
   max_versions = 20
 }
 
-# What is written here is in Terraform's state too: settings, not passwords.
+# This value is also stored in Terraform's state, so do not put passwords here.
 resource "vault_kv_secret_v2" "settings" {
   mount     = vault_kv_secret_backend_v2.apps.mount
   name      = "shop/settings"
@@ -51,7 +51,7 @@ resource "vault_mount" "transit" {
 resource "vault_transit_secret_backend_key" "shop" {
   backend = vault_mount.transit.path
   name    = "shop"
-  # So that the sample can be destroyed. Leave it out for a key that has encrypted anything of worth.
+  # Lets the example be destroyed. Omit it for a key that protects real data.
   deletion_allowed = true
 }
 
@@ -79,7 +79,7 @@ resource "vault_pki_secret_backend_role" "shop" {
   ttl              = var.ttl
 }
 
-# Rights
+# Policies and identity
 
 resource "vault_policy" "shop" {
   name   = "shop"
@@ -101,7 +101,7 @@ resource "vault_identity_group" "shop" {
   member_entity_ids = [vault_identity_entity.ada.id]
 }
 
-# Logins
+# Auth methods
 
 resource "vault_auth_backend" "approle" {
   type = "approle"

@@ -1,4 +1,4 @@
-//! Every request is audited, except on the paths that docs/audit.md lists.
+//! Every request is audited, except on the paths that docs/operations/audit.md lists.
 
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ use crate::{
 
 /// The paths in the table under "Unaudited endpoints".
 fn exempt() -> Vec<&'static str> {
-    let docs = include_str!("../../../docs/audit.md");
+    let docs = include_str!("../../../docs/operations/audit.md");
     let (_, section) = docs.split_once("\n## Unaudited endpoints\n").unwrap();
     let lines = section.lines().take_while(|line| !line.starts_with('#'));
     let cells = lines.filter_map(|line| line.strip_prefix('|')?.split('|').next());

@@ -2,7 +2,7 @@
 //!
 //! | Module | Shows |
 //! |---|---|
-//! | `audited` | a request leaves a request and a response record, unless docs/audit.md exempts its path |
+//! | `audited` | a request leaves a request and a response record, unless docs/operations/audit.md exempts its path |
 //! | `fields` | every request field of Vault and OpenBao is implemented, or declared as unsupported |
 //! | `sudo` | `sudo` is required wherever Vault's OpenAPI document says so |
 //! | `secrets` | no secret of a request or response reaches an audit record or the log |

@@ -1,5 +1,5 @@
-# Node 3 of three. The three files differ in names and addresses only.
-# Every key: docs/configuration.md. Check a file with: strongroom operator validate-config -config=FILE
+# Node 3 of three. docs/start/cluster.md describes the setup.
+# All settings: docs/reference/configuration.md. To check a file: strongroom operator validate-config -config=FILE
 
 cluster_name = "strongroom"
 api_addr     = "https://strongroom-3.example.com:8200"
@@ -11,15 +11,15 @@ listener "tcp" {
   tls_cert_file   = "/etc/strongroom/tls/server.pem"
   tls_key_file    = "/etc/strongroom/tls/server-key.pem"
 
-  # Addresses of the load balancers, whose word is taken for who their clients are (deploy/haproxy/haproxy.cfg).
+  # The load balancers whose X-Forwarded-For header is trusted (deploy/haproxy/haproxy.cfg).
   x_forwarded_for_authorized_addrs = ["192.0.2.10"]
 }
 
 seal "pkcs11" {
-  # Every node reaches the same key: a networked HSM, or HSMs that replicate their keys.
+  # Every node must reach the same key: use a network HSM, or HSMs that replicate their keys.
   lib         = "/usr/lib/softhsm/libsofthsm2.so"
   token_label = "strongroom"
-  # systemd hands the PIN over as a file (deploy/systemd/strongroom.service). No newline at its end.
+  # systemd provides the PIN as this file (deploy/systemd/strongroom.service).
   pin         = "file:///run/credentials/strongroom.service/hsm-pin"
   key_label   = "strongroom-seal"
 }
@@ -28,7 +28,7 @@ storage "raft" {
   path    = "/var/lib/strongroom"
   node_id = "strongroom-3"
 
-  # A node with an empty disk joins the first of these that answers.
+  # A node with an empty data directory joins through the first of these that responds.
   retry_join {
     leader_api_addr     = "https://strongroom-1.example.com:8200"
     leader_ca_cert_file = "/etc/strongroom/tls/ca.pem"

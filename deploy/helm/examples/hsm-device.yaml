@@ -1,5 +1,5 @@
-# An HSM in each machine, all with the same key. A device plug-in hands it to the pod (a hostPath would need a privileged one), and user
-# 65532 must be allowed to open it. The library is in an image that you make from Strongroom's.
+# An HSM in each host, all with the same key. A device plugin passes it to the pod (a hostPath would need a privileged pod), and
+# user 65532 must be able to open it. Add the library to an image that you derive from Strongroom's.
 image: { repository: registry.example.com/strongroom-with-library }
 tls: { secretName: strongroom-tls }
 seal:

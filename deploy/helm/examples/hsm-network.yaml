@@ -1,4 +1,4 @@
-# An HSM on the network. An image of yours with the vendor's client copies its library into a volume; a secret has its settings and keys.
+# A network HSM. Your image with the vendor's client copies the library into a volume. A secret holds the client's settings and keys.
 tls: { secretName: strongroom-tls }
 seal:
   pkcs11:

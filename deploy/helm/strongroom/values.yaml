@@ -1,5 +1,4 @@
-# Settings of the chart. docs/containers.md goes through an installation; every key of the server's own configuration is in
-# docs/configuration.md.
+# See docs/operations/kubernetes.md for the installation, and docs/reference/configuration.md for the server's settings.
 
 image:
   repository: strongroom
@@ -8,50 +7,50 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# Three tolerate the loss of one node, five that of two. One is for trying.
-# Before lowering it, remove the surplus nodes from the cluster: see "Scaling" in docs/containers.md.
+# Three nodes tolerate the loss of one, and five the loss of two. Use one only for evaluation.
+# Before lowering it, remove the surplus nodes from the cluster: see "Scaling" in docs/operations/kubernetes.md.
 replicas: 3
 
 clusterName: ""
 
 tls:
-  # A secret with tls.crt, tls.key and ca.crt. The certificate must be good for
-  # *.<name>-peers.<namespace>.svc and for <name>.<namespace>.svc.
+  # A secret with tls.crt, tls.key and ca.crt. The certificate needs the SANs
+  # *.<name>-peers.<namespace>.svc and <name>.<namespace>.svc.
   secretName: ""
-  # Instead: have cert-manager make that secret.
+  # Alternatively, let cert-manager create that secret.
   certManager:
     enabled: false
     issuerRef: {}
-    # More names that clients use.
+    # Additional SANs for names that clients use.
     dnsNames: []
 
 seal:
-  # pkcs11: an HSM unseals every node. static: a key in a secret does, for trying; whoever has the secret can read everything.
+  # pkcs11: auto-unseal with an HSM. static: a key in a secret, for evaluation; anyone with it and a volume can read everything.
   type: pkcs11
   pkcs11:
-    # Settings of the stanza, by their names there.
+    # Settings of the seal "pkcs11" stanza.
     config: {}
     #  lib: /usr/lib/hsm/libvendor.so
     #  token_label: strongroom
     #  key_label: strongroom-seal
-    # The PIN.
+    # The secret that holds the PIN.
     secretName: ""
     secretKey: pin
   static:
-    # 32 bytes, in hexadecimal or base64.
+    # The secret that holds the key: 32 bytes, in hexadecimal or base64.
     secretName: ""
     secretKey: key
     keyId: "1"
 
-# Added to the server's configuration as it stands, in HCL.
+# HCL to append to the server's configuration.
 extraConfig: ""
 
-# Addresses of load balancers and ingresses, whose word is taken for who their clients are.
+# Addresses of the load balancers and ingresses whose X-Forwarded-For header is trusted.
 trustedProxies: []
 
 storage:
   size: 10Gi
-  # Empty: the cluster's default. The disk's sync time bounds writes a second: take a local or a quick network one.
+  # Empty: the default storage class. Sync latency limits write throughput, so use local SSDs or fast network volumes.
   className: ""
 
 service:
@@ -66,16 +65,16 @@ resources:
   limits:
     memory: 1Gi
 
-# How the HSM's library gets in: an init container that copies it into a volume, a side-car that speaks to a device, files or sockets
-# of the machine.
+# Use these to provide the HSM's library: an init container that copies it into a volume, a sidecar that accesses a device,
+# or files and sockets of the host.
 extraInitContainers: []
 extraContainers: []
 extraVolumes: []
 extraVolumeMounts: []
 extraEnv: []
 
-# Locks the server's memory, so that no key is swapped. Needs a limit of locked memory that is high enough for it on the machines; leave it off
-# where they have no swap, as most in Kubernetes.
+# Locks the server's memory, so that keys are never swapped. The hosts need a high enough memlock limit. Leave it off
+# if they have no swap.
 lockMemory: false
 
 podAnnotations: {}
@@ -83,12 +82,12 @@ podLabels: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# `required`: never two of them on one machine. `preferred`: not if it can be helped.
+# Pod anti-affinity. `required`: never two pods on one host. `preferred`: avoid it if possible.
 spread: required
 
 serviceAccount:
   annotations: {}
 
 networkPolicy:
-  # Lets nobody but the nodes themselves reach the cluster port.
+  # Allows only the cluster's own pods to reach the cluster port.
   enabled: true

@@ -1,4 +1,4 @@
-"""deploy/monitoring has the metrics that docs/operations.md names, and asks only for what real nodes give out."""
+"""deploy/monitoring has the metrics that docs/operations/monitoring.md names, and queries only metrics that real nodes export."""
 
 import json
 import re
@@ -16,8 +16,10 @@ RARE = {"strongroom_seal_available", "strongroom_audit_missed_total"}
 
 
 def test_all_that_the_guide_names_is_there():
-    guide = (REPO / "docs/operations.md").read_text().split("\n## Monitoring\n")[1].split("\n## ")[0]
-    table = "\n".join(line for line in guide.splitlines() if line.startswith("|"))
+    guide = (REPO / "docs/operations/monitoring.md").read_text()
+    table = guide.split("\n## Alerts\n")[1].split("\n## ")[0]
+    rules = re.findall(r"alert: (\w+)\n.*?severity: (\w+)", ALERTS, re.S)
+    assert sorted(re.findall(r"^\| `(\w+)` \| (\w+) ", table, re.M)) == sorted(rules)
     assert [name for name in re.findall(NAME, table) if name not in ALERTS] == []
     assert [name for name in re.findall(NAME, guide) if name not in " ".join(QUERIES)] == []
 

@@ -15,10 +15,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end }}
 
 {{- define "strongroom.tlsSecret" -}}
-{{- if .Values.tls.certManager.enabled }}{{ include "strongroom.name" . }}-tls{{ else }}{{ required "tls.secretName, or tls.certManager.enabled, is needed: nodes speak TLS" .Values.tls.secretName }}{{ end }}
+{{- if .Values.tls.certManager.enabled }}{{ include "strongroom.name" . }}-tls{{ else }}{{ required "tls.secretName or tls.certManager.enabled is required" .Values.tls.secretName }}{{ end }}
 {{- end }}
 
-{{/* A value as HCL has it: strings in quotes, the rest as it is. */}}
+{{/* Formats a value as HCL. */}}
 {{- define "strongroom.hcl" -}}
 {{- if kindIs "string" . }}{{ . | quote }}{{ else }}{{ . | toJson }}{{ end }}
 {{- end }}
@@ -38,6 +38,6 @@ cluster is not ready. Without an API server, as in `helm template`, `lookup` fin
 {{- end }}
 {{- end }}
 {{- if $members }}
-{{- fail (printf "scaling down would leave dead voters: first run `strongroom operator raft remove-peer` for %s (see docs/containers.md)" (join ", " $members)) }}
+{{- fail (printf "scaling down would leave dead voters: first run `strongroom operator raft remove-peer` for %s (see docs/operations/kubernetes.md)" (join ", " $members)) }}
 {{- end }}
 {{- end }}

@@ -33,7 +33,7 @@ data:
     }
     {{ if eq .Values.seal.type "pkcs11" }}
     seal "pkcs11" {
-      {{- range $key, $value := required "seal.pkcs11.config is needed: lib, token_label and key_label at least" .Values.seal.pkcs11.config }}
+      {{- range $key, $value := required "seal.pkcs11.config is required, with at least lib, token_label and key_label" .Values.seal.pkcs11.config }}
       {{ $key }} = {{ include "strongroom.hcl" $value }}
       {{- end }}
       pin = "file:///run/strongroom/seal/{{ .Values.seal.pkcs11.secretKey }}"

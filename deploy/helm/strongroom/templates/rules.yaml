@@ -8,7 +8,7 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 ---
-# Lets the Kubernetes login ask whose a service account's token is.
+# Lets the Kubernetes auth method review service account tokens.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
@@ -48,7 +48,7 @@ subjects:
     name: {{ $name }}
     namespace: {{ .Release.Namespace }}
 ---
-# A drain takes one node at a time, and none while another is not ready.
+# A drain evicts one node at a time, and none while another is not ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -87,7 +87,7 @@ metadata:
   labels: {{- include "strongroom.labels" . | nindent 4 }}
 spec:
   secretName: {{ include "strongroom.tlsSecret" . }}
-  issuerRef: {{- toYaml (required "tls.certManager.issuerRef is needed" .Values.tls.certManager.issuerRef) | nindent 4 }}
+  issuerRef: {{- toYaml (required "tls.certManager.issuerRef is required" .Values.tls.certManager.issuerRef) | nindent 4 }}
   usages: [server auth, client auth]
   dnsNames:
     - "*.{{ $name }}-peers.{{ .Release.Namespace }}.svc"

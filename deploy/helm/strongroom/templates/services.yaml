@@ -16,7 +16,7 @@ spec:
       port: {{ .Values.service.port }}
       targetPort: https
 ---
-# Gives each node a name, ready or not: nodes find one another by it, and operators initialise through it.
+# Gives each pod a DNS name, even if it is not ready. Nodes use it to find each other, and operators to initialize.
 apiVersion: v1
 kind: Service
 metadata:

@@ -9,9 +9,9 @@ metadata:
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ .Values.replicas }}
-  # All start at once: the first one that is initialised takes the others in.
+  # All pods start together, and join the one that is initialized.
   podManagementPolicy: Parallel
-  # One after the other, each only when the one before is ready again.
+  # One pod at a time, each when the previous one is ready.
   updateStrategy:
     type: RollingUpdate
   selector:
@@ -32,7 +32,7 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       automountServiceAccountToken: true
-      # Time to hand leadership over, finish what is in flight and flush.
+      # Time to transfer leadership, finish requests in flight and flush.
       terminationGracePeriodSeconds: 60
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -117,7 +117,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          # Dead is only a process that does not answer. A restart mends no seal, no lost leader and no missing HSM.
+          # Fails only if the process does not respond. A restart does not fix a seal, a lost quorum or an unavailable HSM.
           livenessProbe:
             httpGet:
               scheme: HTTPS
@@ -126,7 +126,7 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Ready is a node that is unsealed and hears the others. One that is about to stop says so before anything else changes.
+          # Ready means unsealed and in contact with a leader. A node fails this probe as soon as it begins to shut down.
           readinessProbe:
             httpGet:
               scheme: HTTPS
@@ -165,7 +165,7 @@ spec:
             secretName: {{ include "strongroom.tlsSecret" . }}
         - name: seal
           secret:
-            secretName: {{ required (printf "seal.%s.secretName is needed" .Values.seal.type) $seal.secretName }}
+            secretName: {{ required (printf "seal.%s.secretName is required" .Values.seal.type) $seal.secretName }}
             defaultMode: 0440
         - name: tmp
           emptyDir:
