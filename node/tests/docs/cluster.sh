@@ -58,7 +58,7 @@ has_secret() { succeeds 'strongroom read -field=value kv/app'; prints "$1"; }
 # launcher BINARY: a small stand-in for a copy of it.
 launcher() { printf '#!/bin/sh\nexec %s "$@"\n' "$1"; }
 
-# install_hosts [BINARY]: six hosts with the same HSM key. None is started.
+# install_hosts BINARY: six hosts with the same HSM key. None is started.
 install_hosts() {
   local node
   certificates
@@ -66,7 +66,7 @@ install_hosts() {
   useradd --system --user-group --groups softhsm strongroom
   hsm_pin /run/credentials/strongroom.service
   on 1
-  launcher "${1:-/run/bin/strongroom}" >/usr/local/bin/strongroom
+  launcher "$1" >/usr/local/bin/strongroom
   chmod +x /usr/local/bin/strongroom
   hsm_pin /etc/strongroom
   cp -r /run/tls /etc/strongroom/
@@ -98,4 +98,4 @@ form_cluster() {
   on 1
 }
 
-cluster() { install_hosts; form_cluster "$1"; }
+cluster() { install_hosts /run/bin/strongroom; form_cluster "$1"; }

@@ -1,6 +1,6 @@
 . "$HERE/cluster.sh"
 may_destroy() { strongroom operator seal may-destroy strongroom-seal; }
-install_hosts
+install_hosts /run/bin/strongroom
 
 # A server that generates the key, on a host of its own.
 on 6

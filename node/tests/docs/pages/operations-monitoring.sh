@@ -1,6 +1,6 @@
 . "$HERE/cluster.sh"
 cluster 1
-enter sys/metrics; prints vault_core_unsealed
+enter v1/sys/metrics; prints vault_core_unsealed
 has_tried() { api 1 sys/seal-backend-status | jq -e .tried; }
 wait_for has_tried
 enter seal-backend-status; prints '"could_unseal":true'
