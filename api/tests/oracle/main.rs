@@ -1,7 +1,7 @@
 //! Real Vault as a test oracle: the same generated requests go to Vault and to Strongroom.
 //!
 //! The rule: Strongroom never allows what Vault denies. Where it is stricter, a row of "Stricter access control" in
-//! docs/differences.md says so.
+//! docs/reference/compatibility.md says so.
 //!
 //! | Test | Vault's outcomes come from | Run by |
 //! |---|---|---|

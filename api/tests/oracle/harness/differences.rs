@@ -1,4 +1,4 @@
-//! The list in docs/differences.md of where Strongroom's access control is stricter than Vault's.
+//! The list in docs/reference/compatibility.md of where Strongroom's access control is stricter than Vault's.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,10 @@ const HEADING: &str = "## Stricter access control";
 
 /// The IDs in the first column of the list.
 pub(crate) fn listed() -> BTreeSet<String> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/differences.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/compatibility.md"
+    );
     parse(&std::fs::read_to_string(path).unwrap())
 }
 
