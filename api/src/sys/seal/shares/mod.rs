@@ -116,7 +116,7 @@ async fn enter(cx: At<'_>) -> Result<bool, Failure> {
         let path = format!("sys/{}", cx.request.path);
         let option = Kind::of(&path).map_or("", Kind::option);
         return Err(Failure::DeniedBecause(format!(
-            "permission denied: this listener does not accept recovery shares without a valid token; use a listener on a loopback address, or one with {option} = false"
+            "permission denied: this listener does not accept recovery shares without a valid token whose policy allows this request; use such a token, a listener on a loopback address, or one with {option} = false"
         )));
     }
     Ok(with_token)
