@@ -3,7 +3,9 @@
 //! Events come through the `metrics` facade into the [`registry`]; current values
 //! (indexes, roles, sizes) are passed in as [`Gauge`]s. Names are Vault's where Vault has the thing, so that its
 //! dashboards work (`vault.…`, summaries in milliseconds), and ours otherwise (`strongroom.…`, histograms in seconds).
+//! Every duration is recorded in seconds, and converted when it is shown. `docs/reference/metrics.md` lists all metrics.
 
+mod aliases;
 pub(crate) mod levels;
 pub(crate) mod log_file;
 pub(crate) mod monitor;
@@ -14,7 +16,7 @@ use std::{sync::LazyLock, time::Duration};
 
 use self::registry::{Listener, Registry};
 pub(crate) use self::{
-    registry::{Reading, Series},
+    registry::{MAX_PER_NAME, OVERFLOW, Reading, Series},
     show::{Naming, json, prometheus},
 };
 use crate::clock;

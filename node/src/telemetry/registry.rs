@@ -2,7 +2,9 @@
 //! registered and when they are shown.
 //!
 //! Invariants
-//! - Recording takes no lock and no memory.
+//! - Recording through a handle takes no lock and no memory.
+//! - A name has at most [`MAX_PER_NAME`] series, and one more for all further labels. So labels that name mounts or namespaces cannot crowd
+//!   out other metrics.
 //! - The number of series is bounded by [`MAX_SERIES`]; what comes after is not counted.
 
 use std::{
@@ -17,8 +19,12 @@ use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };
 
-/// Series that are kept; the code registers a few dozen.
-const MAX_SERIES: usize = 1024;
+/// Series of one type that are kept: room for all that the code can register.
+const MAX_SERIES: usize = 4096;
+/// Series of one name that keep their own labels.
+pub(crate) const MAX_PER_NAME: usize = 256;
+/// The value of every label in the series that takes the rest.
+pub(crate) const OVERFLOW: &str = "(other)";
 /// Quarters of a power of two, from 2^-24 (60 ns in seconds) to 2^32.
 const BUCKETS: usize = 56 * 4;
 /// Of a float: bits above the two highest of its fraction, at 2^-24.
@@ -34,6 +40,14 @@ pub(crate) struct Series {
 }
 
 impl Series {
+    /// The series of `name` without labels.
+    pub(super) fn bare(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            labels: Vec::new(),
+        }
+    }
+
     fn of(key: &Key) -> Self {
         let label = |label: &metrics::Label| (label.key().to_owned(), label.value().to_owned());
         Self {
@@ -75,10 +89,16 @@ fn bound(i: usize) -> f64 {
 
 impl HistogramFn for Buckets {
     fn record(&self, value: f64) {
+        self.record_many(value, 1);
+    }
+
+    fn record_many(&self, value: f64, times: usize) {
+        let times = u32::try_from(times).unwrap_or(u32::MAX);
         if let Some(count) = self.counts.get(bucket(value)) {
-            count.fetch_add(1, Ordering::Relaxed);
+            count.fetch_add(times.into(), Ordering::Relaxed);
         }
-        let add = |sum: u64| Some((f64::from_bits(sum) + value).to_bits());
+        let total = value * f64::from(times);
+        let add = |sum: u64| Some((f64::from_bits(sum) + total).to_bits());
         // It always succeeds: the function gives a value for every sum.
         let _ = self
             .sum
@@ -199,8 +219,18 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The one that is kept under `key`; `None` when there are too many.
 fn find<T: Default>(all: &Mutex<BTreeMap<Series, Arc<T>>>, key: &Key) -> Option<Arc<T>> {
+    let mut series = Series::of(key);
     let mut all = lock(all);
-    let series = Series::of(key);
+    if let Some(known) = all.get(&series) {
+        return Some(Arc::clone(known));
+    }
+    let from_name = all.range(Series::bare(&series.name)..);
+    let last_allowed = from_name.map(|(known, _)| known).nth(MAX_PER_NAME - 1);
+    if last_allowed.is_some_and(|known| known.name == series.name) {
+        for (_, value) in &mut series.labels {
+            OVERFLOW.clone_into(value);
+        }
+    }
     if all.len() >= MAX_SERIES && !all.contains_key(&series) {
         return None;
     }
@@ -363,6 +393,20 @@ mod tests {
             registry.end_interval(interval);
         }
         assert_eq!(registry.oldest().unwrap().at_ms, 29 - INTERVALS as u64);
+    }
+
+    #[test]
+    fn further_labels_of_a_name_share_one_series() {
+        let registry: &'static Registry = Box::leak(Box::default());
+        let listener = Listener(registry);
+        let metadata = Metadata::new("", metrics::Level::INFO, None);
+        for number in 0..2 * MAX_PER_NAME {
+            let key = Key::from_parts("a", &[("mount", number.to_string())]);
+            listener.register_counter(&key, &metadata).increment(1);
+        }
+        let counters = registry.read(0).counters;
+        assert_eq!(counters.len(), MAX_PER_NAME + 1);
+        assert_eq!(counters.values().sum::<u64>(), 2 * MAX_PER_NAME as u64);
     }
 
     #[test]

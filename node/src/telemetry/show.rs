@@ -5,59 +5,24 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use serde_json::{Value, json};
 
 use super::{
-    Gauge, REGISTRY, Series,
+    Gauge, REGISTRY, Series, aliases,
     registry::{Distribution, Reading},
 };
 
-/// Vault's name of what is counted under ours; times are milliseconds there.
-const ALIASES: &[(&str, &str, f64)] = &[
-    (
-        "strongroom.http_request_seconds",
-        "vault.core.handle_request",
-        1000.0,
-    ),
-    ("strongroom.commit_seconds", "vault.raft.commitTime", 1000.0),
-    (
-        "strongroom.log_sync_seconds",
-        "vault.raft.leader.dispatchLog",
-        1000.0,
-    ),
-    ("strongroom.apply_seconds", "vault.raft.fsm.apply", 1000.0),
-    (
-        "strongroom.apply_seconds",
-        "vault.raft.fsm.applyBatch",
-        1000.0,
-    ),
-    (
-        "strongroom.apply_entries",
-        "vault.raft.fsm.applyBatchNum",
-        1.0,
-    ),
-    (
-        "strongroom.leader_contact_seconds",
-        "vault.raft.leader.lastContact",
-        1000.0,
-    ),
+/// Metrics of the registry that have the label `cluster` in Vault.
+const WITH_CLUSTER: &[&str] = &[
+    "vault.core.in_flight_requests",
+    "vault.expire.lease_expiration",
+    "vault.expire.lease_expiration.error",
+    "vault.quota.lease_count.violation",
+    "vault.quota.rate_limit.violation",
+    "vault.secret.lease.creation",
+    "vault.token.creation",
 ];
-/// Vault's name of a counter, and ours with the labels it must have.
-const COUNTER_ALIASES: &[(&str, &str, &str)] = &[
-    ("strongroom.log_entries_total", "", "vault.raft.apply"),
-    (
-        "strongroom.role_changes_total",
-        "leader",
-        "vault.raft.state.leader",
-    ),
-    (
-        "strongroom.role_changes_total",
-        "follower",
-        "vault.raft.state.follower",
-    ),
-    (
-        "strongroom.role_changes_total",
-        "none",
-        "vault.raft.transition.heartbeat_timeout",
-    ),
-];
+/// The one [`Gauge`] that is a counter although its name does not end in `_total`.
+const ENCRYPTIONS: &str = "vault.barrier.estimated_encryptions";
+/// The one summary that is no time.
+const BATCH_SIZE: &str = "vault.raft.fsm.applyBatchNum";
 /// Powers of two that times are counted up to: 8 µs to 64 s.
 const TIMES: std::ops::RangeInclusive<i32> = -17..=6;
 /// The same for everything else.
@@ -71,11 +36,18 @@ pub(crate) struct Naming {
     pub(crate) prefix: String,
     /// Label `host` of everything, if wanted.
     pub(crate) host: Option<String>,
+    /// Label `cluster`; empty while the node is sealed.
+    pub(crate) cluster: String,
 }
 
 impl Naming {
     fn series(&self, series: &Series) -> Series {
         let mut series = series.clone();
+        if WITH_CLUSTER.contains(&series.name.as_str()) {
+            let label = ("cluster".to_owned(), self.cluster.clone());
+            series.labels.push(label);
+            series.labels.sort();
+        }
         if let Some(rest) = series.name.strip_prefix("vault.") {
             series.name = format!("{}.{rest}", self.prefix);
         }
@@ -86,39 +58,17 @@ impl Naming {
     }
 }
 
-/// Under which labels several series of ours are one of Vault's.
-fn aliases(reading: &Reading) -> BTreeMap<&'static str, (Distribution, f64)> {
-    let mut all: BTreeMap<&'static str, (Distribution, f64)> = BTreeMap::new();
-    for (ours, vaults, scale) in ALIASES {
-        for (series, distribution) in &reading.distributions {
-            if series.name == *ours {
-                let (sum, _) = all
-                    .entry(vaults)
-                    .or_insert((Distribution::default(), *scale));
-                *sum = sum.plus(distribution);
-            }
-        }
-    }
-    all
+/// Whether a distribution is one of Vault's.
+fn is_summary(series: &Series) -> bool {
+    series.name.starts_with("vault.")
 }
 
-fn counter_aliases(reading: &Reading) -> BTreeMap<&'static str, u64> {
-    let mut all = BTreeMap::new();
-    for (ours, label, vaults) in COUNTER_ALIASES {
-        for (series, count) in &reading.counters {
-            let fits = label.is_empty() || series.labels.iter().any(|(_, value)| value == label);
-            if series.name == *ours && fits {
-                *all.entry(*vaults).or_insert(0) += count;
-            }
-        }
-    }
-    all
-}
-
-fn bare(name: &str) -> Series {
-    Series {
-        name: name.to_owned(),
-        labels: Vec::new(),
+/// The factor from what is recorded to what is shown: Vault's times are milliseconds.
+fn scale(series: &Series) -> f64 {
+    if is_summary(series) && series.name != BATCH_SIZE {
+        1000.0
+    } else {
+        1.0
     }
 }
 
@@ -234,12 +184,14 @@ fn prometheus_page(
     oldest: &Reading,
     help: impl Fn(&str) -> String,
 ) -> String {
+    let (reading, oldest) = (aliases::extended(reading), aliases::extended(oldest));
+    let help = |name: &str| aliases::help(name).map_or_else(|| help(name), str::to_owned);
     let mut page = Page {
         naming,
         families: BTreeMap::new(),
     };
     for gauge in gauges {
-        let kind = if gauge.series.name.ends_with("_total") {
+        let kind = if gauge.series.name.ends_with("_total") || gauge.series.name == ENCRYPTIONS {
             "counter"
         } else {
             "gauge"
@@ -253,16 +205,14 @@ fn prometheus_page(
         let text = help(&series.name);
         page.line("counter", &text, series, "", None, float(*count));
     }
-    for (name, count) in counter_aliases(reading) {
-        page.line("counter", "", &bare(name), "", None, float(count));
-    }
-    for (series, distribution) in &reading.distributions {
-        histogram(&mut page, &help(&series.name), series, distribution);
-    }
-    let before = aliases(oldest);
-    for (name, (distribution, scale)) in aliases(reading) {
-        let lately = distribution.since(before.get(name).map(|(earlier, _)| earlier));
-        summary(&mut page, name, &distribution, &lately, scale);
+    for (series, all) in &reading.distributions {
+        let text = help(&series.name);
+        if is_summary(series) {
+            let lately = all.since(oldest.distributions.get(series));
+            summary(&mut page, &text, series, all, &lately);
+        } else {
+            histogram(&mut page, &text, series, all);
+        }
     }
     page.finish()
 }
@@ -287,16 +237,22 @@ fn histogram(page: &mut Page<'_>, help: &str, series: &Series, distribution: &Di
 }
 
 /// As go-metrics shows it: quantiles of the last minute, sum and count of all.
-fn summary(page: &mut Page<'_>, name: &str, all: &Distribution, lately: &Distribution, scale: f64) {
-    let (kind, series) = ("summary", bare(name));
+fn summary(
+    page: &mut Page<'_>,
+    help: &str,
+    series: &Series,
+    all: &Distribution,
+    lately: &Distribution,
+) {
+    let (kind, scale) = ("summary", scale(series));
     for (label, share) in QUANTILES {
         let value = lately
             .quantile(share)
             .map_or(f64::NAN, |value| value * scale);
-        page.line(kind, "", &series, "", Some(("quantile", label)), value);
+        page.line(kind, help, series, "", Some(("quantile", label)), value);
     }
-    page.line(kind, "", &series, "_sum", None, all.sum * scale);
-    page.line(kind, "", &series, "_count", None, float(all.count));
+    page.line(kind, help, series, "_sum", None, all.sum * scale);
+    page.line(kind, help, series, "_count", None, float(all.count));
 }
 
 /// The last whole interval as go-metrics' JSON.
@@ -309,6 +265,7 @@ pub(crate) fn json(gauges: &[Gauge], naming: &Naming, now_ms: u64) -> Value {
 }
 
 fn json_page(gauges: &[Gauge], naming: &Naming, begin: &Reading, end: &Reading) -> Value {
+    let (begin, end) = (aliases::extended(begin), aliases::extended(end));
     let labels = |series: &Series| -> Value {
         let pairs = series.labels.iter();
         pairs
@@ -326,17 +283,11 @@ fn json_page(gauges: &[Gauge], naming: &Naming, begin: &Reading, end: &Reading) 
         })
         .collect();
     let seconds = float(end.at_ms.saturating_sub(begin.at_ms)).max(1.0) / 1000.0;
-    let counter_before = counter_aliases(begin);
-    let aliased = counter_aliases(end).into_iter().map(|(name, count)| {
-        let before = counter_before.get(name).copied().unwrap_or(0);
-        (bare(name), count.saturating_sub(before))
-    });
     let own = end.counters.iter().map(|(series, count)| {
         let before = begin.counters.get(series).copied().unwrap_or(0);
         (series.clone(), count.saturating_sub(before))
     });
     let counters: Vec<Value> = own
-        .chain(aliased)
         .filter(|(_, count)| *count > 0)
         .map(|(series, count)| {
             let series = naming.series(&series);
@@ -347,17 +298,11 @@ fn json_page(gauges: &[Gauge], naming: &Naming, begin: &Reading, end: &Reading) 
             })
         })
         .collect();
-    let before = aliases(begin);
-    let aliased = aliases(end).into_iter().map(|(name, (all, scale))| {
-        let came = all.since(before.get(name).map(|(earlier, _)| earlier));
-        (bare(name), came, scale)
-    });
     let own = end.distributions.iter().map(|(series, all)| {
         let came = all.since(begin.distributions.get(series));
-        (series.clone(), came, 1.0)
+        (series.clone(), came, scale(series))
     });
     let samples: Vec<Value> = own
-        .chain(aliased)
         .filter(|(_, came, _)| came.count > 0)
         .map(|(series, came, scale)| {
             let series = naming.series(&series);
@@ -399,6 +344,7 @@ mod tests {
         Naming {
             prefix: "vault".to_owned(),
             host: host.map(str::to_owned),
+            cluster: String::new(),
         }
     }
 
@@ -418,7 +364,7 @@ mod tests {
 
     fn gauge() -> Gauge {
         Gauge {
-            series: bare("vault.core.unsealed"),
+            series: Series::bare("vault.core.unsealed"),
             value: 1.0,
             help: "1 while the node is unsealed",
         }
@@ -449,6 +395,8 @@ mod tests {
             "vault_raft_commitTime{quantile=\"0.99\"} 2000",
             "vault_raft_commitTime_sum 2250",
             "vault_raft_commitTime_count 2",
+            "vault_raft_apply 2",
+            "strongroom_requests_rejected_total{reason=\"a\\\"b\"} 3",
             "strongroom_refused_total{why=\"a\\\"b\"} 3",
         ] {
             assert!(page.lines().any(|l| l == line), "{line}\n{page}");
@@ -492,12 +440,13 @@ mod tests {
         let naming = Naming {
             prefix: "bank".to_owned(),
             host: None,
+            cluster: String::new(),
         };
         for (name, want) in [
             ("vault.core.active", "bank.core.active"),
             ("strongroom.x", "strongroom.x"),
         ] {
-            assert_eq!(naming.series(&bare(name)).name, want);
+            assert_eq!(naming.series(&Series::bare(name)).name, want);
         }
     }
 }

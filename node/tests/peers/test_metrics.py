@@ -1,0 +1,271 @@
+"""Vault's metrics move when their events happen, and docs/reference/metrics.md lists exactly what is exported."""
+
+import json
+import os
+import re
+import socket
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import pytest
+import requests
+from servers import Refused, Vault, dev_server, free_port, running, stand_in, wait_for
+
+BINARY = os.environ["STRONGROOM_BIN"]
+REPO = Path(__file__).resolve().parents[3]
+PAGE = (REPO / "docs/reference/metrics.md").read_text()
+ROWS = re.findall(r"^\| `(\w+)` \| (counter|gauge|summary|histogram) \|(.*?)\|", PAGE, re.M)
+DOCUMENTED = {name: (kind, set(re.findall(r"\w+", labels))) for name, kind, labels in ROWS}
+
+
+class Metrics:
+    """One scrape. Every scrape of every test is checked against the page."""
+
+    def __init__(self, server):
+        response = requests.get(f"{server.address}/v1/sys/metrics?format=prometheus", timeout=60)
+        response.raise_for_status()
+        self.kinds = dict(re.findall(r"^# TYPE (\w+) (\w+)$", response.text, re.M))
+        lines = re.findall(r"^(\w+)(?:\{(.*)\})? (\S+)$", response.text, re.M)
+        assert len({line[:2] for line in lines}) == len(lines), "a series appears twice"
+        self.series = [(name, dict(re.findall(r'(\w+)="(.*?)"', labels)), float(value)) for name, labels, value in lines]
+        assert re.findall(r"^# HELP (\w+) \1$", response.text, re.M) == [], "no description"
+        for name, labels, _ in self.series:
+            if name not in self.kinds:
+                name = re.sub("_(bucket|sum|count)$", "", name)
+            assert DOCUMENTED.get(name) == (self.kinds[name], labels.keys() - {"le", "quantile"}), name
+
+    def sum(self, metric, /, **labels):
+        """None if there is no such series."""
+        values = [value for name, own, value in self.series if name == metric and labels.items() <= own.items()]
+        return sum(values) if values else None
+
+
+def value(server, metric, /, **labels):
+    return Metrics(server).sum(metric, **labels)
+
+
+@contextmanager
+def growth(*servers):
+    """Gives a function that tells, after the block, how much a metric has grown on all `servers`."""
+    before, after = [Metrics(server) for server in servers], []
+
+    def grown(metric, /, **labels):
+        return sum((new.sum(metric, **labels) or 0) - (old.sum(metric, **labels) or 0) for old, new in zip(before, after, strict=True))
+
+    yield grown
+    after += [Metrics(server) for server in servers]
+
+
+@pytest.fixture
+def server():
+    """A server of its own, so that counts are exact."""
+    with dev_server(BINARY) as started:
+        yield started
+
+
+def add_user(server):
+    server.write("sys/auth/people", type="userpass")
+    server.write("auth/people/users/app", password="right", token_ttl="90m")
+
+
+def test_requests_and_logins(server):
+    add_user(server)
+    with growth(server) as grown:
+        server.log_in("auth/people/login/app", password="right")
+        pytest.raises(Refused, server.log_in, "auth/people/login/app", password="wrong")
+        pytest.raises(Refused, server.read, "secret/data/absent")
+        server.ask("GET", "sys/health")
+    assert grown("vault_core_handle_login_request_count") == 2
+    assert grown("vault_core_handle_request_count") == 1
+    assert grown("vault_core_check_token_count") == 3
+    assert grown("vault_core_response_status_code", code="404", type="4xx") == 1
+    # The histogram is in seconds, and has the health check and a scrape too.
+    assert 0.1 < grown("vault_core_handle_login_request_sum") / grown("strongroom_http_request_seconds_sum") / 1000 <= 1
+    labels = {"auth_method": "userpass", "mount_point": "auth/people/", "namespace": "root", "token_type": "service", "creation_ttl": "2h"}
+    assert grown("vault_token_creation", **labels) == grown("vault_token_creation") == 1
+
+
+def test_barrier_and_seal(server):
+    server.write("sys/mounts/kv", type="kv")
+    with growth(server) as grown:
+        server.write("kv/a", v="1")
+        server.read("kv/a")
+        server.ask("LIST", "kv/")
+        server.ask("DELETE", "kv/a")
+        # The seal encrypts root tokens.
+        server.write("auth/token/create")
+    for operation in ["get", "put", "list", "delete"]:
+        assert grown(f"vault_barrier_{operation}_count") >= 1
+        assert grown(f"vault_raft_storage_{operation}_count") >= 1
+    assert grown("vault_barrier_estimated_encryptions", term="1") >= 2
+    assert grown("vault_token_create_root") == 1
+    assert grown("vault_seal_encrypt") == grown("vault_seal_encrypt_time_count") >= 1
+    assert value(server, "vault_seal_encrypt_error") == 0
+
+
+def test_tokens_are_counted_by_namespace_until_they_expire(server):
+    server.write("sys/namespaces/team")
+    server.write("team/identity/entity", name="app")
+    with growth(server) as grown:
+        server.write("auth/token/create", policies=["default"], ttl="1h")
+        server.write("auth/token/create", policies=["default"], ttl="1h", type="batch")
+        for ttl in ["1h", "1h", "1s"]:
+            server.write("team/auth/token/create", policies=["default"], ttl=ttl)
+    assert grown("vault_token_creation", namespace="root", token_type="batch") == 1
+    assert grown("vault_token_creation", namespace="team", auth_method="token", mount_point="auth/token/", creation_ttl="1h") == 2
+    wait_for(lambda: value(server, "vault_expire_lease_expiration", namespace="team") == 1)
+    wait_for(lambda: value(server, "vault_token_count", namespace="team") == 2)
+    metrics = Metrics(server)
+    assert metrics.sum("vault_expire_num_leases") == 3
+    assert metrics.sum("vault_identity_num_entities") == metrics.sum("vault_identity_entity_count", namespace="team") == 1
+
+
+def test_a_lease_that_cannot_be_revoked(server):
+    status = {"GET": 404, "PUT": 204, "DELETE": 400}
+    with stand_in(lambda request: (status[request.command], b"")) as url:
+        server.write("sys/mounts/queue", type="rabbitmq")
+        server.write("queue/config/connection", connection_uri=url, username="admin", password="right", verify_connection=False)
+        server.write("queue/config/lease", ttl="1s")
+        server.write("queue/roles/app", tags="management")
+        wait_for(lambda: value(server, "vault_expire_num_irrevocable_leases") == 0)
+        server.read("queue/creds/app")
+        assert value(server, "vault_secret_lease_creation", secret_engine="rabbitmq", mount_point="queue/", creation_ttl="1m") == 1
+        wait_for(lambda: value(server, "vault_expire_num_irrevocable_leases") == 1)
+        wait_for(lambda: value(server, "strongroom_lease_revocations_pending") == 1)
+        metrics = Metrics(server)
+        assert metrics.sum("strongroom_leases_to_take_back") == metrics.sum("vault_expire_lease_expiration", namespace="root") == 1
+        assert metrics.sum("vault_expire_lease_expiration_error", namespace="root") >= 1
+        assert metrics.sum("vault_expire_revoke_count") >= 1
+        status["DELETE"] = 204
+        server.write("sys/leases/revoke-prefix/queue")
+        wait_for(lambda: value(server, "vault_expire_num_irrevocable_leases") == 0)
+        assert value(server, "strongroom_lease_revocations_total", outcome="succeeded") == 1
+
+
+def test_quotas(server):
+    server.write("sys/quotas/rate-limit/slow", path="secret/", rate=1, interval="1h")
+    server.write("sys/quotas/lease-count/few", path="auth/token/", max_leases=1)
+    # The node loads changed quotas, and restarts their counts, with the next request.
+    server.read("sys/quotas/config")
+    for path, body in [("secret/data/a", {"data": {}}), ("auth/token/create", {"policies": ["default"]})]:
+        server.write(path, **body)
+        pytest.raises(Refused, server.write, path, **body).match("429")
+    metrics = Metrics(server)
+    assert metrics.sum("vault_quota_rate_limit_violation", name="slow") == 1
+    assert metrics.sum("vault_quota_lease_count_violation", name="few") == 1
+    assert metrics.sum("strongroom_requests_rejected_total", reason="rate_limit_quota") == metrics.sum("strongroom_refused_total", why="rate") == 1
+
+
+def test_audit_failures(server):
+    server.write("sys/mounts/kv", type="kv")
+    # Alerts on an increase need the 0.
+    assert value(server, "vault_audit_log_request_failure") == value(server, "vault_audit_log_response_failure") == 0
+    with socket.create_server(("127.0.0.1", free_port())) as collector:
+        server.write("sys/audit/socket", type="socket", options={"address": f"127.0.0.1:{collector.getsockname()[1]}"})
+        with growth(server) as grown:
+            server.write("kv/a", v="1")
+        assert grown("vault_audit_log_request_count") == grown("vault_audit_log_response_count") == 1
+        assert grown("vault_audit_sink_success") == 2
+        assert grown("vault_audit_sink_failure") == 0
+    with growth(server) as grown:
+        pytest.raises(Refused, server.write, "kv/a", v="2")
+    assert (grown("vault_audit_log_request_failure"), grown("vault_audit_log_response_failure")) == (1, 0)
+    assert grown("vault_audit_sink_failure") == 1
+    # A read queues both of its records before it waits.
+    with growth(server) as grown:
+        pytest.raises(Refused, server.read, "kv/a")
+    assert (grown("vault_audit_log_request_failure"), grown("vault_audit_log_response_failure")) == (1, 1)
+
+
+def test_the_number_of_series_is_bounded(server):
+    for number in range(260):
+        server.write(f"sys/namespaces/n{number}")
+        server.write(f"n{number}/auth/token/create", policies=["default"])
+    wait_for(lambda: value(server, "vault_expire_num_leases") == 260)
+    metrics = Metrics(server)
+    for metric in ["vault_token_creation", "vault_token_count"]:
+        assert sum(name == metric for name, _, _ in metrics.series) == 257
+        assert metrics.sum(metric, namespace="(other)") >= 3
+        assert metrics.sum(metric) >= 260
+
+
+def test_json_has_vaults_names(server):
+    def names():
+        metrics = server.ask("GET", "sys/metrics")
+        return {one["Name"] for kind in ["Gauges", "Counters", "Samples"] for one in metrics[kind]}
+
+    def has_all():
+        server.write("auth/token/create", policies=["default"], type="batch")
+        return {"vault.expire.num_leases", "vault.token.creation", "vault.core.handle_request"} <= names()
+
+    wait_for(has_all)
+
+
+@contextmanager
+def node(folder, name, leader=None):
+    port = free_port()
+    listener = {"address": f"127.0.0.1:{port}", "tls_disable": True, "telemetry": {"unauthenticated_metrics_access": True}}
+    raft = {"path": f"{folder}/{name}", "node_id": name, "performance_multiplier": 4, "retry_join": [{"leader_api_addr": leader.address}] if leader else []}
+    seal = {"static": {"current_key_id": "1", "current_key": "01" * 32}}
+    config = folder / f"{name}.json"
+    config.write_text(json.dumps({"disable_mlock": True, "cluster_name": "bank", "listener": {"tcp": listener}, "storage": {"raft": raft}, "seal": seal}))
+    with running([BINARY, "server", f"-config={config}"], port, "not initialized"):
+        yield Vault(f"http://127.0.0.1:{port}", leader and leader.token)
+
+
+def test_a_cluster(tmp_path):
+    with ExitStack() as stack:
+        first = stack.enter_context(node(tmp_path, "first"))
+        assert value(first, "vault_core_unsealed", cluster="") == 0
+        first.token = first.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        wait_for(lambda: value(first, "vault_core_active", cluster="bank") == 1)
+        first.write("sys/storage/raft/autopilot/configuration", server_stabilization_time="1s", last_contact_threshold="2s")
+        second = stack.enter_context(node(tmp_path, "second", first))
+        with node(tmp_path, "third", first) as third:
+            wait_for(lambda: value(first, "vault_autopilot_failure_tolerance") == value(first, "vault_autopilot_healthy") == 1)
+            wait_for(lambda: value(second, "vault_core_post_unseal_count") == 1)
+            assert value(second, "vault_seal_decrypt", seal_wrapper_name="static") >= 1
+
+            # Whichever node executes a request, the cluster counts it once.
+            add_user(first)
+            first.write("sys/mounts/kv", type="kv")
+            with growth(first, second, third) as grown:
+                for one in [first, second, third]:
+                    one.log_in("auth/people/login/app", password="right")
+                    pytest.raises(Refused, one.log_in, "auth/people/login/app", password="wrong")
+                    one.write("auth/token/create", policies=["default"], type="batch")
+                    one.write("kv/a", v="1")
+            assert grown("vault_token_creation", cluster="bank") == 6
+            assert grown("vault_core_handle_login_request_count") == grown("vault_core_handle_request_count") == 6
+            assert grown("vault_raft_apply") == grown("vault_raft_commitTime_count") >= 6
+
+            with growth(first) as old, growth(second) as new:
+                assert value(first, "vault_core_leadership_lost_count") == 0
+                first.write("sys/step-down", to="second")
+                wait_for(lambda: value(second, "vault_expire_num_leases") == 3 and value(first, "vault_core_leadership_lost_count") == 1)
+            assert old("vault_core_step_down_count") == new("vault_raft_state_leader") == 1
+            assert new("vault_raft_state_candidate") >= 1
+            assert old("vault_raft_state_candidate") == 0
+            for metric in ["vault_expire_num_leases", "vault_token_count", "vault_autopilot_healthy"]:
+                assert value(first, metric) is None
+
+        wait_for(lambda: value(second, "vault_autopilot_node_healthy", node_id="third") == 0)
+        second.write("kv/a", v="2")
+        metrics = Metrics(second)
+        assert metrics.sum("vault_autopilot_healthy") == metrics.sum("vault_autopilot_failure_tolerance") == 0
+        assert metrics.sum("vault_raft_storage_follower_last_heartbeat_ms", peer_id="third") >= 2000
+        assert metrics.sum("vault_raft_storage_follower_applied_index_delta", peer_id="third") >= 1
+        assert metrics.sum("vault_raft_leader_lastContact_count") >= 1
+
+
+def test_the_page_lists_exactly_the_metrics_that_exist(server):
+    """Metrics that need an HSM or a rare event are found in the source; those whose names are composed, in a scrape."""
+    in_source = set()
+    for folder in ["api/src", "node/src/server", "node/src/telemetry", "raft/src", "seal/src"]:
+        for file in (REPO / folder).rglob("*.rs"):
+            code = file.read_text().split("\nmod tests {")[0]
+            in_source |= {name.replace(".", "_") for name in re.findall(r'"((?:strongroom|vault|process)\.[\w.]+)"', code)}
+    # A file name.
+    in_source.remove("vault_log")
+    assert len(ROWS) == len(DOCUMENTED)
+    assert sorted((in_source | Metrics(server).kinds.keys()) ^ DOCUMENTED.keys()) == []
