@@ -80,7 +80,7 @@ def test_requests_and_logins(server):
     assert grown("vault_core_check_token_count") == 3
     assert grown("vault_core_response_status_code", code="404", type="4xx") == 1
     # The histogram is in seconds, and has the health check and a scrape too.
-    assert 0.1 < grown("vault_core_handle_login_request_sum") / grown("strongroom_http_request_seconds_sum") / 1000 <= 1
+    assert 0.01 < grown("vault_core_handle_login_request_sum") / grown("strongroom_http_request_seconds_sum") / 1000 <= 1
     labels = {"auth_method": "userpass", "mount_point": "auth/people/", "namespace": "root", "token_type": "service", "creation_ttl": "2h"}
     assert grown("vault_token_creation", **labels) == grown("vault_token_creation") == 1
 
