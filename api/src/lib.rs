@@ -42,12 +42,13 @@ pub mod ports {
     mod snapshot;
     mod store;
     mod stream;
+    mod timer;
     pub mod upgrade;
 
     pub(crate) use self::request_id::RequestId;
     pub use self::{
         barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_wrap::*,
-        snapshot::*, store::*, stream::*,
+        snapshot::*, store::*, stream::*, timer::*,
     };
     pub use crate::sys::Node;
 }
@@ -72,7 +73,9 @@ pub use self::{
     jobs::{seal_wrap, sweep::Broom},
     message::VERSION,
     ports::{integrity, request_id, restore, upgrade},
-    state::{autopilot, core, engines, mounts, namespaces, policy, rotation, seal_keys, token},
+    state::{
+        autopilot, core, engines, mounts, namespaces, policy, rotation, seal_keys, token, usage,
+    },
     sys::{cluster::snapshot_auto, reference, seal::shares::SharesSuffice},
 };
 

@@ -17,6 +17,7 @@ mod filter;
 pub(crate) mod fuzz;
 mod hash;
 mod json;
+mod measure;
 mod record;
 mod settings;
 mod sink;
@@ -26,26 +27,27 @@ mod writer;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
-    time::Duration,
+    sync::{Arc, LazyLock, Mutex, PoisonError, Weak},
+    time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
-use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use metrics::{counter, describe_counter};
+use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesUnordered};
+use metrics::counter;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Kept, Secret};
 use tokio::{sync::oneshot, time::timeout};
 
-pub use self::{
-    record::{Answered, Auth, AuthKey, Mount, Record, Wrapped, operation},
-    verify::{Finding, Report, What, verify},
-};
 use self::{
+    measure::METRICS,
     record::{Callers, Text, Writing},
     settings::{Settings, Target},
     sink::Sink,
     writer::{Ticket, Writer},
+};
+pub use self::{
+    record::{Answered, Auth, AuthKey, Mount, Record, Wrapped, operation},
+    verify::{Finding, Report, What, verify},
 };
 
 /// How long a request waits for a device to take its record.
@@ -213,10 +215,7 @@ impl Default for Audit {
 
 impl Audit {
     fn with_patience(patience: Duration) -> Self {
-        describe_counter!(
-            "strongroom.audit_missed_total",
-            "Records that an audit device did not take"
-        );
+        LazyLock::force(&METRICS);
         Self {
             devices: ArcSwap::default(),
             former: Mutex::default(),
@@ -286,7 +285,7 @@ impl Audit {
     pub(crate) async fn begin(&self, record: &Record<'_>) -> (Queued, Begun) {
         let devices = self.devices.load_full();
         let mut texts = Vec::new();
-        let mut queued = Queued::default();
+        let mut queued = Queued::new(&METRICS.request);
         for (at, device) in devices.wanted(record) {
             let writing = device.writing(&devices.headers);
             let text = writing.map(|writing| writing.record(record, None, None));
@@ -307,7 +306,7 @@ impl Audit {
     ) -> Result<(), AuditError> {
         let devices = self.devices.load_full();
         let begun = begun.filter(|begun| begun.version == devices.version);
-        let mut queued = Queued::default();
+        let mut queued = Queued::new(&METRICS.response);
         for (at, device) in devices.wanted(record) {
             let first = begun.and_then(|begun| begun.text_of(at));
             let writing = device.writing(&devices.headers);
@@ -324,6 +323,7 @@ impl Audit {
             [only] => only.is_written().await,
             several => Box::pin(one_of(several)).await,
         };
+        queued.kind.count(queued.began, is_written);
         if is_written {
             return Ok(());
         }
@@ -340,15 +340,32 @@ impl Audit {
 }
 
 /// A record in the queues of the devices that have room for it. It is written whether somebody waits for that or not.
-#[derive(Default)]
 #[must_use]
 pub(crate) struct Queued {
     tickets: Vec<Ticket>,
     /// By any device.
     is_wanted: bool,
+    kind: &'static measure::Kind,
+    began: Instant,
 }
 
 impl Queued {
+    fn new(kind: &'static measure::Kind) -> Self {
+        Self {
+            tickets: Vec::new(),
+            is_wanted: false,
+            kind,
+            began: Instant::now(),
+        }
+    }
+
+    /// Nobody will wait for it. Unless it is written already, it counts as failed.
+    pub(crate) fn abandon(self) {
+        let is_written = |ticket: &Ticket| ticket.is_written().now_or_never() == Some(true);
+        let is_written = !self.is_wanted || self.tickets.iter().any(is_written);
+        self.kind.count(self.began, is_written);
+    }
+
     async fn add(&mut self, device: &Running, text: Option<&Text>) {
         self.is_wanted = true;
         if let (Some((_, writer)), Some(text)) = (&device.work, text) {

@@ -15,13 +15,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use metrics::counter;
 use tokio::{
     sync::{Notify, SetOnce, oneshot},
     time::{timeout, timeout_at},
 };
 
-use super::{buffer::Buffer, settings::Target, sink::Sink};
+use super::{buffer::Buffer, measure::METRICS, settings::Target, sink::Sink};
 
 /// Bytes that may wait: a hundred times what a full batch has, and a few records of the largest size.
 const ROOM: usize = 32 << 20;
@@ -223,7 +222,7 @@ impl Drop for Writer {
 /// Counts records that a device did not take.
 fn missed(records: usize) {
     if records > 0 {
-        counter!("strongroom.audit_missed_total").increment(records as u64);
+        METRICS.missed.increment(records as u64);
     }
 }
 
@@ -271,6 +270,7 @@ impl Work {
         let (written, result) = self.sink.write(&records);
         self.tell(result);
         missed(records.len() - written);
+        METRICS.written.increment(written as u64);
         written
     }
 

@@ -7,7 +7,7 @@ use strongroom_kit::Answer;
 use super::{
     Mode,
     authorize::{Authorized, Refused, Work},
-    commit,
+    commit, measure,
     route::Routed,
     token_use::{self, TokenUse},
     trail::{Subject, Trail},
@@ -152,14 +152,16 @@ impl Audited<'_> {
     /// Writes the response record, and releases the response.
     pub(super) async fn finish(self, outcome: Result<Outcome, ApiError>) -> Result<Done, ApiError> {
         let routed = self.authorized.routed;
+        measure::outcome(routed, &outcome);
         let done = respond(routed, self.trail.as_deref(), outcome).await;
         // A request that is refused for want of a device does not wait for one a second time.
-        if let Some(queued) = self.queued
-            && !done
-                .as_ref()
-                .is_err_and(|error| *error == AuditError.into())
-        {
-            Box::pin(routed.core.audit().written(queued)).await?;
+        let is_refused = done
+            .as_ref()
+            .is_err_and(|error| *error == AuditError.into());
+        match self.queued {
+            Some(queued) if is_refused => queued.abandon(),
+            Some(queued) => Box::pin(routed.core.audit().written(queued)).await?,
+            None => {}
         }
         done
     }

@@ -24,6 +24,7 @@ mod context;
 mod handle;
 mod limit;
 mod login;
+mod measure;
 mod replay;
 mod request;
 mod route;
@@ -63,8 +64,12 @@ pub(crate) async fn execute(
 ) -> Result<Done, ApiError> {
     let resolved = route::resolve(core, api).await?;
     let routed = resolved.route(node, core, api, mode)?;
+    measure::routed(&routed);
+    let timing = measure::CHECK_TOKEN.start();
     let authenticated = authenticate(&routed).await?;
-    let authorized = match authorize(&authenticated).await? {
+    let decision = authorize(&authenticated).await?;
+    drop(timing);
+    let authorized = match decision {
         Decision::Allowed(authorized) => authorized,
         Decision::Refused(refused) => return Box::pin(audit::refusal(refused)).await,
     };

@@ -10,7 +10,7 @@
 use std::{
     net::IpAddr,
     sync::{
-        Arc, LazyLock,
+        Arc, LazyLock, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
 };
@@ -22,7 +22,10 @@ use metrics::{
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::places::{Place, Places};
-use crate::message::error::ApiError;
+use crate::{
+    message::{error::ApiError, label::Label},
+    ports::Timer,
+};
 
 /// Requests in flight, of each kind: as many as one listener takes connections.
 const MAX_REQUESTS: usize = 8192;
@@ -168,11 +171,23 @@ impl Drop for Seat<'_> {
     }
 }
 
+static HANDLE_REQUEST: Timer = Timer::new(
+    "vault.core.handle_request",
+    "Time of a request that this node executed, logins excluded, in milliseconds",
+);
+static HANDLE_LOGIN: Timer = Timer::new(
+    "vault.core.handle_login_request",
+    "Time of a login request that this node executed, in milliseconds",
+);
+const STATUS_CODES: &str = "vault.core.response_status_code";
+
 /// What is counted of requests. The set of series is fixed: no label comes from a client.
 pub(super) struct RequestMetrics {
     /// By first digit of the status, from 1.
     from_clients: [Counter; 5],
     from_nodes: [Counter; 5],
+    /// Responses to clients by status code; each is registered at its first use.
+    codes: Vec<OnceLock<Counter>>,
     client_time: Histogram,
     node_time: Histogram,
     in_flight: Gauge,
@@ -196,7 +211,13 @@ impl RequestMetrics {
             "strongroom.http_request_seconds",
             "From a request's head to its answer"
         );
-        describe_gauge!("vault.core.in_flight_requests", "Requests in flight");
+        describe_gauge!(
+            "vault.core.in_flight_requests",
+            "Authenticated requests in flight"
+        );
+        describe_counter!(STATUS_CODES, "Responses to clients, by HTTP status code");
+        HANDLE_REQUEST.register();
+        HANDLE_LOGIN.register();
         let classes = |from: &'static str| {
             ["1xx", "2xx", "3xx", "4xx", "5xx"].map(
                 |class| counter!("strongroom.http_requests_total", "from" => from, "class" => class),
@@ -208,6 +229,7 @@ impl RequestMetrics {
         Self {
             from_clients: classes("client"),
             from_nodes: classes("node"),
+            codes: vec![OnceLock::new(); 600],
             client_time: time("client"),
             node_time: time("node"),
             in_flight: gauge!("vault.core.in_flight_requests"),
@@ -217,18 +239,24 @@ impl RequestMetrics {
     }
 
     /// Counts one answer.
-    pub(super) fn answered(
-        &self,
-        from_node: bool,
-        status: http::StatusCode,
-        took: std::time::Duration,
-    ) {
+    pub(super) fn answered(&self, from_node: bool, status: http::StatusCode, label: &Label) {
+        let took = label.began.elapsed();
+        match label.is_login.get() {
+            Some(true) => HANDLE_LOGIN.record(took, 1),
+            Some(false) => HANDLE_REQUEST.record(took, 1),
+            None => {}
+        }
+        let code = status.as_u16();
+        if let Some(known) = self.codes.get(usize::from(code)).filter(|_| !from_node) {
+            let register = || counter!(STATUS_CODES, "code" => code.to_string(), "type" => format!("{}xx", code / 100));
+            known.get_or_init(register).increment(1);
+        }
         let (classes, time) = if from_node {
             (&self.from_nodes, &self.node_time)
         } else {
             (&self.from_clients, &self.client_time)
         };
-        let class = usize::from(status.as_u16() / 100).wrapping_sub(1);
+        let class = usize::from(code / 100).wrapping_sub(1);
         if let Some(counter) = classes.get(class) {
             counter.increment(1);
         }

@@ -168,6 +168,7 @@ impl Service {
             id: OnceLock::new(),
             verdict: OnceLock::new(),
             mount: OnceLock::new(),
+            is_login: OnceLock::new(),
             has_used_token: false.into(),
         });
         let shows_wrapping_token = sys::access::wrapping::is_shown(&request);
@@ -208,7 +209,7 @@ impl Service {
         if let Some(verdict) = label.verdict.get() {
             verdict.mark(&mut answer);
         }
-        request_metrics().answered(server.from_follower, answer.status, began.elapsed());
+        request_metrics().answered(server.from_follower, answer.status, &label);
         answer.into_http()
     }
 

@@ -14,6 +14,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use metrics::{counter, describe_counter};
+
 use super::workers::Workers;
 use crate::{
     message::error::ApiError,
@@ -40,6 +42,7 @@ const QUIET: u64 = 3600 / BUCKET;
 /// Buckets after which the names of all are listed. A request that was slow, or whose clock was behind, puts its lease into a
 /// bucket that has been swept already.
 const RESCAN: u64 = 600 / BUCKET;
+const EXPIRED: &str = "vault.expire.lease_expiration";
 
 /// How far the leader is. A new one begins with a new one of these.
 #[derive(Default)]
@@ -149,9 +152,11 @@ async fn end_expired(
 ) -> Result<(), ApiError> {
     let storage = core.storage();
     let (mut batch, mut had_children) = (Batch::default(), false);
+    // Full paths, which tell the namespace.
+    let mut expired = Vec::new();
     for name in names {
         batch.delete(format!("{folder}/{name}"));
-        if leases::is_time(storage, folder, name, now_ms, &mut batch).await? {
+        if leases::is_time(storage, folder, name, now_ms, &mut batch, &mut expired).await? {
             continue;
         }
         let id = name.strip_prefix('h').unwrap_or(name);
@@ -160,12 +165,19 @@ async fn end_expired(
         {
             batch.check(&found.at, Expect::ModIndex(found.mod_index));
             had_children |= token::end(storage, id, &found.entry, &mut batch).await?;
+            expired.push(found.entry.path);
         }
     }
     if had_children {
         rights::changed(&mut batch);
     }
-    commit(storage, batch).await
+    commit(storage, batch).await?;
+    let mounts = core.mounts().known();
+    describe_counter!(EXPIRED, "Leases of tokens and secrets that expired");
+    for path in expired {
+        counter!(EXPIRED, "namespace" => mounts.namespace_of(&path).metric_label()).increment(1);
+    }
+    Ok(())
 }
 
 /// A token's entry; `None` too if nobody will ever be able to read it.

@@ -24,6 +24,8 @@ pub(crate) struct Label {
     pub(crate) verdict: OnceLock<Verdict>,
     /// Type of the engine it went to: the mount's path is the user's.
     pub(crate) mount: OnceLock<&'static str>,
+    /// Set if this node executes it: whether it is a login.
+    pub(crate) is_login: OnceLock<bool>,
     /// A use of its token was committed for it, in whichever attempt.
     pub(crate) has_used_token: AtomicBool,
 }

@@ -59,7 +59,7 @@ impl Default for AuditBudget {
     fn default() -> Self {
         describe_counter!(
             SUPPRESSED,
-            "Requests without a valid token that were not audited because there were too many"
+            "Unauthenticated requests that were not audited because of the rate limit on their records"
         );
         Self(Mutex::default())
     }

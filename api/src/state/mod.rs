@@ -17,4 +17,5 @@ pub(crate) mod rights;
 pub mod rotation;
 pub mod seal_keys;
 pub mod token;
+pub mod usage;
 pub(crate) mod web;

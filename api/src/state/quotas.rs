@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use metrics::counter;
+use metrics::{counter, describe_counter};
 use moka::{policy::EvictionPolicy, sync::Cache};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -241,9 +241,14 @@ impl Quotas {
         let client = (name.clone(), source(address));
         let window = clients.get_with(client, Arc::default);
         let mut window = window.lock().unwrap_or_else(PoisonError::into_inner);
+        let verdict = window.count(rate, now_ms);
+        drop(window);
+        if verdict.is_refused {
+            count_violation(RATE_VIOLATIONS, name);
+        }
         Some(Verdict {
             is_shown: self.config.enable_rate_limit_response_headers,
-            ..window.count(rate, now_ms)
+            ..verdict
         })
     }
 
@@ -291,6 +296,7 @@ impl Quotas {
         if known.count >= quota.max_leases {
             leases().insert(name.clone(), known);
             counter!("strongroom.refused_total", "why" => "leases").increment(1);
+            count_violation(LEASE_VIOLATIONS, name);
             return Err(ApiError::RateLimited(format!(
                 "request path {path:?}: lease count quota exceeded"
             )));
@@ -299,6 +305,18 @@ impl Quotas {
         leases().insert(name.clone(), Leases { count, ..known });
         Ok(())
     }
+}
+
+const RATE_VIOLATIONS: &str = "vault.quota.rate_limit.violation";
+const LEASE_VIOLATIONS: &str = "vault.quota.lease_count.violation";
+
+fn count_violation(metric: &'static str, quota: &str) {
+    static DESCRIBED: std::sync::Once = std::sync::Once::new();
+    DESCRIBED.call_once(|| {
+        describe_counter!(RATE_VIOLATIONS, "Requests rejected by a rate limit quota");
+        describe_counter!(LEASE_VIOLATIONS, "Requests rejected by a lease count quota");
+    });
+    counter!(metric, "name" => quota.to_owned()).increment(1);
 }
 
 impl Scope {

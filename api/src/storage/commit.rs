@@ -11,7 +11,16 @@ use std::{
 use zeroize::Zeroizing;
 
 use super::{Batch, Encrypted, Storage, StorageError, encrypt};
-use crate::ports::{Committed, Expect, Remembered, RequestId, StoreError, StoredBatch};
+use crate::ports::{Committed, Expect, Remembered, RequestId, StoreError, StoredBatch, Timer};
+
+static PUT: Timer = Timer::new(
+    "vault.barrier.put",
+    "Time to encrypt and commit a transaction, once for each value written, in milliseconds",
+);
+static DELETE: Timer = Timer::new(
+    "vault.barrier.delete",
+    "Time to encrypt and commit a transaction, once for each value deleted, in milliseconds",
+);
 
 /// Bytes of values after which a background job ends its command, unless `max_entry_size` is low.
 const BATCH_BYTES: usize = 256 << 10;
@@ -170,6 +179,7 @@ impl Storage {
         answer: &[u8],
         deadline: Instant,
     ) -> Result<Committed, StorageError> {
+        let began = Instant::now();
         // Before anything is encrypted: the keys may be replaced meanwhile.
         let seal_key = self.barrier.keys_in_use().seal_key;
         let condition = self.barrier.condition();
@@ -192,7 +202,12 @@ impl Storage {
                 envelopes += 1;
             }
         }
-        let committed = match self.send(batch, deadline).await {
+        let (puts, deletes) = (batch.puts.len(), batch.deletes.len());
+        let sent = self.send(batch, deadline).await;
+        let took = began.elapsed();
+        PUT.record(took, puts);
+        DELETE.record(took, deletes);
+        let committed = match sent {
             // It may have been the keys, and whoever decides again needs the new ones.
             Err(StoreError::CheckFailed) if self.guard.is_none() => {
                 self.barrier.catch_up().await?;

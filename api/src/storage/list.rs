@@ -11,6 +11,12 @@ use std::{
 use bytes::Bytes;
 
 use super::{Storage, StorageError};
+use crate::ports::Timer;
+
+static LIST: Timer = Timer::new(
+    "vault.barrier.list",
+    "Time to list and decrypt the names in a folder, in milliseconds",
+);
 
 /// Names one listing may return; more is refused rather than cut off.
 pub const MAX_LISTED: usize = 1_000_000;
@@ -28,6 +34,7 @@ impl Storage {
     /// # Errors
     /// `TooManyNames` past [`MAX_LISTED`].
     pub async fn list(&self, folder: &str) -> Result<Vec<String>, StorageError> {
+        let _timing = LIST.start();
         let names = self.some_of(folder, MAX_LISTED + 1).await?;
         if names.len() > MAX_LISTED {
             return Err(StorageError::TooManyNames);

@@ -36,7 +36,12 @@ pub(crate) use self::{
     batch::{Encrypted, KnownKeys, PARTLY_WRAPPED, encrypt},
     reencrypt::{Looked, Renewed},
 };
-use crate::ports::{Barrier, BarrierError, SealWrap, Store};
+use crate::ports::{Barrier, BarrierError, SealWrap, Store, Timer};
+
+static GET: Timer = Timer::new(
+    "vault.barrier.get",
+    "Time to read and decrypt a value, in milliseconds",
+);
 
 /// A decrypted value and the log index it was written at.
 pub struct Entry {
@@ -164,6 +169,7 @@ impl Storage {
         key: &[u8],
         layer: Option<Layer>,
     ) -> Result<Option<Entry>, StorageError> {
+        let _timing = GET.start();
         let is_wrapped = layer.is_some_and(|layer| layer != Layer::Barrier);
         // Without the stored value, which the store may not have in memory any more.
         if is_wrapped

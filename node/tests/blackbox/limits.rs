@@ -149,7 +149,7 @@ fn every_node_shows_its_own_figures() {
                 "strongroom_http_requests_total{from=\"client\",class=\"2xx\"}",
                 40.0,
             ),
-            ("vault_core_handle_request_count", 40.0),
+            ("vault_core_handle_request_count", 30.0),
             ("strongroom_disk_free_bytes", 1.0),
             ("process_resident_memory_bytes", 1e6),
         ] {

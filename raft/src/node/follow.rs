@@ -36,8 +36,13 @@ impl Follow {
         let mut metrics = self.cluster.core.server_metrics();
         let mut position = self.state.position();
         let mut newest = self.cluster.newest_leader();
+        let mut known_vote = metrics.borrow_watched().vote.leader_id;
         loop {
-            drop(metrics.borrow_and_update());
+            let vote = metrics.borrow_and_update().vote.leader_id;
+            if vote != known_vote && vote.node_id == self.cluster.raft_id {
+                instruments().elections.increment(1);
+            }
+            known_vote = vote;
             position.mark_unchanged();
             newest.mark_unchanged();
             let role = self.take();

@@ -36,6 +36,8 @@ pub(crate) struct Instruments {
     pub(crate) refused_room: Counter,
     /// Proposals refused because the entry is too large.
     pub(crate) refused_size: Counter,
+    /// Elections in which this node was a candidate.
+    pub(crate) elections: Counter,
     /// Times this node became leader.
     pub(crate) became_leader: Counter,
     /// Times this node began to follow a leader.
@@ -94,6 +96,7 @@ impl Instruments {
             refused_busy: refused("unapplied"),
             refused_room: refused("disk"),
             refused_size: refused("entry_size"),
+            elections: counter!("vault.raft.state.candidate"),
             became_leader: became("leader"),
             became_follower: became("follower"),
             lost_leader: became("none"),
@@ -103,6 +106,10 @@ impl Instruments {
 }
 
 fn describe() {
+    describe_counter!(
+        "vault.raft.state.candidate",
+        "Elections that this node started"
+    );
     describe_histogram!(
         "strongroom.log_sync_seconds",
         "One sync of the Raft log to disk"

@@ -9,6 +9,7 @@ mod change;
 mod cold;
 mod configured;
 mod handle;
+mod measure;
 mod open;
 mod race;
 mod reload;

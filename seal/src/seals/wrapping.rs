@@ -6,13 +6,13 @@
 //! - What a node needs to unseal is wrapped by all seals or not at all. Anything else is wrapped by those that answer, and says so
 //!   ([`is_partial`](crate::wrap::is_partial)).
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 use futures_util::FutureExt as _;
 
 use super::{
     handle::{Hsm, Opened},
-    race,
+    measure, race,
 };
 use crate::{
     blob::{self, Cipher, Which},
@@ -266,14 +266,21 @@ impl Hsm {
         F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
     {
         let which = which(part.version);
-        if part.kept.is_some() {
-            let key = self.0.soft.known(part).ok_or_else(|| which.not_there())?;
-            return work(&key).map_err(to_error);
-        }
-        self.backend_of(part)?
-            .module_for(part)?
-            .with(which, work)
-            .await
+        let began = Instant::now();
+        let outcome = if part.kept.is_some() {
+            let key = self.0.soft.known(part).ok_or_else(|| which.not_there());
+            key.and_then(|key| work(&key).map_err(to_error))
+        } else {
+            let call = async {
+                self.backend_of(part)?
+                    .module_for(part)?
+                    .with(which, work)
+                    .await
+            };
+            call.await
+        };
+        measure::count(part.seal_name(), which, began.elapsed(), outcome.is_err());
+        outcome
     }
 }
 

@@ -233,13 +233,14 @@ async fn text_at(storage: &Storage, path: &str) -> Result<Option<String>, Storag
     Ok(stored.map(|stored| String::from_utf8_lossy(&stored.value).into_owned()))
 }
 
-/// Does what `name` in a bucket of time is about, if it is about leases: the bucket is over.
+/// Does what `name` in a bucket of time is about, if it is about leases: the bucket is over. Adds the id of a lease that it ends to `expired`.
 pub(crate) async fn is_time(
     storage: &Storage,
     folder: &str,
     name: &str,
     now_ms: u64,
     batch: &mut Batch,
+    expired: &mut Vec<String>,
 ) -> Result<bool, ApiError> {
     let is = |kind: char| name.len() == NAME_LEN + 1 && name.starts_with(kind);
     if !is(ENDS) && !is(AGAIN) {
@@ -257,7 +258,10 @@ pub(crate) async fn is_time(
         return Ok(true);
     }
     match read(storage, &about).await {
-        Ok(Some(found)) if found.entry.is_over(now_ms) => end(&found, now_ms, batch)?,
+        Ok(Some(found)) if found.entry.is_over(now_ms) => {
+            end(&found, now_ms, batch)?;
+            expired.push(found.id);
+        }
         Ok(_) => {}
         Err(error @ StorageError::Malformed(_)) => {
             tracing::warn!(%error, "an expired lease cannot be revoked; it will be tried again");

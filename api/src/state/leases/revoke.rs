@@ -11,13 +11,13 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream};
-use metrics::counter;
+use metrics::{counter, describe_counter};
 use strongroom_kit::Failure;
 
 use super::{AGAIN, DEBTS, DUE, Debt, Errand, UNREADABLE_RETRY_MS, errand, json, name};
 use crate::{
     message::error::ApiError,
-    ports::{Expect, RequestId},
+    ports::{Expect, RequestId, Timer},
     state::{
         core::Core,
         token::{self, EXPIRY},
@@ -38,6 +38,14 @@ const LONGEST: u64 = 600;
 const PART: Duration = Duration::from_secs(45);
 /// Longest error text that is kept, characters.
 const MAX_ERROR: usize = 240;
+/// A debt that has waited so long is shown as irrevocable, though no attempt has failed yet.
+const PATIENCE_MS: u64 = 60_000;
+const ERRORS: &str = "vault.expire.lease_expiration.error";
+
+static REVOKE: Timer = Timer::new(
+    "vault.expire.revoke",
+    "Time that a secrets engine takes to revoke the secret of a lease, in milliseconds",
+);
 
 /// How it went with a debt.
 #[derive(Debug)]
@@ -81,6 +89,11 @@ impl Clock {
 }
 
 impl Debt {
+    /// Whether operators are to be told of it.
+    pub(crate) fn is_irrevocable(&self, now_ms: u64) -> bool {
+        self.attempts > 0 || self.since_ms + PATIENCE_MS < now_ms
+    }
+
     pub(super) fn place(&self) -> String {
         format!("{}/{}/{}", self.mount, self.system, name(&self.id))
     }
@@ -137,6 +150,7 @@ pub(crate) async fn settle(
             Err(error) => (Batch::default(), Settled::Refused(error)),
         };
         batch.check(format!("{DEBTS}/{place}"), Expect::ModIndex(mod_index));
+        let namespace = core.mounts().known().namespace_of(&debt.id).metric_label();
         match &settled {
             Settled::Yes => forget(place, &mut batch),
             Settled::Refused(_) | Settled::Away(_) => {
@@ -154,6 +168,9 @@ pub(crate) async fn settle(
             Settled::Away(_) => "away",
         };
         counter!("strongroom.leases_taken_back_total", "outcome" => outcome).increment(1);
+        let has_failed = !matches!(settled, Settled::Yes);
+        describe_counter!(ERRORS, "Failed attempts to revoke the secret of a lease");
+        counter!(ERRORS, "namespace" => namespace).increment(has_failed.into());
         return Ok(settled);
     }
     Err(ApiError::Overtaken)
@@ -171,6 +188,7 @@ async fn revoke(
         tracing::warn!("the engine that would have to revoke a lease is gone");
         return Ok(Batch::default());
     };
+    let _timing = REVOKE.start();
     let internal = debt.internal.clone().into();
     let errand = Errand::TakeBack(&internal);
     let (_, batch) = errand::run(core, (&*mounts, &**mount), errand, now_ms, deadline).await?;

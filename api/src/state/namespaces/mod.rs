@@ -86,6 +86,11 @@ impl Namespace {
         self.path.split_once('/').map(|(name, _)| name)
     }
 
+    /// Its name in metrics.
+    pub(crate) fn metric_label(&self) -> String {
+        self.path.strip_suffix('/').unwrap_or("root").to_owned()
+    }
+
     /// The full path of a local one.
     pub(crate) fn full(&self, local: &str) -> String {
         [&self.path, local].concat()

@@ -52,7 +52,7 @@ const ROOT_TOKEN_PATH: &str = "auth/token/root";
 const ORDINARY: &str = "sys/token/id";
 const ROOT: &str = "sys/token/root";
 /// Each namespace has its own; tokens themselves are found from anywhere.
-const ACCESSORS: &str = "sys/token/accessor";
+pub(super) const ACCESSORS: &str = "sys/token/accessor";
 /// A name here says that the token has, or had, children.
 const FAMILIES: &str = "sys/token/family";
 /// Below the parent's id, the children's.

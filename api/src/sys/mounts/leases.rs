@@ -30,8 +30,6 @@ use crate::{
 const TOGETHER: usize = 100;
 /// Leases that are shown at most unless somebody wants all; Vault's number.
 const SHOWN: usize = 10_000;
-/// For so long the leader has had no time for what has ended: it is shown, though nothing has gone wrong yet.
-const PATIENCE_MS: u64 = 60_000;
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -478,7 +476,7 @@ struct Left {
 async fn left(cx: At<'_>, most: usize) -> Result<Vec<Left>, Failure> {
     let core = cx.engine.core()?;
     let now_ms = cx.request.now_ms;
-    let is_late = |debt: &Debt| debt.attempts > 0 || debt.since_ms + PATIENCE_MS < now_ms;
+    let is_late = |debt: &Debt| debt.is_irrevocable(now_ms);
     let mut debts = own_debts(cx.engine, most, is_late).await?;
     debts.sort_by(|one, other| (one.since_ms, &one.id).cmp(&(other.since_ms, &other.id)));
     let mounts = core.mounts().current(core.storage()).await?;

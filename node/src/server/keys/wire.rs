@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use strongroom_api::ports::{
     Barrier, BarrierError, Child, Committed, Expect, KeyStatus, KeysInUse, Remembered, SealWrap,
-    Store, StoreError, StoredBatch, Versioned, Visit,
+    Store, StoreError, StoredBatch, Timer, Versioned, Visit,
 };
 use strongroom_raft::{Applied, Command, Op, Outcome, ProposeError, Raft, ReadError, StateError};
 use strongroom_seal::{barrier, barrier::core_key, hsm::HsmError, wrap, wrap::SealWrapper};
@@ -16,6 +16,23 @@ use crate::server::{
     keys::{Keys, bundle::KEYRING, key_use, key_use::KeyUse},
     process::chain,
 };
+
+static GET: Timer = Timer::new(
+    "vault.raft_storage.get",
+    "Time to read a value from this node's database, in milliseconds",
+);
+static LIST: Timer = Timer::new(
+    "vault.raft_storage.list",
+    "Time to scan a range of keys in this node's database, in milliseconds",
+);
+static PUT: Timer = Timer::new(
+    "vault.raft_storage.put",
+    "Time to commit a transaction, once for each value written, in milliseconds",
+);
+static DELETE: Timer = Timer::new(
+    "vault.raft_storage.delete",
+    "Time to commit a transaction, once for each value deleted, in milliseconds",
+);
 
 /// [`Store`] on the Raft node, as long as its data are those that the keys around it belong to.
 pub(crate) struct StorePort {
@@ -43,14 +60,18 @@ impl StorePort {
         propose: impl AsyncFnOnce(Command) -> Result<Applied, ProposeError>,
     ) -> Result<Committed, StoreError> {
         let values = batch.puts.len() + usize::from(!batch.answer.is_empty());
+        let (puts, deletes, began) = (batch.puts.len(), batch.deletes.len(), Instant::now());
         let told = self.key_use.tell(values);
         let command = Command {
             restores: self.restores,
             lost_puts: told.lost,
             ..command(batch)
         };
-        let applied = propose(command).await.map_err(propose_error)?;
-        let committed = committed(applied);
+        let applied = propose(command).await;
+        let took = began.elapsed();
+        PUT.record(took, puts);
+        DELETE.record(took, deletes);
+        let committed = committed(applied.map_err(propose_error)?);
         if matches!(committed, Ok(Committed { first: None, .. })) {
             told.applied();
         } else {
@@ -75,6 +96,7 @@ impl Store for StorePort {
     }
 
     async fn get(&self, key: &[u8]) -> Result<Option<Versioned>, StoreError> {
+        let _timing = GET.start();
         let found = self.raft.get_at(self.restores, key).await;
         let found = found.map_err(state_error)?;
         Ok(found.map(|(mod_index, value)| Versioned { mod_index, value }))
@@ -91,6 +113,7 @@ impl Store for StorePort {
     }
 
     async fn walk(&self, prefix: &[u8], visit: Visit) -> Result<(), StoreError> {
+        let _timing = LIST.start();
         let walked = self.raft.walk_at(self.restores, prefix, visit).await;
         walked.map_err(state_error)
     }

@@ -38,7 +38,7 @@ use crate::{
         rotation::{cluster_ca, key_report::BriefSurveys, seal_key},
         shared::{Running, Shared},
         unsealed::{
-            auto, autopilot, feature_level, readiness, readiness::Readiness, restore,
+            auto, autopilot, feature_level, measure, readiness, readiness::Readiness, restore,
             retained::Retained, save, serving, sweep, unseal_trial,
         },
     },
@@ -145,6 +145,7 @@ pub(crate) async fn start(
         between: AtomicBool::new(false),
         trouble: ArcSwapOption::empty(),
         unseal_trial: ArcSwapOption::empty(),
+        usage: ArcSwapOption::empty(),
         died: watch::Sender::default(),
         seal: CancellationToken::new(),
         saves: Arc::new(Semaphore::new(save::AT_ONCE)),
@@ -183,6 +184,7 @@ pub(crate) async fn start(
     running.spawn_critical("encrypting by new keys", stop, renew);
     let follow = autopilot::follow_leadership(Arc::clone(&running));
     running.spawn_critical("following who leads", stop, follow);
+    running.spawn_critical("metrics", stop, measure::run(Arc::clone(&running)));
     let settling = Arc::clone(&running);
     running.spawn_critical("readiness", stop, async move {
         settling.readiness.settle(&settling.raft).await;

@@ -370,7 +370,7 @@ impl Metrics {
     fn register() -> Self {
         describe_histogram!(
             "strongroom.forward_seconds",
-            "Forwarding a request to the leader, waiting for one included"
+            "Time to forward a request to the leader, including any wait for an election"
         );
         describe_counter!(
             "strongroom.forwards_total",

@@ -1,10 +1,12 @@
 //! Gauges that are read on request: the process, the node, Raft, the databases.
 
-use std::path::Path;
+use std::{cmp::Reverse, path::Path};
+
+use strongroom_api::usage::Usage;
 
 use crate::{
     server::shared::{Running, Shared},
-    telemetry::{Gauge, Series, started_ms},
+    telemetry::{Gauge, MAX_PER_NAME, OVERFLOW, Series, started_ms},
 };
 
 /// Linux counts processor time in hundredths of a second everywhere this server runs.
@@ -34,6 +36,7 @@ pub(crate) fn gather(shared: &Shared) -> Vec<Gauge> {
     disk(&mut gauges, &shared.config.storage.path);
     if let Some(running) = shared.running() {
         raft(&mut gauges, &running);
+        leader(&mut gauges, &running);
     }
     gauges.0
 }
@@ -123,7 +126,7 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             "strongroom.barrier_key_encryptions",
             &[],
             float(core.storage().barrier().status().encryptions),
-            "Values that the active barrier key has encrypted in the whole cluster; at 4294967296 writes are refused",
+            "Encryptions with the active barrier key in the whole cluster; writes are rejected at 4294967296",
         );
         gauges.add(
             "strongroom.feature_level",
@@ -144,14 +147,14 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             "strongroom.keys_are_old",
             &[],
             truth(old.load(std::sync::atomic::Ordering::Relaxed)),
-            "1 while the cluster has newer keys than this node, whose HSM does not open them",
+            "1 while this node's seal cannot decrypt the cluster's rotated keys",
         );
     }
     gauges.add(
         "strongroom.hsm_available",
         &[],
         truth(shared.seal_health(&shared.phase.load()) == strongroom_seal::hsm::Health::Ok),
-        "1 while the HSM answers",
+        "1 while the HSM is available",
     );
     let trial = running.as_ref();
     if let Some(trial) = trial.and_then(|running| running.unseal_trial.load_full()) {
@@ -159,14 +162,14 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             "strongroom.could_unseal",
             &[],
             truth(trial.why.is_none()),
-            "1 while this node, which is unsealed, could unseal itself again",
+            "1 if this node could auto-unseal after a restart",
         );
         for seal in &trial.seals {
             gauges.add(
                 "strongroom.seal_available",
                 &[("seal", &seal.name)],
                 truth(seal.why.is_none()),
-                "1 while this one of several seals answers",
+                "1 while the seal is available",
             );
         }
     }
@@ -174,7 +177,7 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
         "strongroom.leaving",
         &[],
         truth(shared.leaving.load(std::sync::atomic::Ordering::Relaxed)),
-        "1 once the node was told to stop",
+        "1 while the node is shutting down",
     );
 }
 
@@ -188,13 +191,13 @@ fn disk(gauges: &mut Gauges, dir: &Path) {
         "strongroom.disk_free_bytes",
         &[],
         bytes(stat.f_bavail),
-        "Room left for the node on the data directory's disk",
+        "Free space on the data directory's file system, in bytes",
     );
     gauges.add(
         "strongroom.disk_size_bytes",
         &[],
         bytes(stat.f_blocks),
-        "Size of the data directory's disk",
+        "Size of the data directory's file system, in bytes",
     );
 }
 
@@ -210,7 +213,7 @@ fn raft(gauges: &mut Gauges, running: &Running) {
         (
             "applied_index",
             status.applied,
-            "Log index up to which this node has applied",
+            "Highest log index that this node has applied",
         ),
         (
             "commit_index",
@@ -220,7 +223,7 @@ fn raft(gauges: &mut Gauges, running: &Running) {
         (
             "fsm_pending",
             status.committed.saturating_sub(status.applied),
-            "Committed entries that wait to be applied",
+            "Committed log entries that are not applied yet",
         ),
         ("term", status.term, "Current Raft term"),
     ] {
@@ -244,9 +247,9 @@ fn raft(gauges: &mut Gauges, running: &Running) {
         (
             "vault.raft.peers",
             status.members.len(),
-            "Members of the cluster",
+            "Nodes in the cluster, including non-voters",
         ),
-        ("strongroom.raft_voters", voters, "Members that vote"),
+        ("strongroom.raft_voters", voters, "Voters in the cluster"),
     ] {
         gauges.add(
             name,
@@ -263,28 +266,28 @@ fn raft(gauges: &mut Gauges, running: &Running) {
         "strongroom.in_flight_bytes",
         &[],
         float(u64::try_from(usage.in_flight_bytes).unwrap_or(u64::MAX)),
-        "Bytes of proposed writes that wait for their outcome",
+        "Size of proposed writes that are in flight, in bytes",
     );
     for (name, value, help) in [
         (
             "strongroom.log_file_bytes",
             usage.log_bytes,
-            "Segments of the Raft log, spare ones included",
+            "Size of the Raft log's segment files, including spare ones, in bytes",
         ),
         (
             "strongroom.rocksdb_file_bytes",
             usage.state.files,
-            "Table files of the state",
+            "Size of RocksDB's table files, in bytes",
         ),
         (
             "strongroom.rocksdb_memory_bytes",
             usage.state.memory,
-            "Write buffers of the state",
+            "Size of RocksDB's write buffers, in bytes",
         ),
         (
             "strongroom.rocksdb_keys",
             usage.state.keys,
-            "Keys of the state, estimated",
+            "Estimated number of keys in RocksDB",
         ),
     ] {
         gauges.add(name, &[], float(value), help);
@@ -295,15 +298,15 @@ fn raft(gauges: &mut Gauges, running: &Running) {
 fn integrity(gauges: &mut Gauges, raft: &strongroom_raft::Raft) {
     let stats = raft.integrity_stats();
     for (name, value, help) in [
-        ("damaged",                           raft.damage().is_some().into(),  "1 while the node has found damage that is not repaired"),
-        ("damage_total",                      stats.damage_found,              "Times that the node has found damage"),
+        ("damaged",                           raft.damage().is_some().into(),  "1 while this node's storage has unrepaired corruption"),
+        ("damage_total",                      stats.damage_found,              "Times that this node detected storage corruption"),
         ("repairs_total",                     stats.repairs,                   "Repairs that succeeded"),
         ("repair_failures_total",             stats.repair_failures,           "Repair attempts that failed"),
         ("scrubs_total",                      stats.scrubs,                    "Completed scrubs"),
         ("scrub_bytes_total",                 stats.scrubbed_bytes,            "Bytes read by scrubs"),
         ("scrub_running",                     stats.scrub_progress.is_some().into(), "1 while a scrub runs"),
-        ("last_scrub_timestamp_seconds",      stats.last_scrub_ms / 1000,      "When the last scrub completed; 0 if none has since the start"),
-        ("last_comparison_timestamp_seconds", stats.last_comparison_ms / 1000, "When state digests were last compared; 0 if not since the start"),
+        ("last_scrub_timestamp_seconds",      stats.last_scrub_ms / 1000,      "Unix time of the last completed scrub; 0 if none since startup"),
+        ("last_comparison_timestamp_seconds", stats.last_comparison_ms / 1000, "Unix time of the last comparison of state digests; 0 if none since startup"),
         ("digest_mismatches_total",           stats.digest_mismatches,         "Comparisons in which state digests differed"),
         ("digests_undecided",                 stats.digests_undecided.into(),  "1 if state digests differ and no majority agrees on one"),
     ] {
@@ -316,33 +319,33 @@ fn snapshots(gauges: &mut Gauges, stats: &strongroom_raft::SnapshotStats) {
         (
             "snapshot_index",
             stats.last_index,
-            "Log index that the newest snapshot covers",
+            "Log index of the latest Raft snapshot",
         ),
         (
             "log_purged_index",
             stats.purged,
-            "Log index up to which a snapshot stands in for the log",
+            "Index up to which the Raft log has been truncated",
         ),
         (
             "snapshot_bytes",
             stats.last_bytes,
-            "Bytes of the last snapshot taken",
+            "Size of the last Raft snapshot taken, in bytes",
         ),
-        ("snapshots_taken_total", stats.built, "Snapshots taken"),
+        ("snapshots_taken_total", stats.built, "Raft snapshots taken"),
         (
             "snapshot_take_failures_total",
             stats.build_failures,
-            "Snapshots that could not be taken",
+            "Failed attempts to take a Raft snapshot",
         ),
         (
             "snapshots_sent_total",
             stats.sent,
-            "Snapshots sent to other nodes",
+            "Raft snapshots sent to other nodes",
         ),
         (
             "snapshot_send_failures_total",
             stats.send_failures,
-            "Attempts to send a snapshot that failed",
+            "Failed attempts to send a Raft snapshot",
         ),
         (
             "snapshot_sent_bytes_total",
@@ -352,12 +355,12 @@ fn snapshots(gauges: &mut Gauges, stats: &strongroom_raft::SnapshotStats) {
         (
             "snapshots_received_total",
             stats.received,
-            "Snapshots received and installed",
+            "Raft snapshots received and installed",
         ),
         (
             "snapshot_receive_failures_total",
             stats.receive_failures,
-            "Snapshots that did not arrive or could not be installed",
+            "Failed attempts to receive or install a Raft snapshot",
         ),
         (
             "snapshot_received_bytes_total",
@@ -371,12 +374,12 @@ fn snapshots(gauges: &mut Gauges, stats: &strongroom_raft::SnapshotStats) {
         (
             "snapshot_take_seconds",
             stats.last_build,
-            "Time it took to take the last snapshot",
+            "Time to take the last Raft snapshot, in seconds",
         ),
         (
             "snapshot_install_seconds",
             stats.last_install,
-            "Time applying stood still for the last snapshot installed",
+            "Time for which installing the last Raft snapshot paused applying, in seconds",
         ),
     ] {
         gauges.add(&format!("strongroom.{name}"), &[], time.as_secs_f64(), help);
@@ -386,7 +389,7 @@ fn snapshots(gauges: &mut Gauges, stats: &strongroom_raft::SnapshotStats) {
         "strongroom.snapshot_taken_time_seconds",
         &[],
         float(taken),
-        "When the last snapshot was taken, since unix epoch in seconds; 0 before the first.",
+        "Unix time of the last Raft snapshot taken; 0 if none",
     );
 }
 
@@ -405,15 +408,104 @@ fn peers(gauges: &mut Gauges, status: &strongroom_raft::Status) {
             "strongroom.peer_lag_entries",
             &labels,
             float(status.last_log.saturating_sub(matched)),
-            "Entries of the leader's log that are not known to be on a member",
+            "Entries of the leader's log that the follower has not acknowledged",
         );
         if let Some(ack) = member.last_ack {
             gauges.add(
                 "strongroom.peer_last_contact_seconds",
                 &labels,
                 ack.as_secs_f64(),
-                "Time since a member last answered the leader",
+                "Time since the follower last responded to the leader, in seconds",
             );
+        }
+    }
+}
+
+/// Values of the whole cluster. Only the leader exports them, so that a sum over all nodes is right.
+fn leader(gauges: &mut Gauges, running: &Running) {
+    if !running.raft.role().is_ready_leader {
+        return;
+    }
+    if let Some(status) = running.raft.autopilot() {
+        autopilot(gauges, &status, running.raft.status().applied);
+    }
+    if let Some(counted) = running.usage.load_full() {
+        usage(gauges, &counted, &running.cluster_name);
+    }
+    if let Some(core) = running.core() {
+        let key = core.storage().barrier().status();
+        gauges.add(
+            "vault.barrier.estimated_encryptions",
+            &[("term", &key.term.to_string())],
+            float(key.encryptions),
+            "Encryptions with the active barrier key in the whole cluster",
+        );
+    }
+}
+
+fn autopilot(gauges: &mut Gauges, status: &strongroom_raft::AutopilotStatus, applied: u64) {
+    gauges.add(
+        "vault.autopilot.healthy",
+        &[],
+        float(status.servers.iter().all(|server| server.healthy).into()),
+        "1 if all nodes are healthy",
+    );
+    gauges.add(
+        "vault.autopilot.failure_tolerance",
+        &[],
+        float(status.failure_tolerance as u64),
+        "Voters that can fail without loss of quorum",
+    );
+    for server in &status.servers {
+        let name = server.info.name.as_str();
+        gauges.add(
+            "vault.autopilot.node.healthy",
+            &[("node_id", name)],
+            float(server.healthy.into()),
+            "1 if the node is healthy",
+        );
+        if server.leader {
+            continue;
+        }
+        gauges.add(
+            "vault.raft_storage.follower.applied_index_delta",
+            &[("peer_id", name)],
+            float(applied.saturating_sub(server.last_index)),
+            "Log entries that the leader has applied and the follower has not acknowledged",
+        );
+        gauges.add(
+            "vault.raft_storage.follower.last_heartbeat_ms",
+            &[("peer_id", name)],
+            server.last_contact.as_secs_f64() * 1000.0,
+            "Time since the follower last responded to the leader, in milliseconds",
+        );
+    }
+}
+
+#[rustfmt::skip]
+fn usage(gauges: &mut Gauges, usage: &Usage, cluster: &str) {
+    let sum = |counts: &[(String, usize)]| counts.iter().map(|(_, count)| count).sum::<usize>();
+    for (name, count, help) in [
+        ("vault.expire.num_leases",             Some(usage.leases),         "Leases of service tokens and secrets"),
+        ("vault.expire.num_irrevocable_leases", usage.irrevocable_leases,   "Leases whose revocation has failed or is overdue"),
+        ("vault.identity.num_entities",         Some(sum(&usage.entities)), "Identity entities in all namespaces"),
+    ] {
+        if let Some(count) = count {
+            gauges.add(name, &[], float(count as u64), help);
+        }
+    }
+    for (name, counts, help) in [
+        ("vault.token.count",           &usage.tokens,   "Service tokens, by namespace"),
+        ("vault.identity.entity.count", &usage.entities, "Identity entities, by namespace"),
+    ] {
+        let mut counts = counts.clone();
+        if counts.len() > MAX_PER_NAME {
+            counts.sort_by_key(|(_, count)| Reverse(*count));
+            let rest = counts.split_off(MAX_PER_NAME);
+            counts.push((OVERFLOW.to_owned(), sum(&rest)));
+        }
+        for (namespace, count) in &counts {
+            gauges.add(name, &[("cluster", cluster), ("namespace", namespace)], float(*count as u64), help);
         }
     }
 }

@@ -494,6 +494,11 @@ impl Node for NodePort {
         let naming = telemetry::Naming {
             prefix: settings.metrics_prefix.clone(),
             host: settings.enable_hostname_label.then(hostname),
+            cluster: self
+                .0
+                .running()
+                .map(|running| running.cluster_name.clone())
+                .unwrap_or_default(),
         };
         let (gauges, now) = (gather::gather(&self.0), clock::now_ms());
         match format {
@@ -646,7 +651,7 @@ pub(crate) fn held_requests() -> &'static Counter {
     static HELD: LazyLock<Counter> = LazyLock::new(|| {
         describe_counter!(
             "strongroom.requests_held_total",
-            "Requests that waited for this node to serve, after its start or after a restore"
+            "Requests that waited for this node to become ready after startup or a restore"
         );
         counter!("strongroom.requests_held_total")
     });

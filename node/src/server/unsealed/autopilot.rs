@@ -27,6 +27,7 @@ pub(crate) async fn step_down(
     to: Option<String>,
     deadline: Instant,
 ) -> Result<(), ClusterError> {
+    let _timing = super::measure::STEP_DOWN.start();
     let next = to.map_or(Next::Best, Next::Named);
     raft.transfer_leader(next, deadline)
         .await

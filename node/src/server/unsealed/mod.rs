@@ -5,6 +5,7 @@ pub(crate) mod autopilot;
 pub(crate) mod feature_level;
 pub(crate) mod key_proof;
 pub(crate) mod keyring;
+pub(crate) mod measure;
 pub(crate) mod member_proofs;
 pub(crate) mod readiness;
 pub(crate) mod restore;

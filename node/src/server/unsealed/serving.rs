@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_api::core::Core;
+use strongroom_api::{core::Core, ports::Timer};
 use strongroom_raft::Raft;
 use strongroom_seal::keyring::Keyring;
 
@@ -41,11 +41,17 @@ const NOTHING_CAME: Duration = Duration::from_secs(10);
 const NOTHING_SENT: &str = "joined, but no data have come: the leader does not reach this node's cluster_addr, or it was removed \
     from the cluster since (`operator raft list-peers` on another node tells). If it was, start it with an empty data directory";
 
+static POST_UNSEAL: Timer = Timer::new(
+    "vault.core.post_unseal",
+    "Time from the start of Raft after unsealing until the node serves requests, in milliseconds",
+);
+
 /// Serves by `keyring` as soon as the state is where it belongs, and by others when a restore brings them. Runs as long
 /// as the node.
 pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Keyring) {
     let mut bundle = running.bundle.load_full();
     let mut keyring = Some(keyring);
+    let mut timing = Some(POST_UNSEAL.start());
     let mut former = std::sync::Weak::<Core>::new();
     loop {
         let opened = match keyring.take() {
@@ -72,6 +78,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
             let keys = Arc::clone(&served.keys);
             running.core.store(Some(Arc::new(served)));
             running.between.store(false, Ordering::Release);
+            drop(timing.take());
             shared.changed.notify_waiters();
             tracing::info!("the node serves");
             let state = running.raft.state();

@@ -1,0 +1,67 @@
+//! Timers for metrics.
+
+use std::{
+    sync::OnceLock,
+    time::{Duration, Instant},
+};
+
+use metrics::{Histogram, describe_histogram, histogram};
+
+/// A distribution of durations, for a `static`. It is registered at its first use; after that, recording takes no lock.
+pub struct Timer {
+    name: &'static str,
+    help: &'static str,
+    histogram: OnceLock<Histogram>,
+}
+
+/// Records its own lifetime in a [`Timer`].
+#[must_use]
+pub struct Timing {
+    timer: &'static Timer,
+    began: Instant,
+}
+
+impl Timer {
+    /// `name` is dotted, and `help` is its description for operators.
+    #[must_use]
+    pub const fn new(name: &'static str, help: &'static str) -> Self {
+        Self {
+            name,
+            help,
+            histogram: OnceLock::new(),
+        }
+    }
+
+    fn histogram(&self) -> &Histogram {
+        self.histogram.get_or_init(|| {
+            describe_histogram!(self.name, self.help);
+            histogram!(self.name)
+        })
+    }
+
+    /// Exports the timer before its first use, so that a rare event shows as an increase.
+    pub fn register(&self) {
+        self.histogram();
+    }
+
+    /// Measures until the result is dropped.
+    pub fn start(&'static self) -> Timing {
+        Timing {
+            timer: self,
+            began: Instant::now(),
+        }
+    }
+
+    /// Records `count` operations that each took `time`.
+    pub fn record(&self, time: Duration, count: usize) {
+        if count > 0 {
+            self.histogram().record_many(time.as_secs_f64(), count);
+        }
+    }
+}
+
+impl Drop for Timing {
+    fn drop(&mut self) {
+        self.timer.record(self.began.elapsed(), 1);
+    }
+}
