@@ -13,19 +13,35 @@ function enrich(part) {
       time.textContent = moment.toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
     }
   }
-  // A button to copy each value that is shown.
-  for (const value of navigator.clipboard ? part.querySelectorAll("[data-copy]") : []) {
-    const button = document.createElement("button");
-    button.type = "button";
-    button.className = "copy";
-    button.textContent = "Copy";
-    button.addEventListener("click", async () => {
-      await navigator.clipboard.writeText(value.textContent);
-      button.textContent = "Copied";
-      setTimeout(() => { button.textContent = "Copy"; }, 2000);
-    });
-    value.before(button);
+  if (!navigator.clipboard) {
+    return;
   }
+  // A button to copy each value. That of a masked value is outside the part that hides it.
+  for (const value of part.querySelectorAll("[data-copy]")) {
+    (value.closest(".masked > details") ?? value).before(copyButton(() => value.textContent));
+  }
+  // A KV value is not in the page until it is shown: copying reads it as its "Show" link does.
+  for (const link of part.querySelectorAll("dd[data-name] a.ask")) {
+    link.before(copyButton(async () => {
+      const page = new DOMParser().parseFromString(markup(await (await fetch(link.href)).text()), "text/html");
+      const name = link.closest("dd").dataset.name;
+      return [...page.querySelectorAll("dd[data-name]")].find((one) => one.dataset.name === name).querySelector("[data-copy]").textContent;
+    }));
+  }
+}
+
+function copyButton(read) {
+  const button = Object.assign(document.createElement("button"), { type: "button", className: "copy", textContent: "Copy" });
+  button.addEventListener("click", async () => {
+    try {
+      await navigator.clipboard.writeText(await read());
+      button.textContent = "Copied";
+    } catch {
+      button.textContent = "Copy failed";
+    }
+    setTimeout(() => { button.textContent = "Copy"; }, 2000);
+  });
+  return button;
 }
 enrich(document);
 

@@ -109,6 +109,10 @@ pub fn router() -> Router {
         .route("/ui/once", get(once::form).post(once::open))
         .route("/ui/wrap", get(once::draft).post(once::wrap))
         .route("/ui/assets/{name}", get(assets::file))
-        .fallback(page::missing)
+        .route("/ui/at/", get(endpoints::index))
+        .route("/ui/at", get(|| async { Redirect::temporary("/ui/at/") }))
+        .route("/ui/access", get(access::start))
+        .route("/ui/secrets", get(secrets::stores))
+        .fallback(page::fallback)
         .layer(middleware::from_fn(guard::check))
 }

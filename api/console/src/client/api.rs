@@ -130,8 +130,8 @@ impl Said {
             ("permission denied; invalid token", _) => {
                 "Your token has expired or was revoked.".to_owned()
             }
-            ("", 404) => "There is nothing here.".to_owned(),
-            ("", status) => format!("The server answered with status {status}."),
+            ("", 404) => "Nothing was found at this path.".to_owned(),
+            ("", status) => format!("The server responded with status {status}."),
             _ => text,
         }
     }
@@ -176,8 +176,8 @@ mod tests {
                 "Your policies do not allow this.",
             ),
             (400, json!(["2 errors occurred:\n\t* a\n\t* b\n\n"]), "a; b"),
-            (404, json!([]), "There is nothing here."),
-            (502, Value::Null, "The server answered with status 502."),
+            (404, json!([]), "Nothing was found at this path."),
+            (502, Value::Null, "The server responded with status 502."),
         ] {
             let said = Said {
                 status,

@@ -1,7 +1,7 @@
 //! What all pages have: the frame, messages, and the parts that they are built of. The markup is that of `assets/style.css`.
 
-use axum::response::{IntoResponse, Response};
-use http::{StatusCode, header};
+use axum::response::{IntoResponse, Redirect, Response};
+use http::{StatusCode, Uri, header};
 use maud::{DOCTYPE, Markup, html};
 
 use super::assets;
@@ -27,7 +27,7 @@ pub(crate) fn open(title: &str, standing: &str, content: &Markup) -> Markup {
 /// A page that only says something.
 pub(crate) fn plain(title: &str, text: &str) -> Markup {
     let content = html! {
-        div.narrow { div.head { div { h1 { (title) } p { (text) } } } a.button href="/ui/" { "To the start" } }
+        div.narrow { div.head { div { h1 { (title) } p { (text) } } } a.button href="/ui/" { "Go to the home page" } }
     };
     open(title, "", &content)
 }
@@ -60,8 +60,16 @@ pub(crate) fn mark() -> Markup {
 
 /// The page for an address that leads nowhere.
 pub(crate) async fn missing() -> (StatusCode, Markup) {
-    let text = "The address may be old, or mistyped.";
-    (StatusCode::NOT_FOUND, plain("There is no such page", text))
+    let text = "There is no such page. Check the URL.";
+    (StatusCode::NOT_FOUND, plain("Page not found", text))
+}
+
+/// For a request that matches no route. A page's URL also works with a slash at its end.
+pub(crate) async fn fallback(uri: Uri) -> Response {
+    match uri.path().strip_suffix('/') {
+        Some(path) if path.starts_with("/ui/") => Redirect::to(path).into_response(),
+        Some(_) | None => missing().await.into_response(),
+    }
 }
 
 /// What there is instead of the console where the configuration does not turn it on.
@@ -75,8 +83,8 @@ pub async fn turned_off() -> impl IntoResponse {
         html lang="en" {
             head { meta charset="utf-8"; meta name="viewport" content="width=device-width"; title { "Strongroom" } }
             body {
-                h1 { "The console is turned off on this node" }
-                p { "To turn it on, write " code { "ui = true" } " into the node’s configuration and restart it. The API is at " code { "/v1" } "." }
+                h1 { "The console is disabled on this node" }
+                p { "To enable it, set " code { "ui = true" } " in the node’s configuration and restart the node. The API is at " code { "/v1" } "." }
             }
         }
     };
@@ -85,10 +93,10 @@ pub async fn turned_off() -> impl IntoResponse {
 
 /// The same for whoever it is, while the node cannot say more.
 pub(crate) fn trouble(said: &Said) -> Response {
-    let text = format!("{} This page can be loaded again in a moment.", said.why());
+    let text = format!("{} Reload the page in a moment.", said.why());
     (
         shown_status(said),
-        plain("The cluster cannot answer now", &text),
+        plain("The cluster is unavailable", &text),
     )
         .into_response()
 }
@@ -142,12 +150,24 @@ pub(crate) fn warnings(body: &serde_json::Value) -> Markup {
     html! { @for warning in texts(at(body, "warnings")) { (alert(Mood::Look, &words(warning))) } }
 }
 
+/// A secret value that is hidden until the user shows it. The script's button copies it without showing it.
+pub(crate) fn masked(name: &str, value: &str) -> Markup {
+    html! {
+        div.masked {
+            details.cover {
+                summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " " (name) } }
+                code data-copy { (value) }
+            }
+        }
+    }
+}
+
 /// The folders above something, each a link.
 pub(crate) fn breadcrumb(above: &[(String, String)], name: &str) -> Markup {
     html! {
         div.where {
             @if !above.is_empty() {
-                nav aria-label="Folders above" {
+                nav aria-label="Breadcrumb" {
                     ol { @for (name, address) in above { li { a href=(address) { (name) } } } }
                 }
             }
@@ -179,7 +199,7 @@ pub(crate) fn words(text: &str) -> Markup {
 /// A part of a page that the script keeps up to date.
 pub(crate) fn live_part(name: &str, content: &Markup) -> Markup {
     html! {
-        p.alert.look hidden data-lost role="status" { "The connection is lost. What you see is old; it goes on by itself." }
+        p.alert.look hidden data-lost role="status" { "Connection lost. The data shown may be out of date. Reconnecting automatically." }
         div data-live={ "/ui/cluster/live?of=" (name) } { (content) }
     }
 }

@@ -74,6 +74,22 @@ pub(crate) fn seconds(seconds: u64) -> String {
     count(usize::try_from(number).unwrap_or(usize::MAX), one, many)
 }
 
+/// Seconds as the API accepts them, without rounding: `1h30m`, `720h`, `0`.
+pub(crate) fn duration(seconds: u64) -> String {
+    if seconds == 0 {
+        return "0".to_owned();
+    }
+    let parts = [
+        (seconds / 3_600, 'h'),
+        (seconds / 60 % 60, 'm'),
+        (seconds % 60, 's'),
+    ];
+    let parts = parts.into_iter().filter(|(number, _)| *number > 0);
+    parts
+        .map(|(number, unit)| format!("{number}{unit}"))
+        .collect()
+}
+
 /// `1,234,567`.
 pub(crate) fn number(number: u64) -> String {
     let digits = number.to_string();

@@ -13,12 +13,12 @@ pub(super) fn pages(user: &User) -> impl Iterator<Item = (&'static str, &'static
             user.rights.may("list", "sys/policies/acl/"),
         ),
         (
-            "Ways to log in",
+            "Auth methods",
             "/ui/access/methods",
             user.rights.may("read", "sys/auth"),
         ),
         (
-            "People and groups",
+            "Entities and groups",
             "/ui/access/people",
             user.rights.may("list", "identity/entity/id/"),
         ),
@@ -28,7 +28,7 @@ pub(super) fn pages(user: &User) -> impl Iterator<Item = (&'static str, &'static
             user.rights.may("list", "sys/namespaces/"),
         ),
         (
-            "What may a token do?",
+            "Capabilities",
             "/ui/access/ask",
             user.rights.may_write("sys/capabilities/explain"),
         ),

@@ -39,7 +39,10 @@ pub(crate) async fn choose(parts: Parts, Form(given): Form) -> Outcome {
         path => path,
     };
     if !is_plain(path) {
-        return Err(closed(&*api_of(&parts)?, "No namespace can be called so."));
+        return Err(closed(
+            &*api_of(&parts)?,
+            "This is not a valid namespace path.",
+        ));
     }
     let (name, secure) = session::name(&parts.headers);
     let cookie = format!("{name}{SUFFIX}={path}; Path=/; HttpOnly; SameSite=Lax{secure}");

@@ -29,7 +29,7 @@ const VALID: [u64; 4] = [900, 3_600, 86_400, 604_800];
 pub(crate) fn ttl_field() -> Markup {
     html! {
         div.field {
-            label for="ttl" { "Valid for" }
+            label for="ttl" { "Expires after" }
             select #ttl name="ttl" { @for ttl in VALID { option value=(ttl) { (text::seconds(ttl)) } } }
         }
     }
@@ -49,10 +49,10 @@ pub(crate) fn link(said: &Said, headers: &HeaderMap, ttl: u64) -> Markup {
         .and_then(|origin| origin.to_str().ok());
     html! {
         div.card {
-            h2 { "A link that works once" }
-            p { "Valid for " (text::seconds(ttl)) ". Send it to one person. A reader who finds it used up knows that somebody else was first." }
-            div.cover.after { code data-copy { (origin.unwrap_or_default()) "/ui/once#" (token) } }
-            p.hint.after { "The link is shown this once. Behind the “#” stands the wrapping token, for " code { "strongroom unwrap" } "." }
+            h2 { "One-time link" }
+            p { "Expires in " (text::seconds(ttl)) ". Send it to one recipient. If it has already been used when they open it, someone else has read the secret." }
+            div.after { (page::masked("link", &format!("{}/ui/once#{token}", origin.unwrap_or_default()))) }
+            p.hint.after { "The link is shown only once. The part after “#” is the wrapping token, which also works with " code { "strongroom unwrap" } "." }
         }
     }
 }
@@ -60,17 +60,17 @@ pub(crate) fn link(said: &Said, headers: &HeaderMap, ttl: u64) -> Markup {
 /// `/ui/wrap`: for what is in no store.
 pub(crate) async fn draft(user: User) -> Outcome {
     let content = html! {
-        div.head { div { h1 { "Share a text once" } p { "It is wrapped, and kept only until somebody opens it or its time is over." } } }
+        div.head { div { h1 { "Wrap a secret" } p { "Creates a one-time link with response wrapping. The text is stored until the link is opened or expires." } } }
         form.narrow-form method="post" action="/ui/wrap" {
             div.field {
-                label for="text" { "Text, or a JSON object" }
-                textarea #text name="text" rows="6" required autocomplete="off" spellcheck="false" {}
+                label for="text" { "Text or JSON object" }
+                textarea.covered #text name="text" rows="6" placeholder=" " required autocomplete="off" spellcheck="false" {}
             }
             (ttl_field())
-            div.actions { button.button.main { "Make the link" } }
+            div.actions { button.button.main { "Create link" } }
         }
     };
-    user.page("Share a text once", Area::Secrets, &content)
+    user.page("Wrap a secret", Area::Secrets, &content)
 }
 
 /// Wraps what was typed.
@@ -87,8 +87,8 @@ pub(crate) async fn wrap(user: User, headers: HeaderMap, Form(form): Form) -> Ou
         )
     };
     let said = user.expect(user.api.ask(asked).await)?;
-    let content = html! { div.head { h1 { "Share a text once" } } (link(&said, &headers, ttl)) };
-    user.page("Share a text once", Area::Secrets, &content)
+    let content = html! { div.head { h1 { "Wrap a secret" } } (link(&said, &headers, ttl)) };
+    user.page("Wrap a secret", Area::Secrets, &content)
 }
 
 /// The page that a link leads to.
@@ -100,21 +100,21 @@ fn asked(refused: Option<&str>) -> Markup {
     let content = html! {
         div.narrow {
             div.head { div {
-                h1 { "Something was shared with you" }
-                p { "It can be opened once. Open it when you can keep it: afterwards it is gone here." }
+                h1 { "Unwrap a secret" }
+                p { "A wrapped secret can be unwrapped only once. Be ready to store it." }
             } }
-            @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not opened. " } (why) })) }
+            @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Unwrapping failed. " } (why) })) }
             form.after method="post" action="/ui/once" {
                 div.field {
-                    label for="token" { "Code" }
-                    input.path #token name="token" required autocomplete="off" autocapitalize="none" spellcheck="false" data-from-link aria-describedby="token-hint";
-                    p.hint #token-hint { "The link that you were sent, or a wrapping token." }
+                    label for="token" { "Link or wrapping token" }
+                    input.path #token name="token" type="password" required autocomplete="off" autocapitalize="none" spellcheck="false" data-from-link aria-describedby="token-hint";
+                    p.hint #token-hint { "Paste the one-time link that you received, or a wrapping token." }
                 }
-                div.actions { button.button.main { "Open it now" } }
+                div.actions { button.button.main { "Unwrap" } }
             }
         }
     };
-    page::open("Open once", "", &content)
+    page::open("Unwrap a secret", "", &content)
 }
 
 /// Takes out what is wrapped.
@@ -126,7 +126,7 @@ pub(crate) async fn open(parts: Parts, Form(given): Form) -> Outcome {
     if !said.is_ok() {
         let why = match said.status {
             400 | 403 => {
-                "The code is wrong, its time is over, or somebody has opened it before you. If you were to be the only one, tell the sender: it may have been read."
+                "The wrapping token is invalid, has expired or has already been used. If you are the only intended recipient, tell the sender: someone else may have read the secret."
             }
             _ => &said.why(),
         };
@@ -135,13 +135,13 @@ pub(crate) async fn open(parts: Parts, Form(given): Form) -> Outcome {
     let content = html! {
         div.narrow {
             div.head { div {
-                h1 { "Keep this now" }
-                p { "It was shown this once, and is gone when you leave this page." }
+                h1 { "Unwrapped secret" }
+                p { "Store these values now. They cannot be retrieved after you leave this page." }
             } }
             (fields(&said.body))
         }
     };
-    Ok(page::open("Opened", "", &content).into_response())
+    Ok(page::open("Unwrapped secret", "", &content).into_response())
 }
 
 /// Whatever was wrapped: a secret of either version, a login, anything else.
@@ -156,7 +156,7 @@ fn fields(body: &Value) -> Markup {
         dl.values {
             @for (name, value) in fields {
                 dt.path { (name) }
-                dd { (uncovered(name, value)) }
+                dd { (page::masked(name, &text::value(value))) }
             }
         }
     }
@@ -166,7 +166,7 @@ fn fields(body: &Value) -> Markup {
 pub(crate) fn uncovered(name: &str, value: &Value) -> Markup {
     html! {
         details.cover open {
-            summary { span.if-shut { "Show" } span.if-open { "Cover" } span.unseen { " " (name) } }
+            summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " " (name) } }
             code data-copy { (text::value(value)) }
         }
     }

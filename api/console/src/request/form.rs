@@ -23,7 +23,10 @@ impl<S: Send + Sync> FromRequest<S> for Form {
         );
         let body = Bytes::from_request(request, state).await;
         let body = body.map_err(|refused| {
-            let text = page::plain("This was too much", "The form could not be read.");
+            let text = page::plain(
+                "Invalid request",
+                "The form is too large or could not be read.",
+            );
             Stop::with((refused.into_response().status(), text))
         })?;
         let mut pairs = Pairs::parse(&body);

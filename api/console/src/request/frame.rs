@@ -26,7 +26,7 @@ const AREAS: [(Area, &str, &str); 3] = [
 pub(crate) fn of(user: &User, title: &str, area: Area, content: &Markup) -> Response {
     let bar = html! {
         a.brand href="/ui/" { (mark()) "Strongroom" }
-        nav.areas aria-label="Areas" {
+        nav.areas aria-label="Main" {
             @for (known, name, address) in AREAS {
                 @if user.sees(known) {
                     a href=(address) aria-current=[(known == area).then_some("true")] { (name) }
@@ -49,7 +49,7 @@ fn me(user: &User) -> Markup {
         details.me {
             summary { (name) }
             form method="post" action="/ui/logout" {
-                p { "Logged in until " (moment(user.until)) "." }
+                p { "Session expires " (moment(user.until)) "." }
                 @if !user.policies.is_empty() {
                     p.soft { "Policies: " (user.policies.join(", ")) }
                 }
@@ -62,17 +62,17 @@ fn me(user: &User) -> Markup {
 /// Why something was not done, for somebody who is logged in.
 pub(crate) fn refused(user: &User, said: &Said) -> Response {
     let title = match said.status {
-        403 => "You may not do this",
-        404 => "There is nothing here",
-        503 => "The cluster cannot answer now",
-        _ => "This was not done",
+        403 => "Permission denied",
+        404 => "Not found",
+        503 => "The cluster is unavailable",
+        _ => "Request failed",
     };
     let content = html! {
         div.narrow {
             div.head { div { h1 { (title) } p { (said.why()) } } }
             div.actions {
                 a.button href=(user.uri.path()) { "Try again" }
-                a.button href="/ui/" { "To the start" }
+                a.button href="/ui/" { "Go to the home page" }
             }
         }
     };
@@ -89,7 +89,7 @@ pub(crate) fn refused(user: &User, said: &Said) -> Response {
 /// How a store protects what is in it.
 pub(crate) fn protection(user: &User, store: &Mount) -> Markup {
     html! {
-            @if store.converting { span.badge.look { "Being converted" } } @else { (layers(user, store.wrapped)) }
+            @if store.converting { span.badge.look { "Rewrapping" } } @else { (layers(user, store.wrapped)) }
     }
 }
 

@@ -49,8 +49,8 @@ pub(crate) async fn check(request: Request, next: Next) -> Response {
         Verdict::Refused => (
             StatusCode::FORBIDDEN,
             page::plain(
-                "This form was not sent by this console",
-                "Another site may have tried to do something in your name. Nothing was changed. Go to the page yourself and try again.",
+                "Cross-site request rejected",
+                "This request was not sent by this console. Another site may have tried to act on your behalf. Nothing was changed. Open the page directly and try again.",
             ),
         )
             .into_response(),

@@ -107,10 +107,10 @@ pub(crate) fn mark_forms(api: &dyn Api, page: Markup) -> Markup {
 
 /// The answer to a form of another namespace than the chosen one.
 pub(crate) fn changed() -> Stop {
-    let text = "Another namespace was chosen since the page was shown. Nothing was changed.";
+    let text = "Another namespace was selected after this form was loaded. Nothing was changed.";
     Stop::with((
         StatusCode::CONFLICT,
-        page::plain("This form is of another namespace", text),
+        page::plain("The namespace has changed", text),
     ))
 }
 
@@ -123,26 +123,26 @@ pub(crate) fn shown(api: &dyn Api, below: &[String], to: &str, refused: Option<&
     let here = api.namespace();
     let content = html! {
         div.narrow {
-            div.head { div { h1 { "Choose a namespace" } p { "Each has its own secrets, policies and ways to log in." } } }
-            @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not entered. " } (why) })) }
+            div.head { div { h1 { "Select a namespace" } p { "Each namespace has its own secrets engines, policies and auth methods." } } }
+            @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Cannot open the namespace. " } (why) })) }
             form.after method="post" action="/ui/namespace" {
                 input type="hidden" name="to" value=(to);
                 div.field {
-                    label for="namespace" { "Path of the namespace" }
+                    label for="namespace" { "Namespace path" }
                     input.path #namespace name="namespace" value=(here) autocapitalize="none" spellcheck="false" aria-describedby="namespace-hint";
-                    p.hint #namespace-hint { "As retail/shop. Empty: the root namespace." }
+                    p.hint #namespace-hint { "For example, retail/shop. Leave empty for the root namespace." }
                 }
-                div.actions { button.button.main { "Go there" } }
+                div.actions { button.button.main { "Switch namespace" } }
             }
             @if !below.is_empty() {
-                h2.after { "Below this one" }
+                h2.after { "Child namespaces" }
                 form.actions method="post" action="/ui/namespace" {
                     @for name in below { button.button name="namespace" value={ (here) "/" (name) } { (name) } }
                 }
             }
         }
     };
-    page::open("Choose a namespace", &label(api), &content)
+    page::open("Select a namespace", &label(api), &content)
 }
 
 /// The API that came with the request, in the namespace that it is for.
@@ -153,7 +153,7 @@ pub(crate) fn api_of(parts: &Parts) -> Result<SharedApi, Stop> {
 /// The same in the root namespace, from where any token finds its own.
 pub(crate) fn root_api_of(parts: &Parts) -> Result<SharedApi, Stop> {
     parts.extensions.get::<SharedApi>().cloned().ok_or_else(|| {
-        let text = page::plain("This page cannot be shown", "The server has no API here.");
+        let text = page::plain("Internal error", "The console is not connected to the API.");
         Stop::with((StatusCode::INTERNAL_SERVER_ERROR, text))
     })
 }

@@ -21,10 +21,10 @@ use crate::{
 /// What can be done at a path: the API's name, and ours.
 const ACTIONS: [(&str, &str); 6] = [
     ("read", "Read"),
-    ("list", "See names"),
+    ("list", "List"),
     ("create", "Create"),
-    ("update", "Change"),
-    ("patch", "Change in part"),
+    ("update", "Update"),
+    ("patch", "Patch"),
     ("delete", "Delete"),
 ];
 
@@ -57,28 +57,28 @@ pub(crate) async fn answer(user: User, Form(form): Form) -> Outcome {
 
 fn shown(user: &User, given: &Pairs, answer: Option<&Markup>) -> Result<Response, Stop> {
     let content = html! {
-        (super::tabs(user, "What may a token do?"))
+        (super::tabs(user, "Capabilities"))
         div.head { div {
-            h1 { "What may a token do?" }
-            p { "And which line of which policy says so." }
+            h1 { "Check a token’s capabilities" }
+            p { "Shows what a token can do at a path, and which policy rule decides it." }
         } }
         div.split.even {
             form method="post" action="/ui/access/ask" {
                 div.field {
                     label for="token" { "Token or accessor" }
                     input.path #token name="token" type="password" autocomplete="off" spellcheck="false" aria-describedby="token-hint";
-                    p.hint #token-hint { "Empty: your own." }
+                    p.hint #token-hint { "Leave empty to check your own token." }
                 }
                 div.field {
                     label for="path" { "Path" }
                     input.path #path name="path" required value=(given.get("path")) placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
                 }
-                div.actions { button.button.main { "Ask" } }
+                div.actions { button.button.main { "Check" } }
             }
             div { @if let Some(answer) = answer { (answer) } }
         }
     };
-    user.page("What may a token do?", Area::Access, &content)
+    user.page("Capabilities", Area::Access, &content)
 }
 
 /// The answer for each action, and the lines that decide. Links to lines of `page` stay on the page.
@@ -123,9 +123,12 @@ pub(super) async fn table(user: &User, whose: &Whose<'_>, path: &str, page: &str
         .map(|(_, name, _)| *name)
         .collect();
     let heading = match allowed.as_slice() {
-        [] => "Nothing is allowed here.".to_owned(),
-        names if names.len() == ACTIONS.len() => "Everything is allowed here.".to_owned(),
-        names => format!("Allowed here: {}.", names.join(", ").to_lowercase()),
+        [] => "No capabilities at this path.".to_owned(),
+        names if names.len() == ACTIONS.len() => "All capabilities at this path.".to_owned(),
+        names => format!(
+            "Capabilities at this path: {}.",
+            names.join(", ").to_lowercase()
+        ),
     };
     // Actions with the same answer for the same reason share a row.
     let mut answers: Vec<(Vec<&str>, bool, Markup)> = Vec::new();
@@ -140,10 +143,10 @@ pub(super) async fn table(user: &User, whose: &Whose<'_>, path: &str, page: &str
     html! {
         div.answer role="status" {
             h3 { (heading) }
-            div.scroll tabindex="0" role="region" aria-label="Why" {
+            div.scroll tabindex="0" role="region" aria-label="Capabilities and reasons" {
                 table {
-                    caption.unseen { "What is allowed at " (path) }
-                    thead { tr { th scope="col" { "Action" } th scope="col" { "Allowed?" } th scope="col" { "Because" } } }
+                    caption.unseen { "Capabilities at " (path) }
+                    thead { tr { th scope="col" { "Capability" } th scope="col" { "Granted" } th scope="col" { "Reason" } } }
                     tbody {
                         @for (names, may, why) in &answers {
                             tr {
@@ -164,12 +167,12 @@ fn because(row: &Value, allowed: bool, page: &str) -> Markup {
     let (decided, passed) = (rules("decided_by"), rules("passed_over"));
     html! {
         @match (decided.first(), allowed) {
-            (None, true) => "The policy root allows everything.",
-            (None, false) => "No line is about this path.",
-            (Some(rule), true) => { (line(rule, page)) " allows it." },
-            (Some(rule), false) => { (line(rule, page)) " names the path most closely, and does not allow it." },
+            (None, true) => "The root policy grants all capabilities.",
+            (None, false) => "No rule matches this path.",
+            (Some(rule), true) => { (line(rule, page)) " grants it." },
+            (Some(rule), false) => { (line(rule, page)) " is the most specific matching rule and does not grant it." },
         }
-        @for rule in passed.iter().take(2) { " " span.soft { (line(rule, page)) " does not count: it is less specific." } }
+        @for rule in passed.iter().take(2) { " " span.soft { (line(rule, page)) " is ignored because it is less specific." } }
     }
 }
 

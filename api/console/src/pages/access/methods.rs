@@ -21,14 +21,14 @@ pub(crate) async fn methods(user: User) -> Outcome {
     let said = user.expect(user.get("sys/auth").await)?;
     let methods: BTreeMap<_, _> = said.data().into_iter().flatten().collect();
     let content = html! {
-        (super::tabs(&user, "Ways to log in"))
+        (super::tabs(&user, "Auth methods"))
         div.head {
-            h1 { "Ways to log in" }
-            @if user.rights.may_write("sys/auth/") { a.button.main href="/ui/enable/auth" { "Enable another" } }
+            h1 { "Auth methods" }
+            @if user.rights.may_write("sys/auth/") { a.button.main href="/ui/enable/auth" { "Enable auth method" } }
         }
         table {
             caption.unseen { "Auth methods" }
-            thead { tr { th scope="col" { "Path" } th scope="col" { "Type" } th.wide scope="col" { "What it is for" } th scope="col" { span.unseen { "Action" } } } }
+            thead { tr { th scope="col" { "Path" } th scope="col" { "Type" } th.wide scope="col" { "Description" } th scope="col" { span.unseen { "Action" } } } }
             tbody {
                 @for (path, method) in &methods {
                     tr {
@@ -41,7 +41,7 @@ pub(crate) async fn methods(user: User) -> Outcome {
             }
         }
     };
-    user.page("Ways to log in", Area::Access, &content)
+    user.page("Auth methods", Area::Access, &content)
 }
 
 fn text<'v>(method: &'v Value, name: &str) -> &'v str {
@@ -66,9 +66,9 @@ async fn shown(user: &User, what: &str, given: &Pairs, refused: Option<&str>) ->
         .filter_map(Value::as_str)
         .filter(|kind| !matches!(*kind, "token"));
     let title = if is_auth {
-        "Enable a way to log in"
+        "Enable an auth method"
     } else {
-        "Enable a store or engine"
+        "Enable a secrets engine"
     };
     let content = html! {
         div.head { h1 { (title) } }
@@ -83,19 +83,24 @@ async fn shown(user: &User, what: &str, given: &Pairs, refused: Option<&str>) ->
             div.field {
                 label for="path" { "Path" }
                 input.path #path name="path" value=(given.get("path")) autocapitalize="none" spellcheck="false" aria-describedby="path-hint";
-                p.hint #path-hint { "Where it will be. Empty: the name of its type." }
+                p.hint #path-hint { "The mount path. Defaults to the name of the type." }
             }
             div.field {
-                label for="description" { "What it is for" }
+                label for="description" { "Description" }
                 input #description name="description" value=(given.get("description"));
             }
             @if !is_auth {
                 div.field {
+                    label for="max_lease_ttl" { "Maximum lease TTL" }
+                    input.path.duration #max_lease_ttl name="max_lease_ttl" value=(given.get("max_lease_ttl")) autocapitalize="none" spellcheck="false" aria-describedby="ttl-hint";
+                    p.hint #ttl-hint { "Limits the lifetime of the engine’s leases and certificates, including a PKI root. For example, 87600h is ten years. Leave empty for the server’s default." }
+                }
+                div.field {
                     label.tick {
                         input type="checkbox" name="seal_wrap" value="1" checked[given.has("seal_wrap")];
-                        span { "Seal wrap: encrypt every value twice " (frame::layers(user, true)) }
+                        span { "Seal wrap: also encrypt every value with the seal " (frame::layers(user, true)) }
                     }
-                    p.hint { "Can be changed later, in its settings. Reading what no node has read lately then takes a call to the HSM." }
+                    p.hint { "You can change this later in the engine’s settings. With an HSM, reading a value that is not cached requires an HSM call." }
                 }
             }
             div.actions {
@@ -124,7 +129,10 @@ pub(crate) async fn enable(user: User, Path(what): Path<String>, Form(form): For
     } else {
         let options = (kind == "kv").then(|| json!({ "version": "2" }));
         let wrapped = form.has("seal_wrap");
-        let body = json!({ "type": kind, "description": description, "seal_wrap": wrapped, "options": options });
+        let config = form
+            .given("max_lease_ttl")
+            .map_or_else(|| json!({}), |ttl| json!({ "max_lease_ttl": ttl }));
+        let body = json!({ "type": kind, "description": description, "seal_wrap": wrapped, "options": options, "config": config });
         ("sys/mounts", "/ui/secrets/".to_owned(), body)
     };
     let said = user.post(&format!("{folder}/{path}"), &body).await;

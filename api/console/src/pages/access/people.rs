@@ -38,32 +38,32 @@ pub(crate) async fn people(user: User, Query(query): Query) -> Outcome {
     );
     let rights = user.rights_at(&["identity/entity", "identity/group"]).await;
     let content = html! {
-        (super::tabs(&user, "People and groups"))
+        (super::tabs(&user, "Entities and groups"))
         div.head {
-            h1 { "People and groups" }
+            h1 { "Entities and groups" }
             div.actions {
-                @for (kind, label) in [("entity", "New person or program"), ("group", "New group")] {
+                @for (kind, label) in [("entity", "New entity"), ("group", "New group")] {
                     @if rights.may_write(&format!("identity/{kind}")) { a.button href=(endpoints::form::address("identity/", kind, "post")) { (label) } }
                 }
             }
         }
-        @if let Some(name) = unknown { (page::alert(Mood::Look, &html! { "Nobody is called " b { (name) } "." })) }
+        @if let Some(name) = unknown { (page::alert(Mood::Look, &html! { "No entity is named " b { (name) } "." })) }
         div.split.even {
-            (table(&listed(&user, people)?, "People and programs", "entity", "Who logs in is listed here from then on."))
-            @if groups.status != 403 { (table(&listed(&user, groups)?, "Groups", "group", "A group gives its members its policies.")) }
+            (table(&listed(&user, people)?, "Entities", "entity", "No entities. An entity is created automatically at a client’s first login."))
+            @if groups.status != 403 { (table(&listed(&user, groups)?, "Groups", "group", "No groups. A group grants its policies to its members.")) }
         }
         section.narrow-form {
             form.inline action="/ui/access/people" {
                 div {
-                    label for="name" { "Find somebody by name" }
+                    label for="name" { "Find an entity by name" }
                     input.path #name name="name" required autocapitalize="none" spellcheck="false";
                 }
                 button.button { "Find" }
             }
-            p.after { a href=(endpoints::address("identity/")) { "Aliases, second factors and everything else" } }
+            p.after { a href=(endpoints::address("identity/")) { "Aliases, MFA and OIDC in the API explorer" } }
         }
     };
-    user.page("People and groups", Area::Access, &content)
+    user.page("Entities and groups", Area::Access, &content)
 }
 
 /// Names and what is known of them, by id.
@@ -105,7 +105,7 @@ fn table(known: &Known, title: &str, folder: &str, none: &str) -> Markup {
             @if known.is_empty() { p.after { (none) } } @else {
                 table.after {
                     caption.unseen { (title) }
-                    thead { tr { th scope="col" { "Name" } th scope="col" { @if folder == "entity" { "Logs in as" } @else { "Who" } } } }
+                    thead { tr { th scope="col" { "Name" } th scope="col" { @if folder == "entity" { "Aliases" } @else { "Members" } } } }
                     tbody {
                         @for (id, info) in known.iter().take(SHOWN) {
                             tr {

@@ -9,11 +9,13 @@ use serde_json::{Map, json};
 
 use super::explain::{self, Whose};
 use crate::{
+    client::api::Said,
     layout::{
         page::{self, Area, Mood},
         text::{encoded, with_query},
     },
     request::{
+        existence::{self, Existence},
         form::Form,
         outcome::Outcome,
         pairs::{Pairs, Query},
@@ -22,18 +24,19 @@ use crate::{
 };
 
 /// What a new policy begins with.
-const FIRST: &str =
-    "# What this policy is for\npath \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
+const FIRST: &str = "# Describe the purpose of this policy.\npath \"secret/data/app/*\" {\n  capabilities = [\"read\"]\n}\n";
 const EXPLAIN: &str = "sys/capabilities/explain";
 
 /// All policies.
 pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
-    if let Some(name) = query.given("name") {
-        return Ok(Redirect::to(&address(name)).into_response());
-    }
     let names = user.expect(user.list("sys/policies/acl").await)?.keys();
+    let new = query.given("name");
+    if let Some(new) = new.filter(|new| !names.contains(&new.to_lowercase())) {
+        return Ok(Redirect::to(&address(new)).into_response());
+    }
     let content = html! {
         (super::tabs(&user, "Policies"))
+        @if let Some(name) = new { (page::alert(Mood::Act, &html! { "A policy named " b { (name) } " already exists. Choose another name, or edit the existing policy." })) }
         div.split {
             div {
                 h1 { "Policies" }
@@ -41,7 +44,7 @@ pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
                     caption.unseen { "Policies" }
                     thead { tr { th scope="col" { "Name" } } }
                     tbody { @for name in &names { tr { td.path {
-                        @if name == "root" { "root " span.soft { "allows everything" } } @else { a href=(address(name)) { (name) } }
+                        @if name == "root" { "root " span.soft { "grants all capabilities" } } @else { a href=(address(name)) { (name) } }
                     } } } }
                 }
             }
@@ -50,7 +53,7 @@ pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
                 form action="/ui/access/policies" {
                     label for="name" { "Name" }
                     input.path #name name="name" required autocapitalize="none" spellcheck="false";
-                    div.actions.after { button.button { "Write it" } }
+                    div.actions.after { button.button { "Create policy" } }
                 }
             } }
         }
@@ -78,7 +81,7 @@ pub(crate) async fn show(user: User, Path(name): Path<String>, Query(query): Que
     let notice = query.has("done").then(|| {
         page::alert(
             Mood::Sound,
-            &html! { "Saved. It counts from the next request on." },
+            &html! { "Saved. The policy applies from the next request." },
         )
     });
     let line = query.get("line").parse().ok();
@@ -109,28 +112,29 @@ async fn shown(
         (super::tabs(user, "Policies"))
         div.head { div {
             h1.path { (name) }
-            p.soft { @if is_new { "There is no such policy yet." } @else { "A change counts for all of its tokens at once." } }
+            p.soft { @if is_new { "This policy has not been saved yet." } @else { "Changes apply immediately to all tokens that have this policy." } }
         } }
         form.split.even method="post" action=(address(name)) {
+            @if is_new { input type="hidden" name="new"; }
             section {
-                h2 { "What would it allow?" }
-                p.soft { "Whoever has this policy and no other, with the text as it stands in the editor." }
+                h2 { "Test the policy" }
+                p.soft { "Shows the capabilities of a token that has only this policy, using the text in the editor." }
                 div.field.inline {
                     div {
                         label for="path" { "Path" }
                         input.path #path name="path" value=(path) placeholder="secret/data/app" autocapitalize="none" spellcheck="false";
                     }
-                    button.button name="do" value="try" { "Ask" }
+                    button.button name="do" value="try" { "Test" }
                 }
                 @if let Some(answer) = answer { (answer) }
             }
             section {
-                h2 { label for="policy" { "Text" } }
+                h2 { label for="policy" { "Policy" } }
                 (editor(text, line, is_wrong))
                 @if let Some(notice) = notice { div #checked { (notice) } }
                 div.actions.after {
                     @if rights.may_write(&here) { button.button.main name="do" value="save" { "Save policy" } }
-                    @if user.rights.may_write(EXPLAIN) { button.button name="do" value="check" { "Check" } }
+                    @if user.rights.may_write(EXPLAIN) { button.button name="do" value="check" { "Validate" } }
                     @if !is_new && rights.may("delete", &here) && name != "default" { button.button.danger name="do" value="ask" { "Delete" } }
                 }
             }
@@ -157,8 +161,9 @@ fn editor(text: &str, line: Option<usize>, is_wrong: bool) -> Markup {
 /// Saves, tries or deletes.
 pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): Form) -> Outcome {
     let (path, text) = (format!("sys/policies/acl/{name}"), form.get("policy"));
+    let is_new = form.has("new");
     match form.get("do") {
-        "try" => return shown(&user, &name, text, false, &form, None, None).await,
+        "try" => return shown(&user, &name, text, is_new, &form, None, None).await,
         "check" => return check(&user, &name, &form).await,
         "ask" => return sure(&user, &name),
         "delete" => {
@@ -167,7 +172,19 @@ pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): For
         }
         _ => {}
     }
-    let said = user.post(&path, &json!({ "policy": text })).await;
+    // Another user may have created it while the editor was open.
+    let found = match is_new {
+        true => existence::of(&user, &path).await,
+        false => Ok(Existence::Absent),
+    };
+    let said = match found {
+        Ok(Existence::Absent) => user.post(&path, &json!({ "policy": text })).await,
+        Ok(Existence::Present | Existence::Unknown) => Said::refused(
+            409,
+            "A policy with this name already exists. Copy your text, then reload the page to see it.",
+        ),
+        Err(said) => said,
+    };
     if said.is_ok() {
         return Ok(Redirect::to(&with_query(&address(&name), &[("done", "")])).into_response());
     }
@@ -177,7 +194,7 @@ pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): For
         &user,
         &name,
         text,
-        false,
+        is_new,
         &form,
         line_of(&why),
         Some(notice),
@@ -193,12 +210,21 @@ async fn check(user: &User, name: &str, form: &Pairs) -> Outcome {
     let (mood, why) = match said.is_ok() {
         true => (
             Mood::Sound,
-            "This is a valid policy. It is not saved yet.".to_owned(),
+            "The policy is valid. It has not been saved.".to_owned(),
         ),
         false => (Mood::Act, said.why()),
     };
     let notice = page::alert(mood, &html! { (why) });
-    shown(user, name, text, false, form, line_of(&why), Some(notice)).await
+    shown(
+        user,
+        name,
+        text,
+        form.has("new"),
+        form,
+        line_of(&why),
+        Some(notice),
+    )
+    .await
 }
 
 /// The line that an error is about.
@@ -214,10 +240,10 @@ fn sure(user: &User, name: &str) -> Outcome {
     let content = html! {
         div.card.narrow {
             h1 { "Delete the policy " span.path { (name) } "?" }
-            p { "All tokens that have it may no longer do what it gave them, from the next request on." }
+            p { "Tokens that have this policy immediately lose the capabilities that it grants." }
             form method="post" action=(address(name)) {
                 div.actions.after {
-                    button.button.danger name="do" value="delete" { "Delete it" }
+                    button.button.danger name="do" value="delete" { "Delete policy" }
                     a.button href=(address(name)) { "Cancel" }
                 }
             }

@@ -28,17 +28,17 @@ async fn shown(user: &User, given: &Pairs, refused: Option<&str>) -> Outcome {
     let content = html! {
         (super::tabs(user, "Audit"))
         @if devices.is_empty() {
-            (page::alert(Mood::Look, &html! { b { "Nobody writes down who does what. " } "If something leaks, you will not know who had it." }))
+            (page::alert(Mood::Look, &html! { b { "No audit device is enabled. " } "Requests are not recorded, so you cannot trace who accessed a secret." }))
         }
         @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not enabled. " } (why) })) }
         div.split {
             div {
-                h1 { "Audit" }
-                p { "Nothing is done, and no answer leaves, before one of these has its record." }
+                h1 { "Audit devices" }
+                p { "While audit devices are enabled, at least one must record a request before it is executed, and its response before that is sent." }
                 @if !devices.is_empty() {
                     table.after {
                         caption.unseen { "Audit devices" }
-                        thead { tr { th scope="col" { "Device" } th scope="col" { "Type" } th scope="col" { "Where" } th scope="col" { span.unseen { "Action" } } } }
+                        thead { tr { th scope="col" { "Device" } th scope="col" { "Type" } th scope="col" { "Destination" } th scope="col" { span.unseen { "Action" } } } }
                         tbody {
                             @for (path, device) in &devices {
                                 tr {
@@ -57,12 +57,12 @@ async fn shown(user: &User, given: &Pairs, refused: Option<&str>) -> Outcome {
                 }
             }
             @if user.rights.may_write("sys/audit/") { section {
-                h2 { "Write a file" }
+                h2 { "Enable a file device" }
                 form method="post" action="/ui/cluster/audit" {
                     div.field {
-                        label for="file" { "File on every node" }
+                        label for="file" { "File path" }
                         input.path #file name="file" required value=(given.given("file").unwrap_or("/var/log/strongroom/audit.log")) autocapitalize="none" spellcheck="false" aria-describedby="file-hint";
-                        p.hint #file-hint { "The server must be able to write there, on each node." }
+                        p.hint #file-hint { "Every node writes to this path on its own disk and needs permission to do so." }
                     }
                     div.actions { button.button.main { "Enable" } a.button href=(endpoints::form::address("sys/", "audit/{path}", "post")) { "Another type" } }
                 }
@@ -99,11 +99,11 @@ fn sure(user: &User, path: &str) -> Outcome {
     let content = html! {
         div.card.narrow {
             h1 { "Disable " span.path { (path) } "?" }
-            p { "From then on it gets no records. Its hashes cannot be compared with those of a device that is enabled later: keep the file, and look up first what you need to know." }
+            p { "The device stops recording requests. Its HMACs cannot be compared with those of a device that is enabled later, so compute any hashes that you need with sys/audit-hash first." }
             form method="post" action="/ui/cluster/audit" {
                 input type="hidden" name="sure" value="1";
                 div.actions.after {
-                    button.button.danger name="disable" value=(path) { "Disable it" }
+                    button.button.danger name="disable" value=(path) { "Disable device" }
                     a.button href="/ui/cluster/audit" { "Cancel" }
                 }
             }

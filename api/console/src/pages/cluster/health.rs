@@ -66,10 +66,10 @@ impl Node {
 
     pub(super) fn part(&self) -> &'static str {
         match (self.leads(), self.votes()) {
-            _ if self.is_silent() => "Not heard",
+            _ if self.is_silent() => "Unreachable",
             (true, _) => "Leader",
             (false, true) => "Follower",
-            (false, false) => "Without a vote",
+            (false, false) => "Non-voter",
         }
     }
 }
@@ -162,25 +162,19 @@ impl Health {
         if self.leader().is_none() {
             return (
                 Mood::Act,
-                "Nobody leads: nothing can be written.".to_owned(),
+                "The cluster has no leader. Writes are unavailable.".to_owned(),
             );
         }
         if !silent.is_empty() {
             return (
                 Mood::Act,
-                format!(
-                    "{}. The others serve.",
-                    are(&silent, "does not answer", "do not answer")
-                ),
+                format!("{}.", are(&silent, "is unreachable", "are unreachable")),
             );
         }
         if !sealed.is_empty() {
             return (
                 Mood::Act,
-                format!(
-                    "{}. The others serve.",
-                    are(&sealed, "is sealed", "are sealed")
-                ),
+                format!("{}.", are(&sealed, "is sealed", "are sealed")),
             );
         }
         let damaged = self.named(|node| node.damage().is_some());
@@ -189,18 +183,18 @@ impl Health {
             return (Mood::Act, format!("{storage}."));
         }
         let all = match self.nodes.len() {
-            1 => "The node serves.".to_owned(),
-            count => format!("All {count} nodes serve."),
+            1 => "The node is serving requests.".to_owned(),
+            count => format!("All {count} nodes are serving requests."),
         };
         match stranded.len() {
             0 => (Mood::Sound, all),
             1 => (
                 Mood::Look,
-                format!("{all} One could not come back from a restart."),
+                format!("{all} One would stay sealed after a restart."),
             ),
             count => (
                 Mood::Look,
-                format!("{all} {count} could not come back from a restart."),
+                format!("{all} {count} would stay sealed after a restart."),
             ),
         }
     }
@@ -218,7 +212,7 @@ impl Health {
             (self.alerts())
             section {
                 h2 { "Nodes" }
-                div.scroll #nodes tabindex="0" role="region" aria-label="Nodes side by side" { (self.table()) }
+                div.scroll #nodes tabindex="0" role="region" aria-label="Node status" { (self.table()) }
             }
             (self.upgrade())
             div.split.even { (self.hsm()) (self.layers(user)) }
@@ -235,19 +229,19 @@ impl Health {
                 @if node.serves() && !node.could_unseal() {
                     (page::alert(Mood::Look, &html! {
                         b { "Do not restart " (name) "." } " It would stay sealed ("
-                        (at(at(&node.vitals, "hsm"), "state").as_str().unwrap_or_default()) "). It serves from memory and goes on trying."
+                        (at(at(&node.vitals, "hsm"), "state").as_str().unwrap_or_default()) "). It keeps serving requests with the keys in memory and retries the seal."
                     }))
                 }
                 @if let Some(damage) = node.damage() {
                     (page::alert(Mood::Act, &html! { b { "The storage of " (name) " is damaged." } " It is repaired automatically if another node has an intact copy: " (damage) }))
                 }
                 @for seal in texts(at(at(&node.vitals, "hsm"), "seals_away")) {
-                    (page::alert(Mood::Look, &html! { b { (name) " does not reach the seal " (seal) "." } " What it writes meanwhile depends on the other seals." }))
+                    (page::alert(Mood::Look, &html! { b { (name) " cannot reach the seal " (seal) "." } " Values that it writes in the meantime can be decrypted only with the other seals." }))
                 }
-                @if node.is_silent() && !node.error.is_empty() { (page::alert(Mood::Act, &html! { b { (name) " is not heard." } " " (node.error) })) }
+                @if node.is_silent() && !node.error.is_empty() { (page::alert(Mood::Act, &html! { b { (name) " is unreachable." } " " (node.error) })) }
             }
             @if tolerance == Some(0) && self.nodes.len() > 1 {
-                (page::alert(Mood::Look, &html! { b { "No further node may fail." } " With one less nobody could write." }))
+                (page::alert(Mood::Look, &html! { b { "Failure tolerance is 0." } " If another voter fails, the cluster loses quorum." }))
             }
         }
     }
@@ -273,22 +267,22 @@ impl Health {
         };
         html! {
             table.nodes {
-                caption.unseen { "All nodes side by side" }
+                caption.unseen { "Status of each node" }
                 thead { tr { td {} @for (name, node) in &self.nodes { th scope="col" { b { (name) } (node.part()) } } } }
                 tbody {
-                    (row("Could it unseal now?", "", &|node| if self.seal == "shamir" { html! { "Only by unseal keys" } } else { unseals(node) }))
-                    (row("Term", "of its last entry", &|node| number_or_unknown(at(&node.server, "last_term"))))
-                    (row("Behind the leader", "", &|node| behind(node, newest)))
+                    (row("Can auto-unseal", "", &|node| if self.seal == "shamir" { html! { "No: needs unseal keys" } } else { unseals(node) }))
+                    (row("Raft term", "of the last log entry", &|node| number_or_unknown(at(&node.server, "last_term"))))
+                    (row("Replication lag", "", &|node| behind(node, newest)))
                     (row("Requests", "last minute", &requests))
-                    (row("Time to sync a write", "median; slowest 1 %", &|node| html! { (times(at(&node.vitals, "disk"), "sync_ms", "slow_sync_ms")) (trend(node, "/disk/slow_sync_ms")) }))
-                    (row("Time of an HSM call", "median; slowest 1 %", &|node| html! { (times(at(&node.vitals, "hsm"), "call_ms", "slow_call_ms")) (trend(node, "/hsm/slow_call_ms")) }))
+                    (row("Disk sync latency", "median, 99th percentile", &|node| html! { (times(at(&node.vitals, "disk"), "sync_ms", "slow_sync_ms")) (trend(node, "/disk/slow_sync_ms")) }))
+                    (row("HSM call latency", "median, 99th percentile", &|node| html! { (times(at(&node.vitals, "hsm"), "call_ms", "slow_call_ms")) (trend(node, "/hsm/slow_call_ms")) }))
                     (row("Memory", "", &|node| html! { @if let Some(bytes) = at(&node.vitals, "memory_bytes").as_u64() { (text::number(bytes >> 20)) " MiB" } }))
                     (row("Disk used", "", &disk))
                     (row("Version", "", &|node| html! { (word(node, "version")) }))
                     @if has_zones { (row("Zone", "", &|node| html! { (word(node, "redundancy_zone")) })) }
-                    (row("Running since", "", &|node| html! { (text::time(at(&node.vitals, "started").as_str().unwrap_or_default())) }))
+                    (row("Started", "", &|node| html! { (text::time(at(&node.vitals, "started").as_str().unwrap_or_default())) }))
                     tr {
-                        th scope="row" { "Restart, lead, vote" }
+                        th scope="row" { "Actions" }
                         @for (name, _) in &self.nodes { td { a.button.slim id={ "do-" (name) } href={ "/ui/cluster/nodes/" (encoded(name)) } { "Manage" span.unseen { " " (name) } } } }
                     }
                 }
@@ -313,15 +307,15 @@ impl Health {
                 section {
                     h2 { "Upgrade to " (target) }
                     p.soft { @match status {
-                        "await-new-voters" => "Waits for as many nodes of the new version as there are of the old.",
-                        "await-server-removal" => "The new nodes have taken over. Stop the old ones, and remove them.",
-                        "disabled" => "Votes are not moved by themselves: that is turned off.",
-                        _ => "One node at a time, the leader last.",
+                        "await-new-voters" => "Waiting until there are as many nodes of the new version as of the old one.",
+                        "await-server-removal" => "The new nodes are the voters. Stop the old nodes and remove them from the cluster.",
+                        "disabled" => "Automated upgrade migration is disabled.",
+                        _ => "Upgrade one node at a time, the leader last.",
                     } }
                     ol.steps.after {
                         @for (name, node) in &self.nodes {
                             @let is_new = upgrade_version(node) == target;
-                            li class=[is_new.then_some("done")] { b { (name) } @if is_new { "Done" } @else { "Still " (upgrade_version(node)) } }
+                            li class=[is_new.then_some("done")] { b { (name) } @if is_new { "Upgraded" } @else { "Running " (upgrade_version(node)) } }
                         }
                     }
                 }
@@ -342,10 +336,10 @@ impl Health {
             section #hsm {
                 h2 { "HSM" }
                 dl.facts {
-                    dt { "Protects the keys" } dd { @match self.seal.as_str() { "pkcs11" => "An HSM, over PKCS#11", "static" => b.look { "No HSM: a key in the configuration" }, "shamir" => "No HSM: operators’ unseal keys", "transit" => "Another cluster’s transit engine", other => (other) } }
+                    dt { "Seal" } dd { @match self.seal.as_str() { "pkcs11" => "HSM (PKCS#11)", "static" => b.look { "No HSM: static key in the configuration" }, "shamir" => "No HSM: Shamir unseal keys", "transit" => "Transit engine of another cluster", other => (other) } }
                     dt { "Calls" } dd { (text::number(calls)) " in the last minute" @if failed > 0 { ", " b.act { (text::number(failed)) " failed" } } }
                     @for (name, node) in heard() { dt { (name) } dd {
-                        @if node.could_unseal() { "Well" } @else { b.look { (hsm(node, "state").as_str().unwrap_or_default()) } }
+                        @if node.could_unseal() { "Healthy" } @else { b.look { (hsm(node, "state").as_str().unwrap_or_default()) } }
                         } }
                 }
             }
@@ -364,17 +358,17 @@ impl Health {
             .filter(|store| !matches!(store.kind.as_str(), "system" | "identity"));
         html! {
             section #wrap {
-                h2 { "Layers of encryption" }
+                h2 { "Encryption at rest" }
                 table {
-                    caption.unseen { "What protects the values of each store" }
-                    thead { tr { th scope="col" { "Store" } th scope="col" { "Protection" } } }
+                    caption.unseen { "Encryption of each secrets engine" }
+                    thead { tr { th scope="col" { "Secrets engine" } th scope="col" { "Protection" } } }
                     tbody {
                         tr { td { "Keys and root tokens" } td { (frame::layers(user, true)) } }
                         @for store in stores { tr { td.path { (store.path) } td { (frame::protection(user, store)) } } }
                     }
                 }
                 @if let Some(encryptions) = key("encryptions").as_u64() {
-                    p.soft.small.after { "The barrier’s key no. " (key("term")) " has encrypted " (text::number(encryptions)) " values since " (text::time(key("install_time").as_str().unwrap_or_default())) "." }
+                    p.soft.small.after { "The barrier key of term " (key("term")) " has encrypted " (text::number(encryptions)) " values since " (text::time(key("install_time").as_str().unwrap_or_default())) "." }
                 }
             }
         }
@@ -397,7 +391,7 @@ fn upgrade_version(node: &Node) -> &str {
 }
 
 fn number_or_unknown(value: &Value) -> Markup {
-    html! { @if let Some(value) = value.as_u64() { (text::number(value)) } @else { span.soft { "not known" } } }
+    html! { @if let Some(value) = value.as_u64() { (text::number(value)) } @else { span.soft { "unknown" } } }
 }
 
 fn requests(node: &Node) -> Markup {
@@ -426,7 +420,7 @@ fn trend(node: &Node, pointer: &str) -> Markup {
 fn unseals(node: &Node) -> Markup {
     html! {
         @match (node.answers(), node.could_unseal()) {
-            (false, _) => span.soft { "not known" },
+            (false, _) => span.soft { "unknown" },
             (true, true) => b.sound { "Yes" },
             (true, false) => b.look { "No" },
         }
@@ -442,13 +436,13 @@ fn behind(node: &Node, newest: u64) -> Markup {
         .unwrap_or_default();
     html! {
         @match entries {
-            _ if node.leads() => span.soft { "leads" },
-            None => span.soft { "not known" },
+            _ if node.leads() => span.soft { "leader" },
+            None => span.soft { "unknown" },
             Some(entries) if entries > FAR_BEHIND => b.look { (text::number(entries)) " entries" },
-            Some(0..=5) => "Nothing",
+            Some(0..=5) => "Up to date",
             Some(entries) => { (text::number(entries)) " entries" },
         }
-        @if !node.leads() && !contact.is_empty() { " " span.soft { "heard " (shortened(contact)) " ago" } }
+        @if !node.leads() && !contact.is_empty() { " " span.soft { "last contact " (shortened(contact)) " ago" } }
     }
 }
 
@@ -478,8 +472,8 @@ fn times(of: &Value, usual: &str, slow: &str) -> Markup {
     html! {
         @match (time(usual), time(slow)) {
             (Some(usual), Some(slow)) => { (usual) " " span.soft { (slow) } },
-            _ if of.is_null() => span.soft { "not known" },
-            _ => span.soft { "none lately" },
+            _ if of.is_null() => span.soft { "unknown" },
+            _ => span.soft { "no recent data" },
         }
     }
 }
@@ -492,7 +486,7 @@ fn disk(node: &Node) -> Markup {
     };
     let (free, size) = (bytes("free_bytes"), bytes("size_bytes"));
     if size == 0 {
-        return html! { span.soft { "not known" } };
+        return html! { span.soft { "unknown" } };
     }
     let used = 100 - (free.saturating_mul(100) / size).min(100);
     let class = if 100 - used < LITTLE_ROOM {
@@ -538,21 +532,21 @@ mod tests {
             ("b", true, true, false, true),
         );
         for (nodes, want) in [
-            (vec![a], "The node serves."),
-            (vec![a, b], "All 2 nodes serve."),
+            (vec![a], "The node is serving requests."),
+            (vec![a, b], "All 2 nodes are serving requests."),
             (
                 vec![a, ("b", true, true, false, false)],
-                "All 2 nodes serve. One could not come back from a restart.",
+                "All 2 nodes are serving requests. One would stay sealed after a restart.",
             ),
             (
                 vec![a, ("b", false, false, false, false)],
-                "b does not answer. The others serve.",
+                "b is unreachable.",
             ),
+            (vec![a, ("b", true, false, false, true)], "b is sealed."),
             (
-                vec![a, ("b", true, false, false, true)],
-                "b is sealed. The others serve.",
+                vec![b],
+                "The cluster has no leader. Writes are unavailable.",
             ),
-            (vec![b], "Nobody leads: nothing can be written."),
         ] {
             assert_eq!(health(&nodes).heading().1, want);
         }

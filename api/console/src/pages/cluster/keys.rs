@@ -20,44 +20,74 @@ use crate::{
 const TITLE: &str = "HSM and keys";
 const REWRAP: &str = "sys/sealwrap/rewrap";
 const ROTATE_SEAL: &str = "sys/rotate/seal";
-/// What can be done: the API's path, the button, and what happens.
+/// The API's path, the button, and what happens.
 const ACTS: [(&str, &str, &str); 4] = [
     (
         "sys/rotate",
         "Rotate the barrier key",
-        "New values get a new key at once; the others follow in the background. Clients notice nothing.",
+        "Generates a new barrier key. New values use it at once, and existing values are re-encrypted in the background. Clients are not affected.",
     ),
     (
         ROTATE_SEAL,
         "Rotate the seal key",
-        "Makes a new seal key, which takes over when every node has found it. Root key, barrier key and CA are replaced with it. Keep the old key until this page says that it may be destroyed.",
+        "Generates a new seal key, which becomes active when every node can use it. The root key, the barrier key and the cluster CA are rotated with it.",
     ),
     (
         "sys/rotate/cluster-ca",
-        "Rotate the cluster’s CA",
-        "Replaces the authority by which nodes know one another. No connection is cut.",
+        "Rotate the cluster CA",
+        "Replaces the CA that nodes use to authenticate each other. Existing connections stay open.",
     ),
     (
         REWRAP,
         "Rewrap now",
-        "Looks at every stored value, counts them by key, and encrypts anew what an old key protects.",
+        "Scans all stored values, counts them by key, and re-encrypts those that an old key protects.",
     ),
 ];
+
+/// What an operator must know before a write to `path`; `None` if that rotates none of the cluster's keys.
+pub(crate) fn rotation_warning(path: &str) -> Option<&'static str> {
+    match path {
+        ROTATE_SEAL => Some(
+            "If the seal is an HSM, back up the new key with the HSM’s tools and make it available to every node. Your existing key backups do not contain it, and without it, data and snapshots written after the rotation cannot be decrypted. Keep the old key until the “HSM and keys” page shows that it may be destroyed.",
+        ),
+        "sys/rotate" | "sys/rotate/keyring" | "sys/rotate/root" | "sys/rotate/cluster-ca" => {
+            Some("This affects the whole cluster and cannot be undone.")
+        }
+        _ => None,
+    }
+}
 
 /// `/ui/cluster/keys`
 pub(crate) async fn keys(user: User) -> Outcome {
     let is_begun = user.uri.query() == Some("done");
-    shown(&user, &html! { @if is_begun { (page::alert(Mood::Sound, &html! { "Begun. It goes on without this page." })) } }).await
+    shown(&user, &html! { @if is_begun { (page::alert(Mood::Sound, &html! { "Started. The operation continues in the background." })) } }).await
 }
 
-/// Begins one of [`ACTS`], or cancels a change of the seal key.
+/// Begins one of [`ACTS`], a rotation only after confirmation, or cancels a change of the seal key.
 pub(crate) async fn change(user: User, Form(form): Form) -> Outcome {
     if form.get("do") == "cancel" {
         return cancel(&user).await;
     }
-    let Some((path, ..)) = ACTS.iter().find(|(path, ..)| *path == form.get("do")) else {
+    let Some((path, label, text)) = ACTS.iter().find(|(path, ..)| *path == form.get("do")) else {
         return Ok(page::missing().await.into_response());
     };
+    if let Some(warning) = rotation_warning(path).filter(|_| !form.has("sure")) {
+        let content = html! {
+            div.card.narrow {
+                h1 { (label) "?" }
+                p { (text) }
+                (page::alert(Mood::Look, &html! { (warning) }))
+                form method="post" action="/ui/cluster/keys" {
+                    input type="hidden" name="sure" value="1";
+                    div.actions.after {
+                        button.button.danger name="do" value=(path) { "Rotate" }
+                        a.button href="/ui/cluster/keys" { "Cancel" }
+                    }
+                }
+            }
+        };
+        return user.page(TITLE, Area::Cluster, &content);
+    }
     let said = user.post(path, &json!({})).await;
     if said.is_ok() {
         return Ok(Redirect::to("/ui/cluster/keys?done").into_response());
@@ -72,7 +102,7 @@ async fn cancel(user: &User) -> Outcome {
         return shown(user, &refusal(&said)).await;
     }
     let notice = html! {
-        (page::alert(Mood::Sound, &html! { "The key change is cancelled, if one was waiting." }))
+        (page::alert(Mood::Sound, &html! { "Any pending seal key rotation was canceled." }))
         (page::warnings(&said.body))
     };
     shown(user, &notice).await
@@ -81,7 +111,7 @@ async fn cancel(user: &User) -> Outcome {
 fn refusal(said: &Said) -> Markup {
     page::alert(
         Mood::Act,
-        &html! { b { "Not done. " } (page::words(&said.why())) },
+        &html! { b { "Request failed. " } (page::words(&said.why())) },
     )
 }
 
@@ -99,14 +129,14 @@ async fn shown(user: &User, notice: &Markup) -> Outcome {
         (live_part("keys", &state))
         @if !acts.is_empty() || may_cancel {
             section {
-                h2 { "Replace keys" }
+                h2 { "Key rotation" }
                 @for (path, label, text) in acts {
                     form.choice method="post" action="/ui/cluster/keys" { p { (text) } button.button name="do" value=(path) { (label) } }
                 }
                 @if may_cancel {
                     form.choice method="post" action="/ui/cluster/keys" {
-                        p { "Gives up a new seal key that has not taken over yet. The active key stays in use." }
-                        button.button name="do" value="cancel" { "Cancel the key change" }
+                        p { "Abandons a new seal key that is not active yet. The active key stays in use." }
+                        button.button name="do" value="cancel" { "Cancel pending rotation" }
                     }
                 }
             }
@@ -123,20 +153,20 @@ pub(super) async fn state(user: &User) -> Result<Markup, Stop> {
         keys.field("fully_wrapped") == true,
         keys.field("is_running") == true,
     ) {
-        (true, _) => "The newest keys protect everything.",
-        (false, true) => "Values are being encrypted anew.",
-        (false, false) => "A change of keys is not finished.",
+        (true, _) => "All data is encrypted with the current keys.",
+        (false, true) => "Values are being re-encrypted.",
+        (false, false) => "A key rotation is in progress.",
     };
     let is_prepared = rows(keys.field("seal_keys")).any(|key| at(key, "state") == "prepared");
     let behind = texts(keys.field("nodes_behind"));
     Ok(html! {
         div.head { div {
             h1 { (heading) }
-            @if keys.field("fully_wrapped") != true { p { "Remove no seal until this is over." } }
+            @if keys.field("fully_wrapped") != true { p { "Do not remove a seal until it has finished." } }
         } }
         (page::warnings(&seals.body))
-        @if let Some(why) = keys.field("waits_for").as_str() { (page::alert(Mood::Look, &html! { b { (if is_prepared { "The new key waits. " } else { "Not finished. " }) } (page::words(why)) })) }
-        @if !behind.is_empty() { (page::alert(Mood::Look, &html! { b { "Still unsealed by an old key: " } (behind.join(", ")) })) }
+        @if let Some(why) = keys.field("waits_for").as_str() { (page::alert(Mood::Look, &html! { b { (if is_prepared { "The new key is not active yet. " } else { "Not finished. " }) } (page::words(why)) })) }
+        @if !behind.is_empty() { (page::alert(Mood::Look, &html! { b { "Nodes that still unseal with an old key: " } (behind.join(", ")) })) }
         @if let Some(time) = keys.field("break_glass_used").as_str() { (page::alert(Mood::Look, &html! { "The break-glass key was used on " (text::time(time)) "." })) }
         (seal_keys(&keys, &seals))
         div.split.even { (rewrap(&keys)) (barrier_keys(&keys)) }
@@ -160,16 +190,16 @@ fn seal_keys(keys: &Said, seals: &Said) -> Markup {
         section #seal-keys {
             h2 { "Seal keys" }
             table {
-                caption.unseen { "Seal keys, the newest first" }
+                caption.unseen { "Seal keys, newest first" }
                 thead { tr { th scope="col" { "Version" } th scope="col" { "Seal and label" } th scope="col" { "State" } th.num scope="col" { "Values" } } }
                 tbody { @for key in rows(keys.field("seal_keys")).rev() { tr {
                     td { (at(key, "version")) }
                     td.path { (text_at(key, "seal")) " " span.soft { (text_at(key, "label")) } (verdict(key)) }
                     td { @match text_at(key, "state") {
-                        _ if is_away(text_at(key, "seal")) => b.look { "Away" },
+                        _ if is_away(text_at(key, "seal")) => b.look { "Unavailable" },
                         "active" => b.sound { "Active" },
                         "prepared" => b.look { "Prepared" },
-                        _ => "Decrypts only",
+                        _ => "Decrypt only",
                     } }
                     td.num { @if at(key, "values").is_null() { span.soft { "not counted" } } @else { (number(key, "values")) } }
                 } } }
@@ -193,16 +223,23 @@ fn verdict(key: &Value) -> Markup {
 
 fn rewrap(keys: &Said) -> Markup {
     let entries = keys.field("entries");
+    let is_running = keys.field("is_running") == true;
+    let ended = keys.field("ended").as_str();
     html! {
         section #rewrap {
             h2 { "Rewrap" }
             dl.facts {
-                dt { "Began" } dd { (text::time(keys.field("started").as_str().unwrap_or("Never"))) }
-                @if keys.field("is_running") == true { dt { "Ended" } dd { b.look { "Still running" } } }
-                @else if let Some(ended) = keys.field("ended").as_str() { dt { "Ended" } dd { (text::time(ended)) } }
-                dt { "Values looked at" } dd { (number(entries, "processed")) }
-                dt { "Encrypted anew" } dd { (number(entries, "succeeded")) }
-                @if at(entries, "failed") != 0 { dt { "Cannot be read" } dd { b.act { (number(entries, "failed")) } } }
+                dt { "Status" }
+                dd { @match (is_running, ended) {
+                    (true, _) => b.look { "Running" },
+                    (false, Some(_)) => "Finished",
+                    (false, None) => "Not running",
+                } }
+                @if let Some(started) = keys.field("started").as_str() { dt { "Started" } dd { (text::time(started)) } }
+                @if let Some(ended) = ended.filter(|_| !is_running) { dt { "Finished" } dd { (text::time(ended)) } }
+                dt { "Values scanned" } dd { (number(entries, "processed")) }
+                dt { "Re-encrypted" } dd { (number(entries, "succeeded")) }
+                @if at(entries, "failed") != 0 { dt { "Failed" } dd { b.act { (number(entries, "failed")) } } }
                 @for value in rows(keys.field("unreadable")) {
                     dt { "Unreadable" } dd { span.path { (text_at(value, "mount")) (text_at(value, "path")) } " " span.soft { (text_at(value, "error")) } }
                 }
@@ -216,12 +253,12 @@ fn barrier_keys(keys: &Said) -> Markup {
         section #barrier-keys {
             h2 { "Barrier keys" }
             table {
-                caption.unseen { "Barrier keys, the newest first" }
-                thead { tr { th scope="col" { "Key term" } th scope="col" { "Since" } th scope="col" { "State" } } }
+                caption.unseen { "Barrier keys, newest first" }
+                thead { tr { th scope="col" { "Key term" } th scope="col" { "Installed" } th scope="col" { "State" } } }
                 tbody { @for key in rows(keys.field("barrier_keys")).rev() { tr {
                     td { (at(key, "term")) }
                     td { (text::time(text_at(key, "install_time"))) }
-                    td { @if at(key, "active") == true { b.sound { "Active" } } @else { "Decrypts only" } }
+                    td { @if at(key, "active") == true { b.sound { "Active" } } @else { "Decrypt only" } }
                 } } }
             }
         }

@@ -40,16 +40,16 @@ pub(crate) async fn leases(user: User, Query(query): Query) -> Outcome {
         (super::tabs(&user, "Leases"))
         (left(&stuck))
         div.head { @if place.is_empty() { h1 { "Leases" } } @else { (page::breadcrumb(&above(place), last(place))) } }
-        @if names.is_empty() { p { "Nothing is given out here." } } @else {
+        @if names.is_empty() { p { "No leases." } } @else {
             table {
                 caption.unseen { "Leases" }
-                thead { tr { th scope="col" { "Lease or path" } } }
+                thead { tr { th scope="col" { "Lease or prefix" } } }
                 tbody { @for name in names.iter().take(SHOWN) { tr { td.path { a href=(address(&format!("{place}{name}"))) { (name) } } } } }
             }
             @if names.len() > SHOWN { p.hint { (names.len() - SHOWN) " more are not shown." } }
             @if !place.is_empty() && may_end {
                 form.after method="post" action="/ui/cluster/leases" {
-                    button.button.danger name="ask" value=(place) { "End all of them" }
+                    button.button.danger name="ask" value=(place) { "Revoke all" }
                 }
             }
         }
@@ -65,8 +65,8 @@ fn left(stuck: &Said) -> Markup {
     html! {
         @if number > 0 {
             (page::alert(Mood::Act, &html! {
-                b { (count(usize::try_from(number).unwrap_or(usize::MAX), "lease has", "leases have")) " ended, and what it gave is still good. " }
-                "The server tries again until the other system revokes it."
+                b { (count(usize::try_from(number).unwrap_or(usize::MAX), "lease has", "leases have")) " expired but could not be revoked. " }
+                "The credentials may still be valid. The server keeps retrying the revocation."
                 @for lease in leases.take(10) { br; span.path { (text(lease, "lease_id")) } ": " (text(lease, "error")) }
             }))
         }
@@ -84,12 +84,12 @@ async fn one(user: &User, id: &str) -> Outcome {
         (super::tabs(user, "Leases"))
         div.head { (page::breadcrumb(&above(id), last(id))) }
         dl.facts {
-            dt { "Given out" } dd { (text::time(word("issue_time"))) }
-            dt { "Ends" } dd { @if word("expire_time").is_empty() { "Never" } @else { (text::time(word("expire_time"))) } }
-            dt { "Can be renewed" } dd { @if said.field("renewable") == true { "Yes" } @else { "No" } }
+            dt { "Issued" } dd { (text::time(word("issue_time"))) }
+            dt { "Expires" } dd { @if word("expire_time").is_empty() { "Never" } @else { (text::time(word("expire_time"))) } }
+            dt { "Renewable" } dd { @if said.field("renewable") == true { "Yes" } @else { "No" } }
         }
         form.after method="post" action="/ui/cluster/leases" {
-            @if rights.may_write("sys/leases/revoke") { button.button.danger name="ask" value=(id) { "End it now" } }
+            @if rights.may_write("sys/leases/revoke") { button.button.danger name="ask" value=(id) { "Revoke lease" } }
         }
     };
     user.page("Leases", Area::Cluster, &content)
@@ -101,11 +101,11 @@ pub(crate) async fn end(user: User, Form(form): Form) -> Outcome {
         let is_all = place.ends_with('/');
         let content = html! {
             div.card.narrow {
-                h1 { "End " @if is_all { "everything below " } span.path { (place) } "?" }
-                p { "Whoever uses it can no longer do so. That cannot be undone." }
+                h1 { "Revoke " @if is_all { "all leases under " } span.path { (place) } "?" }
+                p { "The leased credentials or tokens stop working immediately. This cannot be undone." }
                 form method="post" action="/ui/cluster/leases" {
                     div.actions.after {
-                        button.button.danger name="end" value=(place) { "End it" }
+                        button.button.danger name="end" value=(place) { "Revoke" }
                         a.button href=(address(place)) { "Cancel" }
                     }
                 }

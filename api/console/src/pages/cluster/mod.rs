@@ -15,7 +15,7 @@ use maud::{Markup, html};
 
 pub(crate) use self::{
     audit::{audit, change as change_audit},
-    keys::{change as change_keys, keys},
+    keys::{change as change_keys, keys, rotation_warning},
     leases::{end as end_leases, leases},
     live::stream,
     node::{change as change_node, show as show_node},
@@ -48,7 +48,7 @@ fn pages(user: &User) -> impl Iterator<Item = (&'static str, &'static str)> {
 }
 
 pub(crate) fn tabs(user: &User, open: &str) -> Markup {
-    let pages = pages(user).chain([("Everything else", "/ui/at/sys/")]);
+    let pages = pages(user).chain([("API explorer", "/ui/at/sys/")]);
     let tabs: Vec<_> = pages
         .map(|(name, address)| (name, address, name == open))
         .collect();

@@ -21,28 +21,28 @@ type Act = (&'static str, &'static str, &'static str);
 
 const TRANSFER_LEADERSHIP: Act = (
     "hand-over",
-    "Hand over",
-    "Another node leads from then on. Requests wait some tens of milliseconds; none fails. Do this before you stop the node.",
+    "Step down",
+    "Transfers leadership to another node. Requests are delayed briefly and do not fail. Do this before you stop the node.",
 );
 const LEAD: Act = (
     "lead",
-    "Let it lead",
-    "The leader hands over to this node. Requests wait some tens of milliseconds; none fails.",
+    "Make leader",
+    "Transfers leadership to this node. Requests are delayed briefly and do not fail.",
 );
 const DEMOTE: Act = (
     "demote",
-    "Take its vote",
-    "It keeps a copy of all data and goes on serving reads, and does not count for a majority.",
+    "Demote to non-voter",
+    "The node keeps replicating data and serving reads, but does not count toward quorum.",
 );
 const PROMOTE: Act = (
     "promote",
-    "Give it a vote",
-    "It counts for a majority again.",
+    "Promote to voter",
+    "The node counts toward quorum and can become the leader.",
 );
 const REMOVE: Act = (
     "remove",
     "Remove from the cluster",
-    "It stops taking part, for good. To take it back, start it with an empty data directory. Refused if the others would be too few.",
+    "Removes the node permanently. To rejoin, it must start with an empty data directory. The request is rejected if too few voters would remain.",
 );
 
 pub(crate) async fn show(user: User, Path(name): Path<String>) -> Outcome {
@@ -71,13 +71,13 @@ async fn shown(user: &User, name: &str, refused: Option<&str>) -> Outcome {
     let content = html! {
         (super::tabs(user, "Health"))
         div.head { div { (page::breadcrumb(&[("Nodes".to_owned(), "/ui/cluster".to_owned())], name)) p.soft { (node.part()) } } }
-        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not done. " } (why) })) }
+        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Request failed. " } (why) })) }
         @match check.status {
-            200 => (page::alert(Mood::Sound, &html! { b { "It is safe to restart " (name) " now. " } "The nodes were asked when this page was loaded." })),
+            200 => (page::alert(Mood::Sound, &html! { b { "It is safe to restart " (name) " now. " } "This was checked when the page was loaded." })),
             403 => {},
             _ => (page::alert(Mood::Look, &html! { b { "Not safe to restart. " } (check.why()) })),
         }
-        @if may.is_empty() { p { "Your policies do not let you change its part." } }
+        @if may.is_empty() { p { "Your policies do not allow changing this node’s role." } }
         @for act in may { (form(name, act)) }
     };
     user.page(name, Area::Cluster, &content)
@@ -88,7 +88,7 @@ fn form(name: &str, (act, label, text): Act) -> Markup {
         form.choice method="post" action={ "/ui/cluster/nodes/" (encoded(name)) } {
             p {
                 (text)
-                @if act == "remove" { label.tick.after { input type="checkbox" name="sure" required; span { "Yes, remove " (name) " for good." } } }
+                @if act == "remove" { label.tick.after { input type="checkbox" name="sure" required; span { "Yes, remove " (name) " permanently." } } }
             }
             button class=(if act == "remove" { "button danger" } else { "button" }) name="do" value=(act) { (label) }
         }

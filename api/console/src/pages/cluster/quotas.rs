@@ -15,16 +15,8 @@ use crate::{
 };
 
 const KINDS: [(&str, &str, &str); 2] = [
-    (
-        "rate-limit",
-        "Requests",
-        "Nobody is kept from sending as many as this cluster can take.",
-    ),
-    (
-        "lease-count",
-        "Leases",
-        "Tokens and credentials are given out without a limit.",
-    ),
+    ("rate-limit", "Rate limit", "No rate limit quotas."),
+    ("lease-count", "Lease count", "No lease count quotas."),
 ];
 
 /// `/ui/cluster/quotas`
@@ -45,11 +37,11 @@ pub(crate) async fn quotas(user: User) -> Outcome {
     }
     let most = |said: &Said| {
         let whole = |value: &Value| value.as_u64().map(number);
-        let leases = whole(said.field("max_leases")).map(|most| format!("{most} at once"));
+        let leases = whole(said.field("max_leases")).map(|most| format!("{most} leases"));
         leases.unwrap_or_else(|| {
             let every = said.field("interval").as_u64().unwrap_or(1);
             format!(
-                "{} in {}",
+                "{} requests per {}",
                 said.field("rate").as_f64().unwrap_or_default(),
                 seconds(every)
             )
@@ -68,19 +60,19 @@ pub(crate) async fn quotas(user: User) -> Outcome {
                     @if names.is_empty() { p.after { (none) } } @else {
                         table.after {
                             caption.unseen { (title) }
-                            thead { tr { th scope="col" { "Quota" } th scope="col" { "Where" } th scope="col" { "At most" } } }
+                            thead { tr { th scope="col" { "Quota" } th scope="col" { "Path" } th scope="col" { "Limit" } } }
                             tbody {
                                 @for (name, said) in names.iter().zip(known) {
                                     tr {
                                         td.path { a href=(endpoints::address(&format!("sys/quotas/{kind}/{name}"))) { (name) } }
-                                        td.path { @let path = said.field("path").as_str().unwrap_or_default(); @if path.is_empty() { "everywhere" } @else { (path) } }
+                                        td.path { @let path = said.field("path").as_str().unwrap_or_default(); @if path.is_empty() { "all paths" } @else { (path) } }
                                         td { (most(said)) }
                                     }
                                 }
                             }
                         }
                     }
-                    @if rights.may_write(&format!("sys/quotas/{kind}/")) { p.after { a.button href=(endpoints::form::address("sys/", &format!("quotas/{kind}/{{name}}"), "post")) { "New quota of " (title.to_lowercase()) } } }
+                    @if rights.may_write(&format!("sys/quotas/{kind}/")) { p.after { a.button href=(endpoints::form::address("sys/", &format!("quotas/{kind}/{{name}}"), "post")) { "New " (title.to_lowercase()) " quota" } } }
                 }
             }
         }

@@ -43,12 +43,12 @@ pub(crate) async fn snapshots(user: User) -> Outcome {
         div.split {
             div {
                 h1 { "Snapshots" }
-                @if is_hidden { p.after { "Your policies do not let you see the schedules." } }
-                @else if names.is_empty() { p.after { "None are taken by themselves. Whoever relies on doing it by hand forgets it one day." } }
+                @if is_hidden { p.after { "Your policies do not allow listing snapshot schedules." } }
+                @else if names.is_empty() { p.after { "No automated snapshots are configured." } }
                 @else {
                     table.after {
                         caption.unseen { "Schedules" }
-                        thead { tr { th scope="col" { "Schedule" } th scope="col" { "Every" } th scope="col" { "Last one" } th scope="col" { "How it went" } } }
+                        thead { tr { th scope="col" { "Schedule" } th scope="col" { "Interval" } th scope="col" { "Last snapshot" } th scope="col" { "Status" } } }
                         tbody {
                             @for (name, (config, status)) in names.iter().zip(&known) {
                                 @let errors = status.field("consecutive_errors").as_u64().unwrap_or_default();
@@ -56,7 +56,7 @@ pub(crate) async fn snapshots(user: User) -> Outcome {
                                     td.path { a href=(endpoints::address(&format!("{SCHEDULES}/config/{name}"))) { (name) } }
                                     td { (config.field("interval").as_u64().map_or_else(|| word(config.field("interval")), text::seconds)) }
                                     td { (text::time(&word(status.field("last_snapshot_end")))) }
-                                    td { @if errors > 0 { b.act { (text::count(usize::try_from(errors).unwrap_or(usize::MAX), "failure", "failures")) " in a row" } " " (word(status.field("last_snapshot_error"))) } @else if word(status.field("last_snapshot_url")).is_empty() { span.soft { "None yet" } } @else { "Well" } }
+                                    td { @if errors > 0 { b.act { (text::count(usize::try_from(errors).unwrap_or(usize::MAX), "failure", "failures")) " in a row" } " " (word(status.field("last_snapshot_error"))) } @else if word(status.field("last_snapshot_url")).is_empty() { span.soft { "No snapshot yet" } } @else { "Healthy" } }
                                 }
                             }
                         }
@@ -65,12 +65,12 @@ pub(crate) async fn snapshots(user: User) -> Outcome {
                 @if user.rights.may_write(&format!("{SCHEDULES}/config/")) { p.after { a.button href=(endpoints::form::address("sys/", "storage/raft/snapshot-auto/config/{name}", "post")) { "New schedule" } } }
             }
             section {
-                h2 { "Save one now" }
-                p { "All data as of this moment, encrypted as the disks are. The file is worth nothing without the HSM key: back that up by your HSM’s means." }
+                h2 { "Manual snapshot" }
+                p { "Downloads all current data, encrypted as it is on disk. Restoring it requires the seal key or the unseal keys, so back those up separately." }
                 @if user.rights.may("read", "sys/storage/raft/snapshot") {
-                    form.after method="post" action="/ui/cluster/snapshot" { button.button.main { "Save a snapshot" } }
+                    form.after method="post" action="/ui/cluster/snapshot" { button.button.main { "Download snapshot" } }
                 }
-                p.hint.after { "Restoring is done by the command line: " code { "strongroom operator raft snapshot restore" } ". With " code { "-verify-only" } " every node proves that it can open the file’s keys, and nothing is changed." }
+                p.hint.after { "To restore a snapshot, run " code { "strongroom operator raft snapshot restore" } ". With " code { "-verify-only" } ", every node checks that it can decrypt the snapshot’s keys, and nothing is changed." }
             }
         }
     };

@@ -1,19 +1,26 @@
-//! A page for every endpoint there is, made of what the engines say of themselves: so an engine or auth method has usable pages from its
-//! first day. `/ui/at/transit/keys/app` is the API's `transit/keys/app`.
+//! The API explorer: a page for every endpoint, generated from each engine's OpenAPI document. `/ui/at/transit/keys/app` is the API's
+//! `transit/keys/app`.
 //!
 //! Invariant: a link reads only names and settings. What makes or gives out a secret takes a form, though the API calls it a read.
 
 pub(crate) mod form;
+mod input;
+mod purpose;
+mod response;
 mod spec;
 
 use axum::{extract::Path as At, response::Redirect};
 use maud::{Markup, html};
-use serde_json::{Map, Value};
+use serde_json::Value;
 
-use self::spec::{Path, Spec};
+pub(crate) use self::response::answer;
+use self::{
+    purpose::Purpose,
+    spec::{Path, Spec},
+};
 use super::access_tabs;
 use crate::{
-    client::api::{Method, Said, at, text_at},
+    client::api::{Method, Said, at},
     layout::{
         page::{self, Area, Mood},
         text::{self, encoded, with_query},
@@ -28,6 +35,17 @@ use crate::{
 
 /// Most names that a listing shows.
 const SHOWN: usize = 1_000;
+/// Most columns of a listing besides the name, and those that come first.
+const MAX_COLUMNS: usize = 4;
+const FIRST_COLUMNS: [&str; 6] = [
+    "name",
+    "issuer_name",
+    "key_name",
+    "common_name",
+    "not_after",
+    "is_default",
+];
+const TITLE: &str = "API explorer";
 
 /// What an address is about.
 pub(crate) struct Place {
@@ -71,10 +89,11 @@ impl Place {
         let slashed = format!("{path}/");
         let found = known.find(|(mount, _)| path.starts_with(mount) || slashed == *mount);
         let Some((mount, kind)) = found else {
-            let text = "There is no such engine, or your policies do not let you see it.";
+            let text =
+                "Nothing is mounted at this path, or your policies do not grant access to it.";
             return Err(Stop::with((
                 http::StatusCode::NOT_FOUND,
-                page::plain("There is nothing here", text),
+                page::plain("Not found", text),
             )));
         };
         let inner = path
@@ -107,6 +126,12 @@ impl Place {
             mount if mount.starts_with("auth/") => Area::Access,
             _ => Area::Secrets,
         }
+    }
+
+    /// A page of the API explorer.
+    fn page(&self, user: &User, content: &Markup) -> Outcome {
+        let content = html! { p.small.soft { a href="/ui/at/" { (TITLE) } } (content) };
+        user.page(&format!("{} – {TITLE}", self.last()), self.area(), &content)
     }
 
     /// The mount and the folders above, with their addresses.
@@ -158,6 +183,25 @@ pub(crate) fn administration(user: &User, mount: &str) -> Markup {
     }
 }
 
+/// `/ui/at/`: the mounts that can be explored.
+pub(crate) async fn index(user: User) -> Outcome {
+    let engines = user.stores.iter().filter(|mount| !holds_secrets(mount));
+    let engines = engines.map(|mount| (mount.path.clone(), mount));
+    let methods = user.methods.iter();
+    let methods = methods.map(|mount| (format!("auth/{}", mount.path), mount));
+    let content = html! {
+        div.head { div { h1 { (TITLE) } p.soft { "A form for every endpoint of each secrets engine and auth method. Requests use your token." } } }
+        table {
+            caption.unseen { "Mounts" }
+            thead { tr { th scope="col" { "Path" } th scope="col" { "Type" } th.wide scope="col" { "Description" } } }
+            tbody { @for (path, mount) in engines.chain(methods) {
+                tr { td.path { a href=(address(&path)) { (path) } } td { (mount.kind) } td.wide { (mount.description) } }
+            } }
+        }
+    };
+    user.page(TITLE, Area::Secrets, &content)
+}
+
 /// What is there, and what can be done with it.
 pub(crate) async fn show(user: User, At(path): At<String>, Query(query): Query) -> Outcome {
     let place = Place::find(&user, &path)?;
@@ -175,7 +219,7 @@ pub(crate) async fn show(user: User, At(path): At<String>, Query(query): Query) 
     if path.lists() {
         return listing(&user, &place, &spec, path).await;
     }
-    one(&user, &place, &spec, path, &query).await
+    one(&user, &place, &spec, path).await
 }
 
 /// A form of one of these pages.
@@ -254,7 +298,7 @@ async fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
                     h2 { (title) }
                     table {
                         caption.unseen { (title) }
-                        thead { tr { th scope="col" { "Path" } th scope="col" { "What it is" } } }
+                        thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
                         tbody {
                             @for path in paths {
                                 tr {
@@ -270,13 +314,14 @@ async fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
     };
     let content = html! {
         div.head { div { (page::breadcrumb(&place.above(), place.last())) p.soft { (page::words(&spec.about)) } } (administration(user, &place.mount)) }
-        (links("What there is", &lists, Method::List))
-        (links("Settings and facts", &settings, Method::Get))
+        (done(user))
+        (links("Lists", &lists, Method::List))
+        (links("Configuration and status", &settings, Method::Get))
         @if !acts.is_empty() { section {
-            h2 { "What it does" }
+            h2 { "Operations" }
             table {
-                caption.unseen { "What it does" }
-                thead { tr { th scope="col" { "Path" } th scope="col" { "What happens" } } }
+                caption.unseen { "Operations" }
+                thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
                 tbody {
                     @for (path, operation) in acts {
                         tr {
@@ -288,23 +333,48 @@ async fn overview(user: &User, place: &Place, spec: &Spec) -> Outcome {
             }
         } }
     };
-    user.page(place.last(), place.area(), &content)
+    place.page(user, &content)
+}
+
+/// Confirms the form that led to this page.
+fn done(user: &User) -> Markup {
+    let is_done = Pairs::of_query(&user.uri).has("done");
+    html! { @if is_done { (page::alert(Mood::Sound, &html! { "The request succeeded." })) } }
+}
+
+/// The fields of a listing's `key_info` that fit into a table.
+fn columns(info: &Value) -> Vec<&str> {
+    let entries = info.as_object().into_iter().flatten().take(SHOWN);
+    let fields = entries.filter_map(|(_, entry)| entry.as_object()).flatten();
+    let fields = fields
+        .filter(|(_, value)| !value.is_object() && !value.is_array() && !response::is_empty(value));
+    let mut names: Vec<&str> = fields.map(|(name, _)| name.as_str()).collect();
+    let rank = |name: &str| FIRST_COLUMNS.iter().position(|first| *first == name);
+    names.sort_by_key(|name| (rank(name).unwrap_or(FIRST_COLUMNS.len()), *name));
+    names.dedup();
+    names.truncate(MAX_COLUMNS);
+    names
 }
 
 /// Names, each with its page.
 async fn listing(user: &User, place: &Place, spec: &Spec, path: &Path) -> Outcome {
     let said = user.list(&place.path()).await;
-    let names = match said.status {
-        404 => Vec::new(),
-        _ => user.expect(said)?.keys(),
+    let said = match said.status {
+        404 => Said::default(),
+        _ => user.expect(said)?,
     };
+    let (names, info) = (said.keys(), said.field("key_info"));
+    let columns = columns(info);
     // Something of this kind is made at the same path, with its name behind.
     let makes = spec.paths.iter().find(|other| {
         let rest = other.pattern.strip_prefix(&path.pattern);
         let is_name = rest.is_some_and(|rest| {
             rest.starts_with('{') && rest.ends_with('}') && !rest.contains('/')
         });
-        is_name && other.operation(Method::Post).is_some()
+        // Identity generates IDs: `entity/id/` lists what `entity` creates.
+        let collection = path.pattern.trim_end_matches('/').trim_end_matches("/id");
+        (is_name && other.creates())
+            || (other.pattern == collection && purpose::is_collection(place, other))
     });
     let may_make = user
         .rights_at(&[&place.path()])
@@ -346,21 +416,31 @@ async fn listing(user: &User, place: &Place, spec: &Spec, path: &Path) -> Outcom
                 a.button.main href=(form::address(&place.mount, &makes.pattern, "post")) { "New" }
             }
         }
-        @if names.is_empty() { p { "There is nothing here yet." } }
+        (done(user))
+        @if names.is_empty() { p { "No entries." } }
         @else {
             table {
-                caption.unseen { "Names" }
-                thead { tr { th scope="col" { "Name" } } }
-                tbody { @for name in names.iter().take(SHOWN) { tr { td.path { a href=(link(name)) { (name) } } } } }
+                caption.unseen { "Entries" }
+                thead { tr {
+                    th scope="col" { @if columns.is_empty() { "Name" } @else { "Key" } }
+                    @for (index, column) in columns.iter().enumerate() { th.wide[index > 0] scope="col" { (input::label(column)) } }
+                } }
+                tbody { @for name in names.iter().take(SHOWN) { tr {
+                    td.path { a href=(link(name)) { (name) } }
+                    @for (index, column) in columns.iter().enumerate() {
+                        @let value = at(at(info, name), column);
+                        td.wide[index > 0] { @if !response::is_empty(value) { (response::field("", column, value)) } }
+                    }
+                } } }
             }
-            p.soft.small.after { (text::count(names.len(), "name", "names")) @if names.len() > SHOWN { ", of which the first " (SHOWN) " are shown" } }
+            p.soft.small.after { (text::count(names.len(), "entry", "entries")) @if names.len() > SHOWN { ", of which the first " (SHOWN) " are shown" } }
         }
     };
-    user.page(place.last(), place.area(), &content)
+    place.page(user, &content)
 }
 
 /// One thing: what is known of it, and what can be done with it.
-async fn one(user: &User, place: &Place, spec: &Spec, path: &Path, query: &Pairs) -> Outcome {
+async fn one(user: &User, place: &Place, spec: &Spec, path: &Path) -> Outcome {
     let read = path.operation(Method::Get);
     let said = match read.filter(|_| path.is_harmless()) {
         Some(_) => Some(user.get(&place.path()).await),
@@ -373,24 +453,46 @@ async fn one(user: &User, place: &Place, spec: &Spec, path: &Path, query: &Pairs
     {
         return Err(user.refused(said));
     }
-    let uses = spec.uses(path).map(|(folder, operation)| {
-        (
-            format!("{}{folder}/{}", place.mount, place.last()),
-            operation,
-        )
-    });
+    let exists = said.as_ref().is_some_and(Said::is_ok);
+    let is_supported = |(folder, _): &(&str, _)| {
+        let flag = match *folder {
+            "encrypt" => "supports_encryption",
+            "decrypt" => "supports_decryption",
+            "sign" => "supports_signing",
+            _ => return true,
+        };
+        said.as_ref().is_none_or(|said| said.field(flag) != false)
+    };
+    let uses = spec
+        .uses(path)
+        .filter(is_supported)
+        .map(|(folder, operation)| {
+            (
+                format!("{}{folder}/{}", place.mount, place.last()),
+                operation,
+            )
+        });
     let mut uses: Vec<_> = uses.collect();
     let here = place.path();
+    let editor = spec.editor(path).filter(|_| exists);
+    let editor = format!("{here}{}", editor.unwrap_or_default());
     let paths: Vec<_> = uses
         .iter()
         .map(|(path, _)| path.as_str())
-        .chain([here.as_str()])
+        .chain([here.as_str(), editor.as_str()])
         .collect();
     let rights = user.rights_at(&paths).await;
     uses.retain(|(path, _)| rights.any(&[path]));
     let may_write = path
         .operation(Method::Post)
-        .filter(|_| rights.may_write(&place.path()));
+        .filter(|_| rights.may_write(&editor) && !(exists && purpose::is_immutable(place)));
+    let is_new = said.is_some() && !exists;
+    let purpose = Purpose::of(place, path, Method::Post, false, is_new);
+    let write = if purpose == Purpose::Edit {
+        "Edit"
+    } else {
+        purpose.button(path)
+    };
     let may_delete = path
         .operation(Method::Delete)
         .filter(|_| rights.may("delete", &place.path()));
@@ -408,36 +510,36 @@ async fn one(user: &User, place: &Place, spec: &Spec, path: &Path, query: &Pairs
                 p.soft { (page::words(read.map_or("", |operation| &operation.about))) }
             }
         }
-        @if query.has("done") { (page::alert(Mood::Sound, &html! { "Done." })) }
+        (done(user))
         div.actions.after {
             @if read.is_some() && said.is_none() {
-                form method="post" action=(place.address()) { button.button.main[may_write.is_none()] name="do" value="get" { "Ask for it" } }
+                form method="post" action=(place.address()) { button.button.main[may_write.is_none()] name="do" value="get" { (Purpose::Read.button(path)) } }
             }
-            @if may_write.is_some() { a.button.main href=(with_query(&place.address(), &[("do", "post")])) { @if read.is_some() { "Change" } @else { "Do it" } } }
-            @if may_delete.is_some() { a.button.danger href=(with_query(&place.address(), &[("do", "delete")])) { "Remove" } }
+            @if may_write.is_some() { a.button.main href=(with_query(&address(&editor), &[("do", "post")])) { (write) } }
+            @if may_delete.is_some() { a.button.danger href=(with_query(&place.address(), &[("do", "delete")])) { (Purpose::Delete.button(path)) } }
         }
         @if !uses.is_empty() {
             section {
-                h2 { "Use it" }
+                h2 { "Operations" }
                 dl.facts { @for (there, operation) in &uses {
                     dt.path { a href={ (address(there)) @if operation.method == Method::Post { "?do=post" } } { (there.strip_prefix(&place.mount).unwrap_or(there)) } }
                     dd { (page::words(&operation.about)) }
                 } }
             }
         }
-        @if let Some(said) = &said { section { h2 { "As it is now" } @if said.is_ok() { (answer(user, said)) } @else { p { "There is nothing here yet." } } } }
+        @if let Some(said) = &said { section { h2 { "Current values" } @if said.is_ok() { (answer(user, said)) } @else { p { "Nothing is stored at this path." } } } }
         @if !below.is_empty() {
             section {
-                h2 { "More about it" }
+                h2 { "Related endpoints" }
                 table {
-                    caption.unseen { "More about it" }
-                    thead { tr { th scope="col" { "Path" } th scope="col" { "What it is" } } }
+                    caption.unseen { "Related endpoints" }
+                    thead { tr { th scope="col" { "Path" } th scope="col" { "Description" } } }
                     tbody { @for below in below { (more(place, path, below)) } }
                 }
             }
         }
     };
-    user.page(place.last(), place.area(), &content)
+    place.page(user, &content)
 }
 
 /// A row for something below the thing that is shown.
@@ -458,66 +560,5 @@ fn more(place: &Place, path: &Path, below: &Path) -> Markup {
             td.path { a href=(address) { (rest.trim_start_matches('/')) } }
             td { (page::words(shows.or(does).map_or("", |operation| &operation.about))) }
         }
-    }
-}
-
-/// What the API answered, whatever it is, but for the session's own token: that would outlive the session.
-pub(crate) fn answer(user: &User, said: &Said) -> Markup {
-    let nothing = Map::new();
-    let body = said.body.as_object().unwrap_or(&nothing);
-    let parts = ["data", "auth", "wrap_info"]
-        .into_iter()
-        .filter_map(|name| body.get(name)?.as_object());
-    let mut parts: Vec<_> = parts.cloned().collect();
-    for part in &mut parts {
-        part.retain(|_, value| *value != *user.session.token);
-    }
-    let lease = text_at(&said.body, "lease_id");
-    let ttl = at(&said.body, "lease_duration")
-        .as_u64()
-        .unwrap_or_default();
-    html! {
-        (page::warnings(&said.body))
-        @if parts.is_empty() { (facts(body)) }
-        @for part in parts { (facts(&part)) }
-        @if !lease.is_empty() { p.soft.after { "Valid for " (text::seconds(ttl)) ", by the lease " span.path { (lease) } "." } }
-    }
-}
-
-fn facts(fields: &Map<String, Value>) -> Markup {
-    let is_said = |value: &Value| {
-        !matches!(value, Value::Null)
-            && value != ""
-            && !value.as_array().is_some_and(Vec::is_empty)
-            && !value.as_object().is_some_and(Map::is_empty)
-    };
-    html! {
-        @if !fields.is_empty() {
-            dl.facts.after {
-                @for (name, value) in fields.iter().filter(|(_, value)| is_said(value)) {
-                    dt { (name.replace('_', " ")) }
-                    dd { (fact(value)) }
-                }
-            }
-        }
-    }
-}
-
-fn fact(value: &Value) -> Markup {
-    match value {
-        Value::Bool(yes) => html! { @if *yes { "Yes" } @else { "No" } },
-        Value::Array(values)
-            if values
-                .iter()
-                .all(|value| !value.is_object() && !value.is_array()) =>
-        {
-            let words: Vec<_> = values.iter().map(text::value).collect();
-            html! { span.path.lines { (words.join("\n")) } }
-        }
-        Value::String(text) if text::millis(text).is_some() => text::time(text),
-        Value::Null | Value::Number(_) | Value::String(_) => {
-            html! { span.path.lines data-copy[value.as_str().is_some_and(|text| text.len() > 16)] { (text::value(value)) } }
-        }
-        Value::Array(_) | Value::Object(_) => html! { pre.path.lines { (text::value(value)) } },
     }
 }

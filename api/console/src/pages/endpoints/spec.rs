@@ -1,7 +1,7 @@
 //! What an engine can do, from the help that it gives itself: its paths, what can be done there, and which fields that takes.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, LazyLock, Mutex, PoisonError},
 };
 
@@ -37,6 +37,8 @@ pub(super) struct Operation {
     pub(super) method: Method,
     pub(super) about: String,
     pub(super) fields: Vec<Field>,
+    /// The parameters of the path.
+    pub(super) parameters: Vec<Field>,
 }
 
 #[derive(Debug)]
@@ -45,6 +47,10 @@ pub(super) struct Field {
     pub(super) about: String,
     pub(super) kind: Kind,
     pub(super) needed: bool,
+    /// The allowed values, or those of a list's items; empty if any value is allowed.
+    pub(super) choices: Vec<String>,
+    /// As it would be typed; empty if none is declared.
+    pub(super) default: String,
 }
 
 /// How a field is typed in.
@@ -56,6 +62,8 @@ pub(super) enum Kind {
     /// Covered while nobody types.
     Secret,
     Number,
+    /// Typed with a unit, and read back as seconds.
+    Duration,
     Truth,
     /// One value in a line.
     List,
@@ -127,6 +135,16 @@ impl Spec {
             .iter()
             .filter_map(|path| Some((path.folder()?, path.operations.first()?)));
         all.filter(move |(folder, _)| folders.contains(folder))
+    }
+
+    /// What follows an entry's path in that of the endpoint that edits it, if writing to the entry's own path only creates it.
+    pub(super) fn editor(&self, path: &Path) -> Option<&'static str> {
+        let exists = |suffix: &&str| {
+            let pattern = format!("{}{suffix}", path.pattern);
+            self.paths.iter().any(|other| other.pattern == pattern)
+        };
+        let suffix = ["/config", "/tune"].into_iter().find(exists);
+        suffix.filter(|_| path.creates())
     }
 
     /// What belongs to one thing: the paths below its own.
@@ -209,6 +227,39 @@ impl Path {
             )
     }
 
+    /// Whether a write creates an entry whose name the user chooses.
+    pub(super) fn creates(&self) -> bool {
+        let methods = [Method::Get, Method::Post, Method::Delete];
+        let existing = ["_ref}", "id}", "{setting}", "loggers/{name}"];
+        self.pattern.ends_with('}')
+            && methods
+                .iter()
+                .all(|method| self.operation(*method).is_some())
+            && !existing.iter().any(|end| self.pattern.ends_with(end))
+    }
+
+    /// Whether it writes some settings of the entry above it, and cannot be read itself.
+    pub(super) fn edits_parent(&self) -> bool {
+        let ends = ["}/config", "}/policies"];
+        self.operation(Method::Get).is_none() && ends.iter().any(|end| self.pattern.ends_with(end))
+    }
+
+    /// Whether a write changes settings that can be read back.
+    pub(super) fn is_editable(&self) -> bool {
+        #[rustfmt::skip]
+        const ACTIONS: [&str; 8] = ["attempt", "authorize", "code", "feature-level", "init", "lookup", "lookup-self", "verify"];
+        let last = self.pattern.rsplit('/').find(|word| !word.starts_with('{'));
+        let write = self.operation(Method::Post);
+        write.is_some_and(|write| !write.fields.is_empty())
+            && (self.operation(Method::Get).is_some() || self.edits_parent())
+            && !last.is_some_and(|last| ACTIONS.contains(&last))
+    }
+
+    /// Whether it enables and disables a secrets engine or auth method.
+    pub(super) fn is_mount(&self) -> bool {
+        matches!(self.pattern.as_str(), "mounts/{path}" | "auth/{path}")
+    }
+
     pub(super) fn lists(&self) -> bool {
         self.pattern.ends_with('/') || self.pattern.is_empty()
     }
@@ -242,15 +293,11 @@ impl Operation {
         let needed = at(schema, "required").as_array();
         let is_needed = |name: &String| needed.into_iter().flatten().any(|needed| needed == name);
         let properties = at(schema, "properties").as_object().into_iter().flatten();
-        let fields = properties.map(|(name, schema)| Field {
-            name: name.clone(),
-            about: at(schema, "description")
-                .as_str()
-                .unwrap_or_default()
-                .to_owned(),
-            kind: Kind::of(name, schema),
-            needed: is_needed(name),
-        });
+        let fields = properties.map(|(name, schema)| Field::parse(name, schema, is_needed(name)));
+        let parameters = at(operation, "parameters").as_array().into_iter().flatten();
+        let parameters = parameters.filter(|parameter| at(parameter, "in") == "path");
+        let parameters =
+            parameters.map(|one| Field::parse(text_at(one, "name"), at(one, "schema"), true));
         // What has another name today still works, and is in nobody's way here.
         let fields = fields.filter(|field| !field.about.starts_with("Older name of"));
         Some(Self {
@@ -260,7 +307,34 @@ impl Operation {
                 .unwrap_or_default()
                 .to_owned(),
             fields: fields.collect(),
+            parameters: parameters.collect(),
         })
+    }
+}
+
+impl Field {
+    fn parse(name: &str, schema: &Value, needed: bool) -> Self {
+        let kind = Kind::of(name, schema);
+        let item = if kind == Kind::List {
+            at(schema, "items")
+        } else {
+            schema
+        };
+        let choices = at(item, "enum").as_array().into_iter().flatten();
+        let choices = choices.filter(|choice| !choice.is_null() && *choice != "");
+        Self {
+            name: name.to_owned(),
+            about: text_at(schema, "description").to_owned(),
+            kind,
+            needed,
+            choices: choices.map(text::value).collect(),
+            default: kind.text(at(schema, "default")),
+        }
+    }
+
+    /// Whether it is a list of names of ACL policies.
+    pub(super) fn is_policies(&self) -> bool {
+        self.kind == Kind::List && self.name.ends_with("policies")
     }
 }
 
@@ -282,6 +356,7 @@ impl Kind {
         // Of something that may be left out: its type, and null.
         let kind = kind.get(0).unwrap_or(kind).as_str().unwrap_or_default();
         match kind {
+            _ if at(schema, "format") == "duration" => Self::Duration,
             "integer" | "number" => Self::Number,
             "boolean" => Self::Truth,
             "array" if at(at(schema, "items"), "type") == "object" => Self::Json,
@@ -289,7 +364,7 @@ impl Kind {
             "array" => Self::List,
             "object" => Self::Json,
             _ if at(schema, "format") == "password" => Self::Secret,
-            _ if is_long => Self::Lines,
+            _ if is_long && schema.get("enum").is_none() => Self::Lines,
             _ => Self::Text,
         }
     }
@@ -302,7 +377,7 @@ impl Kind {
         match self {
             // The API takes numbers as texts, and durations such as `1h` too.
             Self::Text | Self::Lines | Self::Secret => Some(text.into()),
-            Self::Number => Some(text.trim().into()),
+            Self::Number | Self::Duration => Some(text.trim().into()),
             Self::Truth => Some((text == "true").into()),
             Self::List => {
                 let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -318,6 +393,7 @@ impl Kind {
         match self {
             Self::Text | Self::Lines | Self::Secret => "".into(),
             Self::Number => 0.into(),
+            Self::Duration => "0".into(),
             Self::Truth => false.into(),
             Self::List | Self::Blocks => Value::Array(Vec::new()),
             Self::Json => Value::Object(Map::new()),
@@ -332,9 +408,49 @@ impl Kind {
                 let lines: Vec<_> = values.iter().map(text::value).collect();
                 lines.join(if self == Self::List { "\n" } else { BETWEEN })
             }
+            (Self::Duration, Value::Number(number)) => number
+                .as_u64()
+                .map_or_else(|| number.to_string(), text::duration),
             (_, value) => text::value(value),
         }
     }
+
+    /// Whether two typed texts mean the same value.
+    pub(super) fn is_same(self, one: &str, other: &str) -> bool {
+        let items = |text: &str| -> BTreeSet<String> {
+            let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
+            lines.map(str::to_owned).collect()
+        };
+        match self {
+            Self::Number | Self::Duration if seconds(one).is_some() => {
+                seconds(one) == seconds(other)
+            }
+            Self::List => items(one) == items(other),
+            Self::Text
+            | Self::Lines
+            | Self::Secret
+            | Self::Number
+            | Self::Duration
+            | Self::Truth
+            | Self::Blocks
+            | Self::Json => self.value(one) == self.value(other),
+        }
+    }
+}
+
+/// Seconds in `90`, `1h30m` or `7d`; 0 in an empty text. `None` for any other form.
+fn seconds(text: &str) -> Option<u64> {
+    let mut parts = text.trim().split_inclusive(['d', 'h', 'm', 's']);
+    parts.try_fold(0_u64, |sum, part| {
+        let number = part.trim_end_matches(['d', 'h', 'm', 's']);
+        let unit = match part.get(number.len()..)? {
+            "d" => 86_400,
+            "h" => 3_600,
+            "m" => 60,
+            _ => 1,
+        };
+        sum.checked_add(number.parse::<u64>().ok()?.checked_mul(unit)?)
+    })
 }
 
 #[cfg(test)]
@@ -400,6 +516,20 @@ mod tests {
             assert_eq!(kind.value(&again), Some(want), "{again}");
             assert_eq!(kind.value(" "), None);
         }
+    }
+
+    #[test]
+    fn fields_have_choices_durations_and_defaults() {
+        let schema = json!({ "type": "integer", "enum": [6, 8], "default": 6 });
+        let digits = Field::parse("digits", &schema, false);
+        assert_eq!(digits.choices, ["6", "8"]);
+        assert_eq!(digits.default, "6");
+        let schema = json!({ "type": "array", "items": { "type": "string", "enum": ["a"] } });
+        assert_eq!(Field::parse("usage", &schema, false).choices, ["a"]);
+        let ttl = Kind::of("ttl", &json!({ "type": "string", "format": "duration" }));
+        assert_eq!(ttl.text(&json!(5_400)), "1h30m");
+        assert!(ttl.is_same("24h", "1d") && ttl.is_same("1h0m0s", "3600") && ttl.is_same("0", ""));
+        assert!(!ttl.is_same("1h", "1m") && !ttl.is_same("1m", "1ms"));
     }
 
     #[test]

@@ -60,27 +60,30 @@ pub(crate) async fn begin(
 ) -> Result<Next, String> {
     let path = given.get("path").trim().trim_matches('/');
     let origin = headers.get(ORIGIN).and_then(|origin| origin.to_str().ok());
-    let origin = origin.ok_or("The browser does not say what it calls this server.")?;
+    let origin = origin.ok_or("The browser sent no Origin header.")?;
     let back = format!("{origin}/ui/vault/auth/{path}/oidc/callback");
-    let salt = salt().ok_or("There is no randomness.")?;
+    let salt = salt().ok_or("The server’s random number generator failed.")?;
     let role = given.get("role").trim();
     let wanted = json!({ "role": role, "redirect_uri": back, "client_nonce": BASE64.encode(salt) });
     let begins = format!("auth/{path}/oidc/auth_url");
     let said = ask::send(api, None, Method::Post, &begins, Some(&wanted)).await;
     if !said.is_ok() {
         return Err(match said.status {
-            403 | 404 => "There is no such auth method.".to_owned(),
+            403 | 404 => "No OIDC auth method is enabled at this path.".to_owned(),
             _ => said.why(),
         });
     }
     if !said.field("state").is_null() {
-        return Err("This role is for devices without a browser: log in by `strongroom login -method=oidc`.".to_owned());
+        return Err(
+            "This role uses the device flow. Log in with `strongroom login -method=oidc`."
+                .to_owned(),
+        );
     }
     let address = said.field("auth_url").as_str().unwrap_or_default();
     let refresh = HeaderValue::from_str(&format!("0;url={address}"));
     let (true, Ok(refresh)) = (address.starts_with("http"), refresh) else {
         return Err(format!(
-            "The role does not allow to come back to {back}: add this to its allowed_redirect_uris."
+            "The role does not allow the redirect URI {back}. Add it to the role’s allowed_redirect_uris."
         ));
     };
     let text = Zeroizing::new([origin, "\n", given.get("to")].concat().into_bytes());
@@ -89,7 +92,7 @@ pub(crate) async fn begin(
     let cookie = format!(
         "{name}{SUFFIX}={sealed}; Path=/; Max-Age={LONGEST}; HttpOnly; SameSite=Lax{secure}"
     );
-    let page = onward(address, refresh, "You go on to your identity provider");
+    let page = onward(address, refresh, "Redirecting to your identity provider");
     Ok(Next::First(
         (AppendHeaders([(SET_COOKIE, cookie)]), page).into_response(),
     ))
@@ -99,8 +102,8 @@ pub(crate) async fn begin(
 fn onward(address: &str, refresh: HeaderValue, title: &str) -> Response {
     let content = html! {
         div.narrow {
-            div.head { div { h1 { (title) } p { "If nothing happens, press the button." } } }
-            a.button.main href=(address) { "Go on" }
+            div.head { div { h1 { (title) } p { "If you are not redirected, select Continue." } } }
+            a.button.main href=(address) { "Continue" }
         }
     };
     ([(REFRESH, refresh)], page::open(title, "", &content)).into_response()
@@ -133,23 +136,21 @@ async fn authorize(user: User, name: &str, query: &Pairs) -> Outcome {
         let (why, program) = (text("error_description"), query.get("client_id"));
         let content = html! {
             div.narrow {
-                div.head { div { h1 { "The program cannot let you in" } p { "What it asks for is refused: " (why) "." } } }
-                p { "Tell this to who runs it. It calls itself " code { (program) } "." }
+                div.head { div { h1 { "Authorization failed" } p { "The application’s request was rejected: " (why) "." } } }
+                p { "Contact the application’s administrator. Its client ID is " code { (program) } "." }
             }
         };
-        let page = frame::of(
-            &user,
-            "The program cannot let you in",
-            Area::Access,
-            &content,
-        );
+        let page = frame::of(&user, "Authorization failed", Area::Access, &content);
         return Ok((StatusCode::BAD_REQUEST, page).into_response());
     }
     let said = user.expect(said)?;
     let text = |name| at(&said.body, name).as_str().unwrap_or_default();
     // Only a code says that the address was checked: `help=1` is answered without.
     if text("code").is_empty() {
-        return Err(user.refused(&Said::refused(400, "this is no request to log in")));
+        return Err(user.refused(&Said::refused(
+            400,
+            "This is not a valid authorization request.",
+        )));
     }
     let back = query.get("redirect_uri");
     let mut answer = vec![("code", text("code"))];
@@ -159,9 +160,9 @@ async fn authorize(user: User, name: &str, query: &Pairs) -> Outcome {
         None => with_query(back, &answer),
     };
     let refresh = HeaderValue::from_str(&format!("0;url={address}"));
-    let refresh =
-        refresh.map_err(|_| user.refused(&Said::refused(400, "redirect_uri is no address")))?;
-    Ok(onward(&address, refresh, "You go back to the program"))
+    let refresh = refresh
+        .map_err(|_| user.refused(&Said::refused(400, "redirect_uri is not a valid URL.")))?;
+    Ok(onward(&address, refresh, "Redirecting to the application"))
 }
 
 /// The browser comes back.
@@ -179,7 +180,7 @@ pub(crate) async fn back(Path(path): Path<String>, Query(query): Query, parts: P
                 .find(|(_, text)| text.starts_with(scheme.as_bytes()))
         });
     let Some((salt, text)) = begun else {
-        let why = "This browser has not begun to log in, or too long ago.";
+        let why = "The login was not started in this browser, or it has expired.";
         return Ok(shown(&*api, &Pairs::default(), Some(why))
             .await
             .into_response());
@@ -200,7 +201,7 @@ pub(crate) async fn back(Path(path): Path<String>, Query(query): Query, parts: P
         .given("error_description")
         .or_else(|| query.given("error"))
     {
-        Err(format!("The identity provider says: {why}"))
+        Err(format!("The identity provider returned an error: {why}"))
     } else {
         let path = format!("auth/{path}");
         let asked = Asked {

@@ -45,7 +45,7 @@ pub(crate) async fn enter(
         Err(why) => return refused(&why).await,
     };
     let Some(cookie) = session.cookie(api, headers) else {
-        return refused("This token is too long for a browser’s cookie.").await;
+        return refused("This token is too long for a browser cookie.").await;
     };
     // The browser loses their cookies, so no logout could close them later.
     for replaced in Session::all_of(api, headers) {
@@ -111,19 +111,19 @@ pub(crate) async fn logged_in(api: &dyn Api, given: &Pairs, said: &Said) -> Resu
 
 fn session(token: &str, kind: Kind, until: u64) -> Result<Session, String> {
     let session = Session::new(token, kind, until).filter(|_| !token.is_empty());
-    session.ok_or_else(|| "The server gave out no token.".to_owned())
+    session.ok_or_else(|| "The server did not issue a token.".to_owned())
 }
 
 /// A session with a token that the user has, and may use elsewhere.
 pub(super) async fn lend(api: &dyn Api, token: &str) -> Result<Session, String> {
     if token.is_empty() {
-        return Err("A token is needed.".to_owned());
+        return Err("Enter a token.".to_owned());
     }
     // Needs no right, but a token that is valid.
     let known = ask::ask(api, Some(token), Method::Get, "sys/internal/ui/mounts").await;
     match known.status {
         200 => {}
-        403 => return Err("This token is not valid, or not any more.".to_owned()),
+        403 => return Err("This token is invalid, expired or revoked.".to_owned()),
         _ => return Err(known.why()),
     }
     let itself = ask::ask(api, Some(token), Method::Get, "auth/token/lookup-self").await;
@@ -133,7 +133,7 @@ pub(super) async fn lend(api: &dyn Api, token: &str) -> Result<Session, String> 
         .is_some_and(|uses| uses > 0)
     {
         return Err(
-            "This token is good for a few requests only, and one page takes several.".to_owned(),
+            "Tokens with a use limit cannot be used in the console, because each page sends several requests.".to_owned(),
         );
     }
     let now = api.now_ms();
@@ -146,7 +146,7 @@ pub(super) async fn lend(api: &dyn Api, token: &str) -> Result<Session, String> 
     if api.stores_sessions() {
         return lifecycle::store(api, session).await;
     }
-    let mark = json!({ "about": "An open session of the console. Without this it ends." });
+    let mark = json!({ "about": "Marks an open console session. Deleting this entry closes the session." });
     let marked = ask::send(api, Some(token), Method::Post, &session.mark(), Some(&mark)).await;
     if marked.is_trouble() {
         return Err(marked.why());

@@ -27,7 +27,7 @@ pub(crate) fn asked(api: &dyn Api, auth: &Value, given: &Pairs) -> Option<Respon
     }
     let content = html! {
         div.narrow {
-            div.head { div { h1 { "One more step" } p { "Type the code that your authenticator app shows now." } } }
+            div.head { div { h1 { "Multi-factor authentication" } p { "Enter the current code from your authenticator app." } } }
             form.narrow-form method="post" action="/ui/login" {
                 input type="hidden" name="way" value="factor";
                 input type="hidden" name="request" value=(request);
@@ -39,11 +39,18 @@ pub(crate) fn asked(api: &dyn Api, auth: &Value, given: &Pairs) -> Option<Respon
                         input id={ "code-" (id) } name="code" inputmode="numeric" autocomplete="one-time-code" required;
                     }
                 }
-                div.actions { button.button.main { "Log in" } a.button href="/ui/login" { "Start again" } }
+                div.actions { button.button.main { "Log in" } a.button href="/ui/login" { "Cancel" } }
             }
         }
     };
-    Some(page::open("One more step", "", &namespace::mark_forms(api, content)).into_response())
+    Some(
+        page::open(
+            "Multi-factor authentication",
+            "",
+            &namespace::mark_forms(api, content),
+        )
+        .into_response(),
+    )
 }
 
 /// What that page's form asks the API.

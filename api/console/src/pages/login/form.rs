@@ -34,11 +34,11 @@ pub(crate) async fn shown(api: &dyn Api, given: &Pairs, refused: Option<&str>) -
                     (sealed::form(&status, refused))
                 } @else {
                     h1 { "Log in" @if !cluster.is_empty() { " to " (cluster) } }
-                    @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not logged in. " } (why) })) }
-                    @if given.get("to").contains("max_age=") { p { "The program that sent you here wants a recent login. An older token will not do." } }
+                    @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Login failed. " } (why) })) }
+                    @if given.get("to").contains("max_age=") { p { "The application requires a recent login. An older token is not accepted." } }
                     p.after { a href=(with_query("/ui/namespace", &[("to", given.get("to"))])) { (namespace::label(api)) } }
                     (namespace::mark_forms(api, ways(api, given).await))
-                    p.after { a href="/ui/once" { "Open something that was shared with you once" } }
+                    p.after { a href="/ui/once" { "Unwrap a secret" } }
                 }
             }
             section {
@@ -77,7 +77,7 @@ struct Field {
 const NAME_AND_PASSWORD: &[Field] = &[
     Field {
         name: "name",
-        label: "User name",
+        label: "Username",
         hint: "",
         secret: false,
         autocomplete: "username",
@@ -93,7 +93,7 @@ const NAME_AND_PASSWORD: &[Field] = &[
 const ROLE: Field = Field {
     name: "role",
     label: "Role",
-    hint: "Empty: the usual one.",
+    hint: "Leave empty for the default role.",
     secret: false,
     autocomplete: "off",
 };
@@ -116,8 +116,8 @@ const WAYS: [Way; 9] = [
         path: "",
         fields: &[Field {
             name: "token",
-            label: "Your token",
-            hint: "Begins with “hvs.” It stays in an encrypted cookie that no script can read.",
+            label: "Token",
+            hint: "The token is stored in an encrypted cookie that scripts cannot read.",
             secret: true,
             autocomplete: "off",
         }],
@@ -125,17 +125,17 @@ const WAYS: [Way; 9] = [
     },
     Way {
         kind: "userpass",
-        title: "User name and password",
+        title: "Username and password",
         path: "userpass",
         fields: NAME_AND_PASSWORD,
         button: "Log in with password",
     },
     Way {
         kind: "ldap",
-        title: "Directory (LDAP)",
+        title: "LDAP",
         path: "ldap",
         fields: NAME_AND_PASSWORD,
-        button: "Log in with directory account",
+        button: "Log in with LDAP",
     },
     Way {
         kind: "github",
@@ -151,53 +151,53 @@ const WAYS: [Way; 9] = [
         fields: &[
             Field {
                 name: "role_id",
-                label: "Role id",
+                label: "Role ID",
                 hint: "",
                 secret: false,
                 autocomplete: "off",
             },
             Field {
                 name: "secret_id",
-                label: "Secret id",
-                hint: "Empty if the role needs none.",
+                label: "Secret ID",
+                hint: "Leave empty if the role does not require one.",
                 secret: true,
                 autocomplete: "off",
             },
         ],
-        button: "Log in with role",
+        button: "Log in with AppRole",
     },
     Way {
         kind: "oidc",
-        title: "Identity provider",
+        title: "OIDC",
         path: "oidc",
         fields: &[ROLE],
-        button: "Go on to the identity provider",
+        button: "Log in with OIDC",
     },
     Way {
         kind: "cert",
-        title: "Client certificate",
+        title: "TLS certificate",
         path: "cert",
         fields: &[ROLE],
-        button: "Log in with this browser’s certificate",
+        button: "Log in with certificate",
     },
     Way {
         kind: "jwt",
-        title: "Signed token (JWT, Kubernetes, Google Cloud, Azure)",
+        title: "JWT (also Kubernetes, Google Cloud, Azure)",
         path: "jwt",
-        fields: &[ROLE, proof("jwt", "Signed token")],
-        button: "Log in with signed token",
+        fields: &[ROLE, proof("jwt", "JWT")],
+        button: "Log in with JWT",
     },
     Way {
         kind: "aws",
-        title: "Signed request (AWS)",
+        title: "AWS IAM",
         path: "aws",
         fields: &[
             ROLE,
-            proof("iam_request_url", "Its URL, in Base64"),
-            proof("iam_request_headers", "Its headers, in Base64"),
-            proof("iam_request_body", "Its body, in Base64"),
+            proof("iam_request_url", "Signed request URL (base64)"),
+            proof("iam_request_headers", "Signed request headers (base64)"),
+            proof("iam_request_body", "Signed request body (base64)"),
         ],
-        button: "Log in with signed request",
+        button: "Log in with AWS",
     },
 ];
 
@@ -236,8 +236,8 @@ async fn ways(api: &dyn Api, given: &Pairs) -> Markup {
                             @let other = given.given("path").filter(|other| way.kind == chosen && *other != path);
                             // A link must not send a password elsewhere unseen.
                             details.field open[other.is_some()] {
-                                summary.small { "Enabled at another path" }
-                                label for={ (way.kind) "-path" } { "Path of the auth method" }
+                                summary.small { "Custom mount path" }
+                                label for={ (way.kind) "-path" } { "Mount path" }
                                 input.path id={ (way.kind) "-path" } name="path" value=(other.unwrap_or(path)) autocapitalize="none" spellcheck="false";
                             }
                         }

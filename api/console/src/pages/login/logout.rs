@@ -29,10 +29,10 @@ pub(crate) async fn log_out(parts: Parts) -> Outcome {
     let text = match (left_open.as_slice(), is_sealed) {
         ([], false) => return Ok(gone(&parts.headers)),
         ([Kind::Unmarked], false) => {
-            "This token cannot end a session early until the cluster’s upgrade is finalized: a copy of the cookie, should somebody have one, works for up to an hour, or until the token ends."
+            "Sessions of this token cannot be closed on the server until the cluster’s upgrade is finalized. A copy of the session cookie works for up to an hour, or until the token expires."
         }
         _ => {
-            "The server could not end the session: a copy of the cookie, should somebody have one, works for up to twelve hours, or until the token is revoked."
+            "The server could not close the session. A copy of the session cookie works for up to 12 hours, or until the token is revoked."
         }
     };
     let cookie = session::no_cookie(&parts.headers).map(|cookie| (SET_COOKIE, cookie));

@@ -18,24 +18,24 @@ pub(crate) fn form(status: &Value, refused: Option<&str>) -> Markup {
     let migrates = at(status, "migration") == true;
     if !is_by_hand(status) && !migrates {
         return html! {
-            p.after { "It cannot open its keys, so nobody can log in here. If its HSM is away, it goes on by itself as soon as that answers. Other nodes may serve meanwhile." }
+            p.after { "You cannot log in on a sealed node. If its HSM or other seal is unavailable, the node unseals automatically when that responds again. Other nodes may still be serving requests." }
         };
     }
     let (given, needed) = (at(status, "progress"), at(status, "t"));
     html! {
-        p.after { "It needs " (needed) " unseal keys. Each keeper can give theirs from their own browser, at this node’s own address: not through a load balancer." }
-        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not taken. " } (why) })) }
-        label.after for="given" { (given) " of " (needed) " keys given" }
+        p.after { "Unsealing requires " (needed) " unseal keys. Each key holder can enter a key from their own browser. Use this node’s address, not a load balancer’s." }
+        @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Key rejected. " } (why) })) }
+        label.after for="given" { (given) " of " (needed) " keys entered" }
         progress #given value=(given) max=(needed) {}
         form.after method="post" action="/ui/unseal" {
             div.field {
-                label for="key" { "Your unseal key" }
+                label for="key" { "Unseal key" }
                 input #key name="key" type="password" required autocomplete="off";
             }
-            @if migrates { div.field { label.tick { input type="checkbox" name="migrate" required; span { "I agree that the seal is changed." } } } }
+            @if migrates { div.field { label.tick { input type="checkbox" name="migrate" required; span { "Use this key to migrate the seal." } } } }
             div.actions {
-                button.button.main { "Give this key" }
-                @if given != 0 { button.button name="reset" formnovalidate { "Start again" } }
+                button.button.main { "Submit key" }
+                @if given != 0 { button.button name="reset" formnovalidate { "Reset progress" } }
             }
         }
     }

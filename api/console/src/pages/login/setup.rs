@@ -40,7 +40,7 @@ const STEP: &str = "cubbyhole/console/setup";
 const PROOF: usize = 6;
 /// A session after it, milliseconds.
 const FIRST_SESSION: u64 = 12 * 3_600_000;
-const POLICY: &str = "# May do everything, and can be revoked: use this instead of a root token.\npath \"*\" {\n  capabilities = [\"create\", \"read\", \"update\", \"patch\", \"delete\", \"list\", \"sudo\"]\n}\n";
+const POLICY: &str = "# Grants all capabilities on all paths. Use this policy instead of a root token.\npath \"*\" {\n  capabilities = [\"create\", \"read\", \"update\", \"patch\", \"delete\", \"list\", \"sudo\"]\n}\n";
 
 /// What is carried from step to step.
 struct Progress {
@@ -77,26 +77,26 @@ pub(crate) async fn first(api: &dyn Api, refused: Option<(&str, &Pairs)>) -> Mar
     let content = html! {
         div.narrow {
             div.head { div {
-                h1 { "This node belongs to no cluster yet" }
-                p { "Make a new cluster here, on one node only. The others join it by themselves if their configuration says so." }
+                h1 { "This node is not initialized" }
+                p { "Initialize a new cluster on one node only. Other nodes join it automatically if they have retry_join configured." }
             } }
             (page::warnings(&status))
-            @if let Some((why, _)) = refused { (page::alert(Mood::Act, &html! { b { "Nothing was set up. " } (why) })) }
+            @if let Some((why, _)) = refused { (page::alert(Mood::Act, &html! { b { "Initialization failed. " } (why) })) }
             form.after method="post" action="/ui/setup" {
                 div.field {
-                    label for="keepers" { "Who keeps the " (name) "?" }
+                    label for="keepers" { "Holders of the " (name) }
                     textarea #keepers name="keepers" rows="5" required aria-describedby="keepers-hint" { "\n" (given("keepers", "Security lead\nHead of platform\nInternal auditor\nHead of IT\nCompany secretary")) }
-                    p.hint #keepers-hint { "One in a line. Different people, all of whom can be here now, one after the other. " (purpose) }
+                    p.hint #keepers-hint { "One name per line. Each holder must be present to receive a key share. " (purpose) }
                 }
                 div.field {
-                    label for="threshold" { "How many of them must agree?" }
+                    label for="threshold" { "Key threshold: how many shares are required" }
                     input.short #threshold name="threshold" inputmode="numeric" required value=(given("threshold", "3"));
                 }
-                div.actions { button.button.main name="do" value="init" { "Set up the cluster" } }
+                div.actions { button.button.main name="do" value="init" { "Initialize the cluster" } }
             }
         }
     };
-    page::open("Set up", "not set up yet", &content)
+    page::open("Initialize", "not initialized", &content)
 }
 
 /// What the shares are called, and what they are for.
@@ -104,11 +104,11 @@ fn wording(by_hand: bool) -> (&'static str, &'static str) {
     match by_hand {
         true => (
             "unseal keys",
-            "Every node needs them at every start. If too many are lost, all data are.",
+            "Every node needs the unseal keys each time it starts. If fewer than the threshold remain, the data cannot be recovered.",
         ),
         false => (
-            "recovery shares",
-            "Nodes unseal themselves, so nobody needs them from day to day. They replace a lost root token.",
+            "recovery keys",
+            "Nodes auto-unseal without the recovery keys. They authorize operations such as generating a new root token.",
         ),
     }
 }
@@ -121,13 +121,13 @@ pub(crate) async fn go_on(parts: Parts, Form(form): Form) -> Outcome {
     }
     let progress = Progress::open(&*api, form.get("progress"));
     let Some(mut progress) = progress else {
-        let text = "Start again from the first page. If the cluster is set up already, log in.";
-        return Ok(page::plain("This step is over", text).into_response());
+        let text =
+            "Start again from the first page. If the cluster is already initialized, log in.";
+        return Ok(page::plain("This step has expired", text).into_response());
     };
     if !progress.is_current(&*api).await? {
-        let text =
-            "This share is covered for good. Go on where you were, in the page that came last.";
-        return Ok(page::plain("This step is over", text).into_response());
+        let text = "This key share cannot be shown again. Continue on the most recent page.";
+        return Ok(page::plain("This step has expired", text).into_response());
     }
     if form.get("do") == "admin" && progress.done >= progress.shares.len() {
         return admin(&*api, &parts, &progress, &form).await;
@@ -143,7 +143,7 @@ pub(crate) async fn go_on(parts: Parts, Form(form): Form) -> Outcome {
         .and_then(|from| share.get(from..))
         .unwrap_or_default();
     if form.get("end").trim() != proof {
-        let why = "These are not the last characters of this share: look at your copy again.";
+        let why = "These are not the last characters of this share. Check your copy.";
         return Ok(progress.shown(&*api, Some(why)).into_response());
     }
     progress.done += 1;
@@ -244,14 +244,16 @@ fn everything(said: &Said, shares: &[&str]) -> Markup {
     let content = html! {
         div.narrow {
             div.head { div {
-                h1 { "Write all of this down now" }
-                p { "The cluster is made, and does not answer yet. What stands here is shown this once." }
+                h1 { "Save these keys now" }
+                p { "The cluster is initialized but is not responding yet. The keys and the root token are shown only once." }
             } }
-            ol { @for share in shares { li.path { (share) } } }
-            p.after { "Root token: " span.path { (at(&said.body, "root_token").as_str().unwrap_or_default()) } }
+            dl.values {
+                @for (index, share) in shares.iter().enumerate() { dt { "Key " (index + 1) } dd { (page::masked(&format!("key {}", index + 1), share)) } }
+                dt { "Root token" } dd { (page::masked("root token", at(&said.body, "root_token").as_str().unwrap_or_default())) }
+            }
         }
     };
-    page::open("Set up", "", &content)
+    page::open("Initialize", "", &content)
 }
 
 impl Progress {
@@ -301,23 +303,27 @@ impl Progress {
         let is_out = self.done >= count;
         let (title, text) = if is_out {
             (
-                "Make the first administrator".to_owned(),
-                "Somebody who can log in and do everything. The root token is revoked then."
+                "Create the first administrator".to_owned(),
+                "Creates a userpass user with all capabilities, then revokes the root token."
                     .to_owned(),
             )
         } else {
             (
-                format!("Hand out the {name}"),
+                format!("Distribute the {name}"),
                 format!(
-                    "{purpose} Any {} of the {count} are enough.",
+                    "{purpose} Any {} of the {count} shares meet the threshold.",
                     self.threshold
                 ),
             )
         };
         let steps = [
-            ("Cluster", "Made".to_owned(), true),
-            ("Shares", format!("{} of {count} stored", self.done), is_out),
-            ("First administrator", "Comes last".to_owned(), false),
+            ("Cluster", "Initialized".to_owned(), true),
+            (
+                "Key shares",
+                format!("{} of {count} stored", self.done),
+                is_out,
+            ),
+            ("First administrator", "Not created yet".to_owned(), false),
         ];
         let current = if is_out { 2 } else { 1 };
         let content = html! {
@@ -332,14 +338,14 @@ impl Progress {
                 @if is_out { (administrator(&self.seal(api).unwrap_or_default())) } @else { (self.handing_out(api)) }
             }
         };
-        page::open("Set up", "being set up", &content)
+        page::open("Initialize", "initializing", &content)
     }
 
     fn handing_out(&self, api: &dyn Api) -> Markup {
         let name = |at: usize| self.keepers.get(at).map_or("", String::as_str);
         let sealed = self.seal(api).unwrap_or_default();
         html! {
-            (page::alert(Mood::Look, &html! { b { "Each share is shown once." } " Only its keeper should see the screen. If this page is lost before the end, start again with an empty data directory: the cluster holds no secrets yet." }))
+            (page::alert(Mood::Look, &html! { b { "Each share is shown once." } " Only its holder should see the screen. If you lose this page before the last step, start again with an empty data directory: the cluster holds no secrets yet." }))
             ol.shares.after {
                 @for (at, share) in self.shares.iter().enumerate() {
                     @if at == self.done {
@@ -348,22 +354,22 @@ impl Progress {
                             form method="post" action="/ui/setup" {
                                 input type="hidden" name="progress" value=(sealed);
                                 details.cover.after {
-                                    summary { span.if-shut { "Show" } span.if-open { "Cover" } span.unseen { " share " (at + 1) } }
+                                    summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " share " (at + 1) } }
                                     code { (share.as_str()) }
                                 }
-                                p.hint.after { "Write it down or put it into your own password safe. Not into chat, mail or a shared folder." }
+                                p.hint.after { "Write it down or store it in your own password manager. Do not put it in chat, email or a shared folder." }
                                 div.field {
                                     label for="end" { "Type the last " (PROOF) " characters from your copy" }
                                     input.path.short #end name="end" required minlength=(PROOF) maxlength=(PROOF) autocomplete="off" autocapitalize="none" spellcheck="false";
                                 }
-                                div.field { label.tick { input type="checkbox" name="stored" required; " " span { "I stored this share where only I can reach it." } } }
-                                div.actions { button.button.main name="do" value="stored" { "Confirm share " (at + 1) " and cover it for good" } }
+                                div.field { label.tick { input type="checkbox" name="stored" required; " " span { "I stored this share where only I can access it." } } }
+                                div.actions { button.button.main name="do" value="stored" { "Confirm share " (at + 1) " and hide it permanently" } }
                             }
                         }
                     } @else {
                         li {
                             b { "Share " (at + 1) } span { (name(at)) }
-                            @if at < self.done { span.sound { "Stored" } } @else { span.soft { "Waits" } }
+                            @if at < self.done { span.sound { "Stored" } } @else { span.soft { "Pending" } }
                         }
                     }
                 }
@@ -377,7 +383,7 @@ fn administrator(progress: &str) -> Markup {
         form.after method="post" action="/ui/setup" {
             input type="hidden" name="progress" value=(progress);
             div.field {
-                label for="name" { "User name" }
+                label for="name" { "Username" }
                 input #name name="name" required autocomplete="username" autocapitalize="none" spellcheck="false";
             }
             div.field {
@@ -385,7 +391,7 @@ fn administrator(progress: &str) -> Markup {
                 input #password name="password" type="password" required minlength="12" autocomplete="new-password" aria-describedby="password-hint";
                 p.hint #password-hint { "At least 12 characters." }
             }
-            div.actions { button.button.main name="do" value="admin" { "Make the administrator, and log in" } }
+            div.actions { button.button.main name="do" value="admin" { "Create administrator and log in" } }
         }
     }
 }
@@ -393,7 +399,7 @@ fn administrator(progress: &str) -> Markup {
 async fn admin(api: &dyn Api, parts: &Parts, progress: &Progress, form: &Pairs) -> Outcome {
     let (name, password) = (form.get("name").trim(), form.get("password"));
     if name.is_empty() || name.contains('/') || password.chars().count() < 12 {
-        let why = "It needs a name without a slash, and a password of at least 12 characters.";
+        let why = "Enter a username without a slash and a password of at least 12 characters.";
         return Ok(progress.shown(api, Some(why)).into_response());
     }
     let token = Some(progress.token.as_str());
@@ -405,7 +411,7 @@ async fn admin(api: &dyn Api, parts: &Parts, progress: &Progress, form: &Pairs) 
         ),
         (
             "sys/auth/userpass",
-            json!({ "type": "userpass", "description": "People", "config": { "listing_visibility": "unauth" } }),
+            json!({ "type": "userpass", "description": "Users", "config": { "listing_visibility": "unauth" } }),
         ),
         (&format!("auth/userpass/users/{name}"), user),
     ] {
@@ -447,7 +453,7 @@ async fn admin(api: &dyn Api, parts: &Parts, progress: &Progress, form: &Pairs) 
     let revoked = ask::ask(api, token, Method::Post, "auth/token/revoke-self").await;
     if !revoked.is_ok() {
         let why = format!(
-            "The root token is not revoked yet: try again. {}",
+            "The root token could not be revoked. Try again. {}",
             revoked.why()
         );
         return Ok(progress.shown(api, Some(&why)).into_response());

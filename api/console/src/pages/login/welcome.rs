@@ -96,13 +96,14 @@ async fn attempt(api: &dyn Api, given: &Pairs) -> Result<Next, String> {
             (format!("auth/{path}/login"), Value::from_iter(fields))
         }
         "factor" => factor::answered(given),
-        _ => return Err("There is no such way to log in.".to_owned()),
+        _ => return Err("The console does not support this auth method.".to_owned()),
     };
     let said = ask::send(api, None, Method::Post, &path, Some(&body)).await;
     if !said.is_ok() {
         return Err(match said.status {
             403 | 404 if way != "factor" => {
-                "There is no such auth method, or it does not know you.".to_owned()
+                "The credentials were rejected, or no auth method is enabled at this path."
+                    .to_owned()
             }
             _ => said.why(),
         });

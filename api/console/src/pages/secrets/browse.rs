@@ -65,10 +65,10 @@ pub(super) async fn folder(user: &User, place: &Place<'_>, query: &Pairs) -> Out
             div {
                 form.inline role="search" action=(place.address()) {
                     div {
-                        label for="find" { "Find by name, here and in folders below" }
+                        label for="find" { "Search names in this folder and its subfolders" }
                         input.path #find name="find" type="search" value=(wanted.unwrap_or_default()) autocapitalize="none" spellcheck="false";
                     }
-                    button.button { "Find" }
+                    button.button { "Search" }
                 }
                 section { (list) }
             }
@@ -83,22 +83,22 @@ fn aside(user: &User, place: &Place<'_>, rights: &Rights, names: &str, values: &
     html! {
         div {
             section {
-                h2 { "What you may do here" }
+                h2 { "Your capabilities" }
                 dl.facts {
-                    dt { "See names" } dd { (yes(rights.may("list", names))) }
-                    dt { "Read values" } dd { (yes(rights.may("read", values))) }
-                    dt { "Make new ones" } dd { (yes(rights.may("create", values))) }
-                    dt { "Change" } dd { (yes(rights.may("update", values))) }
+                    dt { "List" } dd { (yes(rights.may("list", names))) }
+                    dt { "Read" } dd { (yes(rights.may("read", values))) }
+                    dt { "Create" } dd { (yes(rights.may("create", values))) }
+                    dt { "Update" } dd { (yes(rights.may("update", values))) }
                     dt { "Delete" } dd { (yes(rights.may("delete", values))) }
                 }
-                p.hint.after { "For single secrets your policies may say otherwise." }
+                p.hint.after { "Your capabilities on individual secrets may differ." }
             }
             section {
-                h2 { "This store" }
+                h2 { "Secrets engine" }
                 dl.facts {
                     dt { "Protection" } dd { (frame::protection(user, place.store)) }
-                    dt { "Versions" } dd { @if place.store.has_versions { "Kept" } @else { "Only the last one" } }
-                    @if !place.store.description.is_empty() { dt { "Purpose" } dd { (place.store.description) } }
+                    dt { "Versioned" } dd { @if place.store.has_versions { "Yes" } @else { "No" } }
+                    @if !place.store.description.is_empty() { dt { "Description" } dd { (place.store.description) } }
                 }
                 @if place.inner.is_empty() && place.store.kind != "cubbyhole" { (endpoints::administration(user, &place.store.path)) }
             }
@@ -110,7 +110,7 @@ fn aside(user: &User, place: &Place<'_>, rights: &Rights, names: &str, values: &
 fn listing(user: &User, place: &Place<'_>, said: Said) -> Result<Markup, Stop> {
     match said.status {
         403 => return Ok(by_name(place)),
-        404 => return Ok(html! { p { "There is nothing here yet." } }),
+        404 => return Ok(html! { p { "No secrets in this folder." } }),
         _ => {}
     }
     let said = user.expect(said)?;
@@ -130,7 +130,7 @@ fn listing(user: &User, place: &Place<'_>, said: Said) -> Result<Markup, Stop> {
             caption.unseen { "Folders and secrets in " (place.name()) }
             thead { tr {
                 th scope="col" { "Name" }
-                @if is_detailed { th.wide scope="col" { "Owner" } th.num scope="col" { "Version" } th.num scope="col" { "Changed" } }
+                @if is_detailed { th.wide scope="col" { "Owner" } th.num scope="col" { "Version" } th.num scope="col" { "Updated" } }
             } }
             tbody {
                 @for name in folders.iter().chain(&secrets).take(MOST_SHOWN) { (row(place, name, is_detailed.then(|| at(known, name)))) }
@@ -138,7 +138,7 @@ fn listing(user: &User, place: &Place<'_>, said: Said) -> Result<Markup, Stop> {
         }
         p.soft.small.after {
             (counted)
-            @if folders.len() + secrets.len() > MOST_SHOWN { ". The first " (MOST_SHOWN) " are shown: find the others by name." }
+            @if folders.len() + secrets.len() > MOST_SHOWN { ". The first " (MOST_SHOWN) " are shown. Use the search to find the others." }
         }
     })
 }
@@ -160,13 +160,13 @@ fn row(place: &Place<'_>, name: &str, known: Option<&Value>) -> Markup {
 /// For who may read something here, and not list.
 fn by_name(place: &Place<'_>) -> Markup {
     html! {
-        p { "Your policies do not let you see the names in this folder. If you know one, you can go there." }
+        p { "Your policies do not allow listing this folder. You can open a secret by name." }
         form.inline.after action=(place.address()) {
             div {
-                label for="open" { "Name of a secret, or of a folder with “/” at its end" }
+                label for="open" { "Secret name, or folder name ending in “/”" }
                 input.path #open name="open" required autocapitalize="none" spellcheck="false";
             }
-            button.button { "Go there" }
+            button.button { "Open" }
         }
     }
 }
@@ -224,15 +224,15 @@ async fn find(user: &User, place: &Place<'_>, wanted: &str) -> Found {
 
 fn found(found: &Found, wanted: &str) -> Markup {
     html! {
-        h2 { (text::count(found.names.len(), "name", "names")) " with “" (wanted) "”" }
+        h2 { (text::count(found.names.len(), "result", "results")) " for “" (wanted) "”" }
         @if !found.names.is_empty() {
             table {
-                caption.unseen { "Found" }
+                caption.unseen { "Search results" }
                 thead { tr { th scope="col" { "Name" } } }
                 tbody { @for (name, address) in &found.names { tr { td.path { a href=(address) { (name) } } } } }
             }
         }
-        @if !found.is_whole { p.after { "There may be more: the search ended early. Look from a folder further down." } }
-        @else if found.names.is_empty() { p { "None of the folders that you may look into has it." } }
+        @if !found.is_whole { p.after { "The results may be incomplete because the search stopped early. Search from a subfolder." } }
+        @else if found.names.is_empty() { p { "No match in the folders that you can list." } }
     }
 }

@@ -33,7 +33,7 @@ pub(super) async fn versions(user: &User, place: &Place<'_>, with: &str, query: 
     let cell = |name: &str, value: Option<&Value>, version: u64| -> Markup {
         html! {
             @match value {
-                None => span.soft { "not there" },
+                None => span.soft { "not set" },
                 Some(value) if shown.contains(&name) => (uncovered(&format!("{name} in version {version}"), value)),
                 Some(_) => div.cover { a.ask href=(link(name)) { "Show" span.unseen { " " (name) " in both versions" } } },
             }
@@ -43,13 +43,13 @@ pub(super) async fn versions(user: &User, place: &Place<'_>, with: &str, query: 
         div.head {
             div {
                 (page::breadcrumb(&place.above(), place.last()))
-                p.soft { "Version " (old) " beside version " (new) ". " a href=(place.address()) { "Back to the secret" } }
+                p.soft { "Version " (old) " compared with version " (new) ". " a href=(place.address()) { "Back to the secret" } }
             }
         }
-        div.scroll tabindex="0" role="region" aria-label="Versions side by side" {
+        div.scroll tabindex="0" role="region" aria-label="Version comparison" {
             table.compare {
                 caption.unseen { "Values of both versions" }
-                thead { tr { th scope="col" { "Name" } th scope="col" { "Version " (old) } th scope="col" { "Version " (new) } } }
+                thead { tr { th scope="col" { "Key" } th scope="col" { "Version " (old) } th scope="col" { "Version " (new) } } }
                 tbody {
                     @for name in names {
                         @let (was, is) = (before.get(name), after.get(name));
@@ -57,9 +57,9 @@ pub(super) async fn versions(user: &User, place: &Place<'_>, with: &str, query: 
                             th.path scope="row" {
                                 (name)
                                 span.small { @match (was, is) {
-                                    (None, _) => b.sound { "new" },
+                                    (None, _) => b.sound { "added" },
                                     (_, None) => b.act { "removed" },
-                                    (was, is) if was == is => span.soft { "the same" },
+                                    (was, is) if was == is => span.soft { "unchanged" },
                                     _ => b.look { "changed" },
                                 } }
                             }

@@ -80,12 +80,12 @@ pub(super) async fn new(
             div.field {
                 label for="secret" { "Name" }
                 input.path #secret name="secret" required value=(draft.name) autocapitalize="none" spellcheck="false" aria-describedby="secret-hint";
-                p.hint #secret-hint { "In " (place.name()) @if !place.inner.is_empty() { "/" } ". A slash makes folders." }
+                p.hint #secret-hint { "In " (place.name()) @if !place.inner.is_empty() { "/" } ". Use slashes to create folders." }
             }
             (rows(draft, true))
             div.actions.after {
                 button.button.main name="do" value="create" { "Save" }
-                button.button name="do" value="more-new" formnovalidate { "Add a field" }
+                button.button name="do" value="more-new" formnovalidate { "Add a key" }
                 a.button href=(place.address()) { "Cancel" }
             }
         }
@@ -110,8 +110,8 @@ fn rows(draft: &Draft, is_new: bool) -> Markup {
     let fresh = draft.fresh.iter().chain((!has_room).then_some(&empty));
     html! {
         table.edit.after {
-            caption.unseen { "Fields" }
-            thead { tr { th scope="col" { "Name" } th scope="col" { @if is_new { "Value" } @else { "New value" } } th scope="col" { span.unseen { "Remove" } } } }
+            caption.unseen { "Keys and values" }
+            thead { tr { th scope="col" { "Key" } th scope="col" { @if is_new { "Value" } @else { "New value" } } th scope="col" { span.unseen { "Remove" } } } }
             tbody {
                 @for (name, value, removed) in &draft.known {
                     tr {
@@ -122,8 +122,8 @@ fn rows(draft: &Draft, is_new: bool) -> Markup {
                 }
                 @for (name, value) in fresh {
                     tr {
-                        td { input.path name="name" value=(name) aria-label="Name of a new field" placeholder="name" autocapitalize="none" spellcheck="false"; }
-                        td { (area("text", value, "value", "Value of the new field")) }
+                        td { input.path name="name" value=(name) aria-label="New key" placeholder="key" autocapitalize="none" spellcheck="false"; }
+                        td { (area("text", value, "value", "Value of the new key")) }
                         td {}
                     }
                 }
@@ -193,8 +193,8 @@ pub(super) async fn fields(
             (rows(draft, false))
             div.actions.after {
                 button.button.main name="do" value="fields" { (save(draft.cas)) }
-                button.button name="do" value="more" { "Add a field" }
-                a.button href=(place.address()) { "Close without saving" }
+                button.button name="do" value="more" { "Add a key" }
+                a.button href=(place.address()) { "Cancel" }
             }
         }
         (promise(draft.cas))
@@ -215,13 +215,13 @@ pub(super) async fn json(
         form method="post" action=(place.address()) {
             (seen(cas))
             div.field {
-                label for="json" { "All values, readable" }
+                label for="json" { "Secret data (not masked)" }
                 textarea #json name="json" rows="14" spellcheck="false" wrap="off" aria-invalid=[refused.map(|_| "true")] aria-describedby="json-hint" { "\n" (text) }
-                p.hint #json-hint { "The secret will hold exactly what stands here." }
+                p.hint #json-hint { "This JSON object replaces all of the secret’s data." }
             }
             div.actions.after {
                 button.button.main name="do" value="json" { (save(cas)) }
-                a.button href=(place.address()) { "Close without saving" }
+                a.button href=(place.address()) { "Cancel" }
             }
         }
         (promise(cas))
@@ -233,7 +233,7 @@ fn head(place: &Place<'_>, is_json: bool) -> Markup {
     let link = |form| with_query(&place.address(), &[("edit", form)]);
     html! {
         div.head { (page::breadcrumb(&place.above(), place.last())) }
-        (page::tabs("Edit as", &[("Fields", &link("fields"), !is_json), ("JSON", &link("json"), is_json)]))
+        (page::tabs("Edit as", &[("Keys and values", &link("fields"), !is_json), ("JSON", &link("json"), is_json)]))
     }
 }
 
@@ -250,8 +250,8 @@ fn save(cas: Option<u64>) -> String {
 fn promise(cas: Option<u64>) -> Markup {
     html! {
         p.hint.after {
-            @if cas.is_some() { "If somebody else saves first, nothing is overwritten, and you see that." }
-            @else { "If somebody else saves at the same time, the last one wins." }
+            @if cas.is_some() { "Saving uses check-and-set: it is rejected if another version is written first." }
+            @else { "Saving does not use check-and-set: it can overwrite a concurrent change." }
         }
     }
 }
@@ -300,31 +300,31 @@ pub(super) async fn about(
     let content = html! {
         div.head { div {
             (page::breadcrumb(&place.above(), place.last()))
-            p { "Whoever may list this secret can read its notes. Keep secrets out of them." }
+            p { "Custom metadata is visible to users who cannot read the secret’s values. Do not put secrets in it." }
         } }
         (not_saved(refused.map(|(why, _)| why)))
         form method="post" action=(place.address()) {
             @if let Some(version) = version { input type="hidden" name="cas" value=(version); }
             (notes_rows(&draft))
             div.field {
-                label for="max_versions" { "Versions that are kept" }
+                label for="max_versions" { "Maximum number of versions" }
                 input.short #max_versions name="max_versions" inputmode="numeric" value=(given("max_versions", number)) aria-describedby="max-hint";
-                p.hint #max-hint { "0: as many as the store says." }
+                p.hint #max-hint { "0 uses the secrets engine’s setting." }
             }
             div.field {
                 label for="delete_version_after" { "Delete each version after" }
                 input.short #delete_version_after name="delete_version_after" value=(given("delete_version_after", after)) aria-describedby="after-hint";
-                p.hint #after-hint { "Such as 720h; 0s: never." }
+                p.hint #after-hint { "A duration such as 720h. 0s uses the secrets engine’s setting." }
             }
             div.field {
                 label.tick {
-                    input type="checkbox" name="cas_required" value="1" checked[known.field("cas_required") == true];
-                    span { "Whoever writes must say which version they have seen" }
+                    input type="checkbox" name="cas_required" value="1" checked[refused.map_or(known.field("cas_required") == true, |(_, form)| form.has("cas_required"))];
+                    span { "Require check-and-set for writes" }
                 }
             }
             div.actions {
                 button.button.main name="do" value="about" { "Save" }
-                a.button href=(place.address()) { "Close without saving" }
+                a.button href=(place.address()) { "Cancel" }
             }
         }
     };
@@ -335,19 +335,19 @@ fn notes_rows(draft: &Draft) -> Markup {
     let empty = (String::new(), String::new());
     html! {
         table.edit {
-            caption.unseen { "Notes" }
-            thead { tr { th scope="col" { "Note" } th scope="col" { "Text" } td {} } }
+            caption.unseen { "Custom metadata" }
+            thead { tr { th scope="col" { "Metadata key" } th scope="col" { "Value" } td {} } }
             tbody {
                 @for (name, value) in draft.fresh.iter().chain([&empty, &empty]) {
                     tr {
-                        td { input name="name" value=(name) aria-label="Name of a note" placeholder="such as owner"; }
-                        td { input name="text" value=(value) aria-label="Text of the note"; }
+                        td { input name="name" value=(name) aria-label="Metadata key" placeholder="for example, owner"; }
+                        td { input name="text" value=(value) aria-label="Metadata value"; }
                         td {}
                     }
                 }
             }
         }
-        p.hint { "An empty name removes a note." }
+        p.hint { "Clear a key to remove its entry." }
     }
 }
 

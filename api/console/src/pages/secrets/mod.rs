@@ -38,17 +38,17 @@ pub(crate) async fn stores(user: User) -> Outcome {
         .collect();
     let content = html! {
         div.head {
-            div { h1 { "Secrets" } p.soft { "Where your policies let you in." } }
-            @if user.rights.may_write("sys/mounts/") { a.button href="/ui/enable/secret" { "Enable another store" } }
+            div { h1 { "Secrets" } p.soft { "The secrets engines that your policies give you access to." } }
+            @if user.rights.may_write("sys/mounts/") { a.button href="/ui/enable/secret" { "Enable secrets engine" } }
         }
         div.split {
             div {
                 @if keys.is_empty() {
-                    p { "There is no store that you may see. Ask an administrator for a policy." }
+                    p { "You have no access to a KV engine. Ask an administrator for a policy." }
                 } @else {
                     table {
-                        caption.unseen { "Stores" }
-                        thead { tr { th scope="col" { "Store" } th.wide scope="col" { "What it is for" } th scope="col" { "Protection" } } }
+                        caption.unseen { "KV engines" }
+                        thead { tr { th scope="col" { "KV engine" } th.wide scope="col" { "Description" } th scope="col" { "Protection" } } }
                         tbody {
                             @for store in &keys {
                                 tr {
@@ -62,10 +62,10 @@ pub(crate) async fn stores(user: User) -> Outcome {
                 }
                 @if !others.is_empty() {
                     section {
-                        h2 { "Engines" }
+                        h2 { "Other secrets engines" }
                         table {
-                            caption.unseen { "Engines that make or use secrets" }
-                            thead { tr { th scope="col" { "Engine" } th scope="col" { "Type" } th.wide scope="col" { "What it is for" } } }
+                            caption.unseen { "Other secrets engines" }
+                            thead { tr { th scope="col" { "Engine" } th scope="col" { "Type" } th.wide scope="col" { "Description" } } }
                             tbody {
                                 @for store in &others {
                                     tr { td.path { a href=(endpoints::address(&store.path)) { (store.path) } } td { (store.kind) } td.wide { (store.description) } }
@@ -77,10 +77,14 @@ pub(crate) async fn stores(user: User) -> Outcome {
             }
             div {
                 section {
-                    h2 { "Shared once" }
-                    p { "A one-time link shows something to the first who opens it, and to nobody else." }
-                    @if user.rights.may_write("sys/wrapping/wrap") { p.after { a href="/ui/wrap" { "Share a text once" } } }
-                    p.after { a href="/ui/once" { "Open what was shared with you" } }
+                    h2 { "Response wrapping" }
+                    p { "Share a secret with a link that can be opened only once." }
+                    @if user.rights.may_write("sys/wrapping/wrap") { p.after { a href="/ui/wrap" { "Wrap a secret" } } }
+                    p.after { a href="/ui/once" { "Unwrap a secret" } }
+                }
+                section {
+                    h2 { a href="/ui/at/" { "API explorer" } }
+                    p { "A form for every API endpoint." }
                 }
             }
         }
@@ -121,11 +125,9 @@ impl Place<'_> {
     /// Finds what an address is about.
     fn find<'u>(user: &'u User, path: &str) -> Result<Place<'u>, Stop> {
         Place::of(&user.stores, path).ok_or_else(|| {
-            let text = "There is no such store, or your policies do not let you see it.";
-            Stop::with((
-                http::StatusCode::NOT_FOUND,
-                page::plain("There is nothing here", text),
-            ))
+            let text =
+                "No KV engine is mounted at this path, or your policies do not grant access to it.";
+            Stop::with((http::StatusCode::NOT_FOUND, page::plain("Not found", text)))
         })
     }
 }

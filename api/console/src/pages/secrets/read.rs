@@ -225,8 +225,8 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, query: &Pairs) -> Out
                 (page::breadcrumb(&place.above(), place.last()))
                 @if let Some(version) = version {
                     p.soft {
-                        "Version " (number) @if number == known.current { ", the newest" }
-                        ". Written " (text::time(&version.written)) "."
+                        "Version " (number) @if number == known.current { " (current)" }
+                        ". Created " (text::time(&version.written)) "."
                     }
                 }
             }
@@ -257,10 +257,10 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, query: &Pairs) -> Out
 fn notice(query: &Pairs) -> Markup {
     let text = match query.get("done") {
         "saved" => "Saved.",
-        "deleted" => "Deleted. The version can be restored.",
-        "restored" => "Restored.",
-        "destroyed" => "The version is gone for ever.",
-        "about" => "The notes are saved.",
+        "deleted" => "The version was deleted. It can be undeleted.",
+        "restored" => "The version was undeleted.",
+        "destroyed" => "The version was permanently destroyed.",
+        "about" => "Metadata saved.",
         _ => return html! {},
     };
     page::alert(Mood::Sound, &html! { (text) })
@@ -292,17 +292,17 @@ fn plates(
         with_query(&place.address(), &query)
     };
     html! {
-        @if names.is_empty() { p { "This version has no fields." } }
-        @else { p.soft { "Showing a value is recorded in the audit log." } }
+        @if names.is_empty() { p { "This version has no keys." } }
+        @else { p.soft { "Showing or copying a masked value reads the secret. If an audit device is enabled, it records the read." } }
         dl.values {
             @for (index, name) in names.iter().enumerate() {
                 dt.path id={ "f" (index) } { (name) }
-                dd {
+                dd data-name=(name) {
                     @match values.filter(|_| is_shown(name)).and_then(|values| values.get(name)) {
                         Some(value) => (uncovered(name, value)),
                         None => div class=(layers) {
                             @if may_read { a.ask href={ (link(name)) "#f" (index) } { "Show" span.unseen { " " (name) } } }
-                            @else { span.ask { "Covered" } }
+                            @else { span.ask { "Masked" } }
                         },
                     }
                 }
@@ -318,9 +318,9 @@ fn plates(
 fn unread(place: &Place<'_>, may: &May, version: u64) -> Markup {
     html! {
         @if may.read {
-            p { "Names and values of this secret come together. Reading it is recorded in the audit log." }
-            p.after { a.button href=(with_query(&place.address(), &[("show", ""), ("version", &version.to_string())])) { "Read it" } }
-        } @else { p { "Your policies do not let you read its values." } }
+            p { "Listing this secret’s keys requires reading it. If an audit device is enabled, it records the read." }
+            p.after { a.button href=(with_query(&place.address(), &[("show", ""), ("version", &version.to_string())])) { "Read secret" } }
+        } @else { p { "Your policies do not allow reading this secret’s values." } }
     }
 }
 
@@ -329,10 +329,10 @@ fn gone(place: &Place<'_>, version: Option<&Version>, may: &May) -> Markup {
         return html! {};
     };
     html! {
-        @if version.destroyed { p { "The data of this version are gone for ever." } }
+        @if version.destroyed { p { "This version was permanently destroyed." } }
         @else {
-            p { "This version is deleted. Its data are still there." }
-            @if may.restore { div.after { (button(place, "undelete", version.number, "Restore it", "button main")) } }
+            p { "This version is deleted. Its data is still stored and can be undeleted." }
+            @if may.restore { div.after { (button(place, "undelete", version.number, "Undelete", "button main")) } }
         }
     }
 }
@@ -363,10 +363,10 @@ fn actions(place: &Place<'_>, may: &May, number: u64, current: u64, is_gone: boo
     html! {
         div.actions {
             @if (may.write || may.patch) && is_newest { a.button.main href=(with_query(&place.address(), &[("edit", edits)])) { "Edit" } }
-            @if may.write && may.read && !is_newest && !is_gone { a.button href=(with_query(&place.address(), &[("edit", "json"), ("version", &number.to_string())])) { "Write this version again" } }
-            @if may.read && !is_gone { a.button href=(ask("share")) { "Share once" } }
+            @if may.write && may.read && !is_newest && !is_gone { a.button href=(with_query(&place.address(), &[("edit", "json"), ("version", &number.to_string())])) { "Roll back to this version" } }
+            @if may.read && !is_gone { a.button href=(ask("share")) { "Share with one-time link" } }
             @if may.delete && place.store.has_versions && is_newest && !is_gone { (button(place, "delete", number, "Delete", "button")) }
-            @if may.remove { a.button.danger href=(ask("remove")) { "Remove" @if place.store.has_versions { " with all versions" } } }
+            @if may.remove { a.button.danger href=(ask("remove")) { @if place.store.has_versions { "Destroy all versions" } @else { "Delete" } } }
         }
     }
 }
@@ -378,7 +378,7 @@ fn versions(place: &Place<'_>, known: &Known, shown: u64, may: &May) -> Markup {
             h2 { "Versions" }
             table {
                 caption.unseen { "Versions of this secret" }
-                thead { tr { th scope="col" { "No." } th scope="col" { "Written" } th scope="col" { span.unseen { "Action" } } } }
+                thead { tr { th scope="col" { "Version" } th scope="col" { "Created" } th scope="col" { span.unseen { "Action" } } } }
                 tbody {
                     @for version in &known.versions {
                         @let number = version.number.to_string();
@@ -391,7 +391,7 @@ fn versions(place: &Place<'_>, known: &Known, shown: u64, may: &May) -> Markup {
                             td.num {
                                 @if version.destroyed {}
                                 @else if version.number == shown { "shown" }
-                                @else if version.deleted { @if may.restore { (button(place, "undelete", version.number, "Restore", "button slim")) } }
+                                @else if version.deleted { @if may.restore { (button(place, "undelete", version.number, "Undelete", "button slim")) } }
                                 @else if may.read { a href=(link(&[("compare", &number), ("version", &shown.to_string())])) { "Compare" span.unseen { " version " (number) } } }
                             }
                         }
@@ -410,14 +410,14 @@ fn about(user: &User, place: &Place<'_>, known: &Known, may: &May) -> Markup {
         .and_then(|said| said.field("custom_metadata").as_object());
     html! {
         section {
-            h2 { "About" }
+            h2 { "Metadata" }
             dl.facts {
                 dt { "Protection" } dd { (frame::protection(user, place.store)) }
                 @for (name, value) in notes.into_iter().flatten() {
                     dt { (name) } dd { (text::value(value)) }
                 }
             }
-            @if may.about { p.after { a href=(with_query(&place.address(), &[("edit", "about")])) { "Edit these notes" } } }
+            @if may.about { p.after { a href=(with_query(&place.address(), &[("edit", "about")])) { "Edit metadata" } } }
         }
     }
 }

@@ -17,7 +17,12 @@ use crate::{
         text::with_query,
     },
     pages::once,
-    request::{outcome::Outcome, pairs::Pairs, user::User},
+    request::{
+        existence::{self, Existence},
+        outcome::Outcome,
+        pairs::Pairs,
+        user::User,
+    },
 };
 
 /// What the API says when another version was written meanwhile.
@@ -75,7 +80,7 @@ async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
     match newest {
         Ok(Some(newest)) if newest != shown => Said::refused(
             409,
-            "another version was written meanwhile; nothing was deleted",
+            "A newer version was written after the page was loaded. Nothing was deleted.",
         ),
         Ok(_) => user.delete(&place.api("data")).await,
         Err(said) => said,
@@ -113,11 +118,11 @@ async fn create(user: &User, folder: &Place<'_>, form: &Pairs) -> Outcome {
     let values = draft.changes();
     let place = folder.inside(name);
     let why = if name.is_empty() || name.split('/').any(|part| matches!(part, "" | "." | "..")) {
-        "It needs a name whose parts between slashes are not empty.".to_owned()
+        "Enter a name. Its path segments cannot be empty, “.” or “..”.".to_owned()
     } else if values.is_empty() {
-        "It needs a field.".to_owned()
-    } else if !place.store.has_versions && user.get(&place.api("data")).await.is_ok() {
-        "There is a secret of this name already.".to_owned()
+        "Add at least one key.".to_owned()
+    } else if let Some(why) = conflict(user, &place).await {
+        why
     } else {
         let said = put(user, &place, values, Some(0)).await;
         if said.is_ok() {
@@ -125,7 +130,7 @@ async fn create(user: &User, folder: &Place<'_>, form: &Pairs) -> Outcome {
         }
         match said.why() {
             why if why.contains(OVERTAKEN) => {
-                "There is, or was, a secret of this name already: open it and edit it there."
+                "A secret with this name already exists, possibly with only deleted versions. Open it to edit it."
                     .to_owned()
             }
             why => why,
@@ -134,11 +139,24 @@ async fn create(user: &User, folder: &Place<'_>, form: &Pairs) -> Outcome {
     edit::new(user, folder, &draft, Some(&why)).await
 }
 
+/// Why creating the secret could overwrite one. KV version 2 uses check-and-set instead.
+async fn conflict(user: &User, place: &Place<'_>) -> Option<String> {
+    if place.store.has_versions {
+        return None;
+    }
+    match existence::of(user, &place.api("data")).await {
+        Ok(Existence::Absent) => None,
+        Ok(Existence::Present) => Some("A secret with this name already exists.".to_owned()),
+        Ok(Existence::Unknown) => Some("Your policies do not allow checking whether this secret exists. To write it anyway, open it by name and edit it.".to_owned()),
+        Err(said) => Some(said.why()),
+    }
+}
+
 async fn fields(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
     let mut draft = Draft::of(form);
     let changes = draft.changes();
     if changes.is_empty() {
-        return edit::fields(user, place, &draft, Some("Nothing is changed yet.")).await;
+        return edit::fields(user, place, &draft, Some("There are no changes to save.")).await;
     }
     let said = merge(user, place, changes, draft.cas).await;
     if said.is_ok() {
@@ -195,7 +213,7 @@ async fn explained(
         return (why, cas);
     };
     let why = format!(
-        "Somebody has saved version {now} meanwhile. Look at it in another window; what you typed still stands here, and saving now puts it on top."
+        "Version {now} was written while you were editing. Review it in another tab. Your input is kept below; saving again creates a newer version."
     );
     (why, Some(now))
 }
@@ -205,11 +223,18 @@ async fn json(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
     let values = match serde_json::from_str::<Value>(text) {
         Ok(Value::Object(values)) => values,
         Ok(_) => {
-            return edit::json(user, place, text, cas, Some("It must be an object: { … }.")).await;
+            return edit::json(
+                user,
+                place,
+                text,
+                cas,
+                Some("The data must be a JSON object."),
+            )
+            .await;
         }
         Err(error) => {
             let why = format!(
-                "This is no JSON: look at line {}, column {}.",
+                "Invalid JSON at line {}, column {}.",
                 error.line(),
                 error.column()
             );
@@ -271,27 +296,27 @@ pub(super) async fn confirm(user: &User, place: &Place<'_>, what: &str, query: &
     let version = query.get("version");
     let (title, text, button, class): (String, Markup, &str, &str) = match what {
         "share" => (
-            "Share once".to_owned(),
+            "Share with a one-time link".to_owned(),
             html! {
-                p { "Makes a link that shows the values of this version to the first who opens it, and to nobody else. Making it is recorded in the audit log." }
+                p { "Creates a link that shows this version’s values once, to the first person who opens it. Creating the link reads the secret with response wrapping." }
                 (once::ttl_field())
             },
-            "Make the link",
+            "Create link",
             "button main",
         ),
         "destroy" => (
             format!("Destroy version {version}?"),
-            html! { p { "Its data are removed for ever, from all nodes. Snapshots that were taken before still have them. The other versions stay." } },
-            "Destroy it",
+            html! { p { "The version’s data is permanently removed from all nodes. Earlier snapshots still contain it. Other versions are not affected." } },
+            "Destroy version",
             "button danger",
         ),
         _ => (
-            "Remove this secret?".to_owned(),
+            "Permanently delete this secret?".to_owned(),
             html! {
-                p { "All of its versions and notes are removed for ever, from all nodes. Programs that read it will fail from then on." }
-                p { "Snapshots that were taken before still have it." }
+                p { "All of its versions and metadata are removed from all nodes. Applications can no longer read it." }
+                p { "Earlier snapshots still contain it." }
             },
-            "Remove it",
+            "Delete permanently",
             "button danger",
         ),
     };

@@ -1,0 +1,68 @@
+//! Whether a write would replace something. Most endpoints create and update with the same request, so a form that creates checks first.
+//!
+//! The check and the write are two requests: an entry that another client creates between them is still replaced.
+
+use super::user::User;
+use crate::client::api::Said;
+
+/// The result of the check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Existence {
+    /// A write replaces nothing.
+    Absent,
+    Present,
+    /// The user may overwrite the path, but may neither read nor list it.
+    Unknown,
+}
+
+/// Checks an API path. An error is the response that prevented the check.
+pub(crate) async fn of(user: &User, path: &str) -> Result<Existence, Said> {
+    let said = user.get(path).await;
+    match said.status {
+        200..300 => return Ok(Existence::Present),
+        // Some endpoints report a missing entry with 400.
+        400 | 404 => return Ok(Existence::Absent),
+        403 => {}
+        _ => return Err(said),
+    }
+    // Without `update`, the API rejects a write to an existing entry.
+    if !user.rights_at(&[path]).await.may("update", path) {
+        return Ok(Existence::Absent);
+    }
+    let (folder, name) = path.rsplit_once('/').unwrap_or_default();
+    let listed = user.list(&format!("{folder}/")).await;
+    // Many endpoints store names in lowercase.
+    let is_same = |key: &String| key.to_lowercase() == name.to_lowercase();
+    match listed.status {
+        200 if listed.keys().iter().any(is_same) => Ok(Existence::Present),
+        200 | 404 => Ok(Existence::Absent),
+        _ if listed.is_trouble() => Err(listed),
+        _ => Ok(Existence::Unknown),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::StatusCode;
+    use serde_json::json;
+
+    use crate::{
+        client::api::Method,
+        testing::{Canned, visit},
+    };
+
+    #[tokio::test]
+    async fn nothing_is_created_if_the_check_fails() {
+        let mounts = json!({ "data": { "secret": { "old/": { "type": "kv" } } } });
+        for (status, is_written) in [(404, true), (403, false), (429, false), (503, false)] {
+            let api = Canned::default()
+                .says(Method::Get, "sys/internal/ui/mounts", mounts.clone())
+                .fails(Method::Get, "old/a", status)
+                .says(Method::Post, "old/a", json!({}));
+            let form = "do=create&secret=a&name=b&text=c";
+            let (response, ..) = visit(api, "POST", "/ui/secrets/old/", form).await;
+            let is_redirect = response.status() == StatusCode::SEE_OTHER;
+            assert_eq!(is_redirect, is_written, "{status}");
+        }
+    }
+}
