@@ -69,6 +69,14 @@ class Browser:
     def fact(self, name):
         return dict(zip(self.texts("dt"), self.texts("dd")))[name].removeprefix("Copy").strip()
 
+    def reveal(self, name):
+        """Shows a masked value, which must not have been visible, and returns it."""
+        before = self.text
+        self.press(f"Show {name}", ".masked summary")
+        value = self.texts(".masked [open] code")[-1]
+        assert value and value not in before, f"{name} was not masked"
+        return value
+
     def field(self, name, value, index=0):
         """Types into the field of this name, over what is there."""
         css = ",".join(f"main [name='{prefix}{name}']" for prefix in ("", "field.", "in-path."))

@@ -94,7 +94,7 @@ def test_no_script_sees_the_token(browser):
 def test_no_page_shows_the_sessions_token(admin, server):
     assert "policies" in admin.go("/ui/at/auth/token/lookup-self").text.lower() and server.token not in admin.source
     page = server.form("/ui/at/auth/token/lookup-self", {"do": "post"}, cookies=admin.cookies).text
-    assert "accessor" in page and server.token not in page
+    assert "Accessor" in page and server.token not in page
 
 
 def test_a_link_fills_in_nothing_unseen(admin):
@@ -121,7 +121,7 @@ def test_a_logout_that_fails_says_so(browser, server):
         # Each node counts for itself.
         for node in server.nodes:
             wait_for(lambda node=node: node.http("POST", f"/v1/{revoke}", json={}).status_code == 429)
-        assert "could not end the session" in browser.log_out().text and not browser.cookies
+        assert "could not close the session" in browser.log_out().text and not browser.cookies
     finally:
         server.ask("DELETE", quota)
 
@@ -133,7 +133,7 @@ def test_a_link_makes_and_shows_no_secret_of_an_engine(admin, server):
     server.write("cards/keys/k", exportable=True)
     key = server.read("cards/export/encryption-key/k")["keys"]["1"]
     assert key not in admin.go("/ui/at/cards/export/encryption-key/k").source
-    assert key in admin.press("Ask for it").text
+    assert key not in admin.press("Export").text and key in admin.reveal("keys")
     for path, status in [("/ui/cluster/snapshot", 405), ("/ui/at/sys/storage/raft/snapshot", 303)]:
         assert server.http("GET", path, cookies=admin.cookies).status_code == status
 

@@ -35,15 +35,15 @@ def provider(server):
 
 
 def begin(browser, path="sso"):
-    browser.go("/ui/login").press("Identity provider").press("Enabled at another path")
-    return browser.field("path", path).press("Go on to")
+    browser.go("/ui/login").press("OIDC").press("Custom mount path")
+    return browser.field("path", path).press("Log in with OIDC")
 
 
 def test_there_and_back(browser, provider):
     begin(browser)
     # The provider has to know first who it is.
     browser.until(lambda: browser.path.startswith("/ui/login?to="))
-    browser.press("User name").press("Enabled at another path").field("path", "colleagues")
+    browser.press("Username").press("Custom mount path").field("path", "colleagues")
     browser.field("name", "ada").field("password", "lovelace").press("Log in with password")
     browser.until(lambda: browser.path == "/ui/secrets/")
     assert "sso-" in browser.text
@@ -51,14 +51,14 @@ def test_there_and_back(browser, provider):
 
 def test_only_the_browser_that_began_comes_in(browser, provider):
     browser.go("/ui/vault/auth/sso/oidc/callback?code=a&state=b")
-    assert "has not begun to log in" in browser.text
+    assert "not started in this browser" in browser.text
     browser.go("/ui/vault/auth/sso/oidc/callback?error=access_denied")
-    assert "has not begun to log in" in browser.text
+    assert "not started in this browser" in browser.text
 
 
 def test_a_program_that_is_not_known(admin, provider):
     admin.go("/ui/vault/identity/oidc/provider/people/authorize?client_id=x&redirect_uri=https://evil.example&scope=openid")
-    assert "cannot let you in" in admin.text
+    assert "Authorization failed" in admin.text
     assert "Refresh" not in provider.http("GET", admin.path, cookies=admin.cookies).headers
 
 
@@ -74,7 +74,7 @@ def test_a_program_that_wants_a_recent_login(browser, provider):
     # Both this age and the provider's are rounded to seconds.
     wait_for(lambda: age() >= 3)
     asked = f"client_id={client['client_id']}&redirect_uri={client['redirect_uris'][0]}&scope=openid&response_type=code&state=s&max_age=1"
-    assert "wants a recent login" in browser.go(f"/ui/vault/identity/oidc/provider/people/authorize?{asked}").text
+    assert "requires a recent login" in browser.go(f"/ui/vault/identity/oidc/provider/people/authorize?{asked}").text
 
 
 @pytest.mark.scripts
@@ -88,11 +88,11 @@ def test_a_second_factor(browser, server):
     server.write("sys/mounts/phone", type="totp")
     server.write("phone/keys/eve", url=url)
     server.ask("POST", "identity/mfa/login-enforcement/strict", {"mfa_method_ids": [method], "auth_method_accessors": [accessor]})
-    browser.go("/ui/login").press("User name").press("Enabled at another path").field("path", "strict")
+    browser.go("/ui/login").press("Username").press("Custom mount path").field("path", "strict")
     browser.field("name", "eve").field("password", "pw").press("Log in with password")
-    assert "One more step" in browser.inspect("second-factor").text
+    assert "Multi-factor authentication" in browser.inspect("second-factor").text
     browser.field("code", "000000").press("Log in")
-    assert "Not logged in" in browser.text
+    assert "Login failed" in browser.text
     browser.go("/ui/login?way=userpass&path=strict").fill(name="eve", password="pw").press("Log in with password")
     assert "strict-eve" in browser.fill(code=server.read("phone/code/eve")["code"]).press("Log in").text
 
@@ -104,7 +104,7 @@ def test_ldap(browser, server):
         server.write("auth/ldap/config", url=f"ldap://127.0.0.1:{port}", userdn="dc=bank")
         # A failure by one way leaves the paths of the others as they were.
         browser.go("/ui/login?way=userpass").fill(name="nobody", password="pw").press("Log in with password")
-        assert "ldap-ada" in browser.press("Directory").fill(name="ada", password="pw").press("Log in with directory").text
+        assert "ldap-ada" in browser.press("LDAP").fill(name="ada", password="pw").press("Log in with LDAP").text
 
 
 def test_github(browser, server):
@@ -123,12 +123,12 @@ def test_a_signed_token(browser, server):
     server.write("sys/auth/jwt", type="jwt")
     server.write("auth/jwt/config", jwt_validation_pubkeys=[key.export_to_pem().decode()], jwt_supported_algs=["ES256"])
     server.write("auth/jwt/role/ci", role_type="jwt", user_claim="sub", bound_subject="ada")
-    assert "jwt-ada" in browser.go("/ui/login").press("Signed token").fill(role="ci", jwt=token.serialize()).press("Log in with signed").text
+    assert "jwt-ada" in browser.go("/ui/login").press("JWT").fill(role="ci", jwt=token.serialize()).press("Log in with JWT").text
 
 
 def test_a_certificate_that_the_balancer_hands_on(admin, server):
     server.write("sys/auth/cert", type="cert")
-    admin.go("/ui/at/auth/cert/certs/").press("New").fill(name="staff", certificate=(server.home / "ca").read_text()).press("Save").log_out()
-    assert "Not logged in" in admin.press("Client certificate").press("Log in with this").text
+    admin.go("/ui/at/auth/cert/certs/").press("New").fill(name="staff", certificate=(server.home / "ca").read_text()).press("Create").log_out()
+    assert "Login failed" in admin.press("TLS certificate").press("Log in with certificate").text
     shown = {"Client-Cert": quote((server.home / "cert").read_text())}
     assert server.form("/ui/login", {"way": "cert", "path": "cert"}, shown).headers["Location"] == "/ui/secrets/"

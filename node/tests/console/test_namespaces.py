@@ -18,12 +18,12 @@ def retail(server):
 
 
 def choose(browser, path):
-    return browser.go("/ui/namespace").field("namespace", path).press("Go there")
+    return browser.go("/ui/namespace").field("namespace", path).press("Switch namespace")
 
 
 def test_log_in_to_one_and_out(browser, server):
-    browser.go("/ui/login").press("Namespace: root").field("namespace", "retail/").press("Go there")
-    browser.press("User name").field("name", "ann").field("password", "pw").press("Log in with password")
+    browser.go("/ui/login").press("Namespace: root").field("namespace", "retail/").press("Switch namespace")
+    browser.press("Username").field("name", "ann").field("password", "pw").press("Log in with password")
     assert "Namespace: retail" in browser.text and "till" in browser.text
     assert choose(browser, "").path.startswith("/ui/login")
     choose(browser, "retail").press("userpass-ann").press("Log out")
@@ -35,7 +35,7 @@ def test_go_down_and_astray(browser):
     browser.press("retail/")
     assert "till" in browser.text and "Cluster" not in browser.text
     assert "namespace not found" in choose(browser, "nowhere").text
-    assert "can be called so" in choose(browser, "a; b").text
+    assert "not a valid namespace" in choose(browser, "a; b").text
 
 
 def test_a_form_counts_only_where_it_was_shown(browser, server):
@@ -46,7 +46,7 @@ def test_a_form_counts_only_where_it_was_shown(browser, server):
 
     browser.log_in()
     save_policy("till/here", "retail")
-    assert "of another namespace" in save_policy("till/there", "").text
+    assert "namespace has changed" in save_policy("till/there", "").text
     assert "till/here" in server.ask("GET", "retail/sys/policy/till")["rules"]
     assert "till" not in server.ask("GET", "sys/policy")["policies"]
 
@@ -59,13 +59,13 @@ def test_a_provider_is_found_in_its_namespace(browser, server):
     known = server.ask("GET", "retail/identity/oidc/provider/staff/.well-known/openid-configuration")
     assert known["issuer"] == f"{server.address}/v1/retail/identity/oidc/provider/staff"
     browser.go(f"{urlparse(known['authorization_endpoint']).path}?client_id={client}&redirect_uri={back}&scope=openid&response_type=code")
-    browser.press("Namespace: root").field("namespace", "retail").press("Go there")
-    browser.press("User name").field("name", "ann").field("password", "pw").press("Log in with password")
+    browser.press("Namespace: root").field("namespace", "retail").press("Switch namespace")
+    browser.press("Username").field("name", "ann").field("password", "pw").press("Log in with password")
     browser.until(lambda: browser.path.startswith("/ui/once?code="))
 
 
 def test_make_and_remove_one(admin, server):
-    admin.go("/ui/access/").press("Namespaces").press("New").fill(path="cards-team").press("Save")
+    admin.go("/ui/access/").press("Namespaces").press("New").fill(path="cards-team").press("Create")
     assert server.read("sys/namespaces/cards-team")["path"] == "cards-team/"
-    admin.go("/ui/access/").press("Namespaces").press("cards-team").press("Remove").press("Remove")
+    admin.go("/ui/access/").press("Namespaces").press("cards-team").press("Delete").press("Delete")
     admin.until(lambda: "cards-team/" not in server.ask("LIST", "sys/namespaces")["data"]["keys"])

@@ -11,13 +11,13 @@ from servers import wait_for
 @pytest.mark.scripts
 @pytest.mark.own_faults
 def test_the_page_follows_the_leaders_death_and_return(admin, server):
-    admin.go("/ui/cluster").shows("All 3 nodes serve.").shows("Could it unseal now?\tYes\tYes\tYes")
+    admin.go("/ui/cluster").shows("All 3 nodes are serving requests.").shows("Can auto-unseal\tYes\tYes\tYes")
     admin.js("window.isTheSame = true")
     leader = server.leader()
     leader.kill()
-    admin.shows(f"{leader.name} does not answer. The others serve.").inspect("cluster-degraded")
+    admin.shows(f"{leader.name} is unreachable.").inspect("cluster-degraded")
     server.heal()
-    admin.shows("All 3 nodes serve.")
+    admin.shows("All 3 nodes are serving requests.")
     assert admin.js("return window.isTheSame") and len(admin.all("polyline[points]")) == 9
 
 
@@ -30,18 +30,18 @@ def test_restart_check_and_the_page_without_a_leader(admin, server):
     admin.finds(f"/ui/cluster/nodes/{last.name}", "no quorum")
     leader.kill()
     # At the node itself: a load balancer may have given up on it.
-    wait_for(lambda: "Nobody leads" in last.http("GET", "/ui/cluster", cookies=admin.cookies).text)
+    wait_for(lambda: "has no leader" in last.http("GET", "/ui/cluster", cookies=admin.cookies).text)
 
 
 @pytest.mark.own_faults
 def test_leadership_and_votes(admin, server):
     name = server.leader().name
     page = f"/ui/cluster/nodes/{name}"
-    admin.finds(page, "Hand over").press("Hand over").finds(page, "Take its vote").press("Take its vote")
+    admin.finds(page, "Step down").press("Step down").finds(page, "Demote").press("Demote")
     wait_for(lambda: name not in server.state()["voters"])
-    admin.finds(page, "Give it a vote").press("Give it a vote")
+    admin.finds(page, "Promote").press("Promote")
     server.heal()
-    admin.finds(page, "Let it lead").press("Let it lead")
+    admin.finds(page, "Make leader").press("Make leader")
     wait_for(lambda: server.leader().name == name)
 
 
@@ -59,13 +59,13 @@ def test_a_node_of_a_new_version_in_a_zone_is_shown_and_removed(admin, server):
 
 def test_every_node_shows_what_the_leader_knows(admin, server):
     for node in server.nodes:
-        wait_for(lambda: "heard " in node.http("GET", "/ui/cluster", cookies=admin.cookies).text)
+        wait_for(lambda: 'Up to date <span class="soft">last contact ' in node.http("GET", "/ui/cluster", cookies=admin.cookies).text)
 
 
 def test_an_operator_sees_what_the_policy_allows(browser, server):
     browser.log_in(server.token_for("operator", {"sys/storage/raft/autopilot/state": "read"}))
     server.heal()
-    assert browser.finds("/ui/cluster", "All 3 nodes serve.").texts(".tabs a") == ["Health", "Everything else"]
+    assert browser.finds("/ui/cluster", "All 3 nodes are serving requests.").texts(".tabs a") == ["Health", "API explorer"]
 
 
 @pytest.mark.scripts
@@ -80,32 +80,48 @@ def test_the_upgrade_page_shows_the_feature_level(admin, server):
 @pytest.mark.failover
 def test_rotate_the_barrier_key(admin, server):
     term = server.read("sys/key-status")["term"]
-    admin.go("/ui/cluster/keys").press("Rotate the barrier key")
+    admin.go("/ui/cluster/keys").press("Rotate the barrier key").press("Rotate")
     assert admin.texts("#barrier-keys td")[0] == str(term + 1)
-    assert "Begun" in admin.press("Rewrap now").text
+    assert "Started" in admin.press("Rewrap now").text
 
 
 @pytest.mark.scripts
 @pytest.mark.own_faults
 def test_rotate_the_hsm_key_and_watch(admin, server):
-    admin.go("/ui/cluster/keys").press("Rotate the seal key").shows("The new key waits.").shows("Prepared").inspect("keys-waiting")
-    admin.press("Cancel the key change").shows("The key change is cancelled").shows("Decrypts only")
-    admin.press("Rotate the seal key").shows("Prepared")
+    admin.go("/ui/cluster/keys").press("Rotate the seal key").press("Rotate").shows("The new key is not active yet.").shows("Prepared").inspect("keys-waiting")
+    admin.press("Cancel pending rotation").shows("was canceled").shows("Decrypt only")
+    admin.press("Rotate the seal key").press("Rotate").shows("Prepared")
     server.replicate_keys()
     # By itself a node looks for the key only about twice a minute.
     for node in set(server.nodes) - {server.leader()}:
         node.kill()
         server.heal()
-    admin.shows("The newest keys protect everything.")
+    admin.shows("All data is encrypted with the current keys.")
     new, _cancelled, old = admin.texts("#seal-keys tbody tr")
-    assert "Active" in new and old.endswith("Decrypts only\t0")
+    assert "Active" in new and old.endswith("Decrypt only\t0")
     admin.shows("May be destroyed")
-    assert admin.fact("Encrypted anew") != "0"
+    assert admin.fact("Re-encrypted") != "0" and "Never" not in admin.texts("#rewrap")[0]
+
+
+@pytest.mark.parametrize("button", ["Rotate the barrier key", "Rotate the seal key", "Rotate the cluster CA"])
+def test_a_rotation_asks_first(admin, server, button):
+    def keys():
+        status = server.read("sys/sealwrap/rewrap")
+        return [key["version"] for key in status["seal_keys"]], server.read("sys/key-status")["term"]
+
+    before = keys()
+    assert admin.go("/ui/cluster/keys").press(button).texts("h1") == [f"{button}?"]
+    assert ("back up the new key" in admin.text) == ("seal" in button)
+    assert admin.press("Cancel").path == "/ui/cluster/keys" and keys() == before
+
+
+def test_rotate_the_cluster_ca(admin):
+    assert "Started" in admin.go("/ui/cluster/keys").press("Rotate the cluster CA").press("Rotate").text
 
 
 def test_snapshots(admin, server, tmp_path):
     admin.go("/ui/cluster/snapshots").press("New schedule").fill(name="often", interval="1s", storage_type="local", path_prefix=str(tmp_path))
-    admin.press("Save").finds("/ui/cluster/snapshots", "Well").press("often").press("Remove").press("Remove")
+    admin.press("Create").finds("/ui/cluster/snapshots", "Healthy").press("often").press("Delete").press("Delete")
     assert "often" not in admin.text
     admin.cdp("Browser.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
     admin.one("button.main").click()
@@ -119,15 +135,16 @@ def test_an_audit_device_has_what_was_shown(admin, server):
         return [json.loads(line) for line in lines if "secret/data/audited" in line]
 
     server.write("secret/data/audited", data={"a": "b"})
+    assert "If an audit device is enabled" in admin.go("/ui/secrets/secret/audited").text
     # The nodes share a machine, and must not share a file.
     admin.go("/ui/cluster/audit").fill(file="/proc/self/cwd/audit.log").press("Enable").go("/ui/secrets/secret/audited")
     assert not [one for one in reads() if one["request"]["path"] == "secret/data/audited"]
     admin.press("Show a")
     assert {one["auth"]["display_name"] for one in reads() if one["request"]["path"] == "secret/data/audited"} == {"root"}
-    assert "audit.log" not in admin.go("/ui/cluster/audit").press("Disable audit").press("Disable it").text
+    assert "audit.log" not in admin.go("/ui/cluster/audit").press("Disable audit").press("Disable device").text
 
 
 def test_quotas(admin, server):
-    admin.go("/ui/cluster/quotas").press("New quota of leases").fill(name="few", path="secret/", max_leases="5000").press("Save")
-    assert "5,000 at once" in admin.text
-    assert "few" not in admin.press("few").press("Remove").press("Remove").text
+    admin.go("/ui/cluster/quotas").press("New lease count quota").fill(name="few", path="secret/", max_leases="5000").press("Create")
+    assert "5,000 leases" in admin.text
+    assert "few" not in admin.press("few").press("Delete").press("Delete").text

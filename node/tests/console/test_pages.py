@@ -44,6 +44,9 @@ PAGES = {
     "node": "/ui/cluster/nodes/node-2",
     "keys": "/ui/cluster/keys",
     "snapshots": "/ui/cluster/snapshots",
+    "explorer": "/ui/at/",
+    "group-form": "/ui/at/identity/?do=post&at=group",
+    "entities": "/ui/at/identity/entity/id/",
     "engine": "/ui/at/certs/",
     "role": "/ui/at/certs/roles/web",
     "role-form": "/ui/at/certs/roles/web?do=post",
@@ -79,11 +82,17 @@ def test_page(admin, filled, name):
 
 
 def test_pages_that_forms_lead_to(admin, filled):
-    admin.go(PAGES["policy"]).fill(policy='path "a" {\n  capabilities = ["fly"]\n}').press("Check").inspect("policy-wrong")
+    admin.go(PAGES["policy"]).fill(policy='path "a" {\n  capabilities = ["fly"]\n}').press("Validate").inspect("policy-wrong")
     admin.press("Delete").inspect("policy-delete")
     admin.go(PAGES["audit"]).press("Disable").inspect("audit-disable")
-    admin.go(PAGES["lease-folder"]).press("", "td a").inspect("lease").press("End it now").inspect("lease-end")
-    admin.go("/ui/at/certs/root/generate/internal?do=post").fill(common_name="Root", key_type="ec").press("", "button.main").inspect("answer")
+    admin.go(PAGES["lease-folder"]).press("", "td a").inspect("lease").press("Revoke lease").inspect("lease-end")
+    admin.go(PAGES["keys"]).press("Rotate the seal key").inspect("rotate")
+    admin.go("/ui/at/certs/root/generate/exported?do=post").fill(common_name="Root", key_type="ec").press("", "button.main").inspect("answer")
+
+
+@pytest.mark.parametrize("path", ["/ui/cluster/", "/ui/cluster/keys/", "/ui/access", "/ui/access/policies/", "/ui/secrets", "/ui/at"])
+def test_a_slash_at_the_end_makes_no_difference(admin, path):
+    assert admin.go(path).js("return performance.getEntriesByType('navigation')[0].responseStatus") == 200
 
 
 @pytest.mark.parametrize("name", ["login", "stores", "folder", "cluster"])

@@ -25,8 +25,8 @@ def test_log_in_by_password_and_role(browser, server):
 
     browser.go("/ui/")
     assert browser.path == "/ui/login"
-    browser.press("User name").field("name", "ada").field("password", "wrong").press("Log in with password")
-    assert "Not logged in" in browser.text
+    browser.press("Username").field("name", "ada").field("password", "wrong").press("Log in with password")
+    assert "Login failed" in browser.text
     # The name is still there, the password is not.
     assert browser.one("#userpass-name").get_attribute("value") == "ada"
     assert browser.one("#userpass-password").get_attribute("value") == ""
@@ -35,12 +35,12 @@ def test_log_in_by_password_and_role(browser, server):
     browser.press("userpass-ada").press("Log out")
     assert browser.path == "/ui/login"
 
-    browser.press("AppRole").press("Enabled at another path")
-    browser.field("path", "robots").field("role_id", role).field("secret_id", proof).press("Log in with role")
+    browser.press("AppRole").press("Custom mount path")
+    browser.field("path", "robots").field("role_id", role).field("secret_id", proof).press("Log in with AppRole")
     assert browser.path == "/ui/secrets/"
 
     browser.log_in("nonsense")
-    assert "not valid" in browser.text
+    assert "invalid" in browser.text
 
 
 def test_after_login_one_is_where_one_wanted_to_be(browser, secret):
@@ -73,7 +73,7 @@ def test_edit_some_fields_and_keep_the_others(admin, server, secret):
 
 def test_edit_as_json(admin, server, secret):
     admin.go(f"/ui/secrets/secret/{secret}?edit=json").field("json", "{").press("Save version 3")
-    assert "This is no JSON" in admin.text
+    assert "Invalid JSON" in admin.text
     admin.field("json", '{"a": {"b": [1, 2.50]}}').press("Save version 3")
     assert server.ask("GET", f"secret/data/{secret}")["data"]["data"] == {"a": {"b": [1, 2.5]}}
 
@@ -82,7 +82,7 @@ def test_nobody_overwrites_what_they_have_not_seen(admin, server, secret):
     admin.go(f"/ui/secrets/secret/{secret}?edit=fields")
     server.ask("POST", f"secret/data/{secret}", {"data": {"password": "theirs", "user": "x", "port": "1"}})
     admin.field("value", "mine").press("Save version 3")
-    assert "Somebody has saved version 3 meanwhile" in admin.text
+    assert "Version 3 was written" in admin.text
     assert server.ask("GET", f"secret/data/{secret}")["data"]["data"]["password"] == "theirs"
     # What was typed is still there.
     admin.press("Save version 4")
@@ -92,7 +92,7 @@ def test_nobody_overwrites_what_they_have_not_seen(admin, server, secret):
 def test_versions_side_by_side(admin, secret):
     admin.go(f"/ui/secrets/secret/{secret}").press("Compare")
     rows = {row.text.split("\n")[0].split()[0]: row.text for row in admin.all("table.compare tbody tr")}
-    assert "changed" in rows["password"] and "the same" in rows["user"] and "new" in rows["port"]
+    assert "\nchanged" in rows["password"] and "unchanged" in rows["user"] and "added" in rows["port"]
     assert "second" not in admin.source
     admin.press("Show password")
     assert "first" in admin.text and "second <b>" in admin.text
@@ -101,17 +101,17 @@ def test_versions_side_by_side(admin, secret):
 def test_delete_restore_destroy_remove(admin, server, secret):
     admin.go(f"/ui/secrets/secret/{secret}").press("Delete")
     assert "This version is deleted" in admin.text
-    admin.press("Restore it")
-    assert "Restored." in admin.text
-    admin.press("Destroy version 2").press("Destroy it")
-    assert "gone for ever" in admin.text
+    admin.press("Undelete")
+    assert "was undeleted" in admin.text
+    admin.press("Destroy version 2").press("Destroy version")
+    assert "permanently destroyed" in admin.text
     assert server.ask("GET", f"secret/metadata/{secret}")["data"]["versions"]["2"]["destroyed"]
-    admin.press("Remove with all versions").press("Remove it")
+    admin.press("Destroy all versions").press("Delete permanently")
     assert admin.path == "/ui/secrets/secret/" and secret not in admin.text
 
 
 def test_notes(admin, server, secret):
-    admin.go(f"/ui/secrets/secret/{secret}").press("Edit these notes")
+    admin.go(f"/ui/secrets/secret/{secret}").press("Edit metadata")
     admin.field("name", "owner").field("text", "Checkout").field("max_versions", "3").press("Save")
     assert "Checkout" in admin.text
     known = server.ask("GET", f"secret/metadata/{secret}")["data"]
@@ -122,11 +122,11 @@ def test_notes(admin, server, secret):
 
 def test_new_secret_and_find_it(admin, server):
     admin.go("/ui/secrets/secret/").press("New secret")
-    admin.field("secret", "deep/er/Needle").field("name", "a").field("text", "b").press("Add a field")
+    admin.field("secret", "deep/er/Needle").field("name", "a").field("text", "b").press("Add a key")
     admin.field("name", "c", index=1).field("text", "d", index=1).press("Save")
     assert admin.path.startswith("/ui/secrets/secret/deep/er/Needle")
     assert server.ask("GET", "secret/data/deep/er/Needle")["data"]["data"] == {"a": "b", "c": "d"}
-    admin.go("/ui/secrets/secret/").field("find", "needle").press("Find")
+    admin.go("/ui/secrets/secret/").field("find", "needle").press("Search")
     admin.press("deep/er/Needle")
     assert admin.one("h1").text == "Needle"
     # Not over what is there.
@@ -136,39 +136,39 @@ def test_new_secret_and_find_it(admin, server):
 
 @pytest.mark.scripts
 def test_a_link_works_once(admin, secret):
-    admin.go(f"/ui/secrets/secret/{secret}").press("Share once").press("Make the link").inspect("link")
-    link = admin.one("[data-copy]").text
+    admin.go(f"/ui/secrets/secret/{secret}").press("Share with").press("Create link").inspect("link")
+    link = admin.reveal("link")
     admin.driver.delete_all_cookies()
     admin.driver.get(link)
     assert "second" not in admin.source and "#" not in admin.path
-    admin.press("Open it now").inspect("opened")
-    assert "second <b>" in admin.text
+    admin.press("Unwrap").inspect("opened")
+    assert admin.reveal("password") == "second <b>"
     admin.driver.get("about:blank")
     admin.driver.get(link)
-    admin.press("Open it now")
-    assert "somebody has opened it before you" in admin.text
+    admin.press("Unwrap")
+    assert "already been used" in admin.text
 
 
 def test_a_store_without_versions(admin, server):
     server.ask("POST", "sys/mounts/old", {"type": "kv"})
     admin.go("/ui/secrets/old/").press("New secret")
     admin.field("secret", "one").field("name", "a").field("text", "b").press("Save")
-    assert "b" not in [code.text for code in admin.press("Read it").all("code")]
+    assert "b" not in [code.text for code in admin.press("Read secret").all("code")]
     admin.press("Show")
     assert "b" in [code.text for code in admin.all("code")]
     admin.press("Edit").field("value", "c").press("Save")
     assert server.ask("GET", "old/one")["data"] == {"a": "c"}
-    admin.press("Remove").press("Remove it")
-    assert "There is nothing here yet" in admin.text
+    admin.press("Delete").press("Delete permanently")
+    assert "No secrets in this folder" in admin.text
 
 
 def test_what_policies_forbid_is_not_offered(browser, server, secret):
     token = server.token_for("reader", {"secret/data/*": "read"})
     browser.log_in(token).go("/ui/secrets/secret/")
-    assert "do not let you see the names" in browser.text
-    browser.field("open", secret).press("Go there")
+    assert "do not allow listing" in browser.text
+    browser.field("open", secret).press("Open")
     buttons = " ".join(element.text for element in browser.all("main a, main button"))
-    assert "Edit" not in buttons and "Remove" not in buttons and "Delete" not in buttons
+    assert "Edit" not in buttons and "Destroy" not in buttons and "Delete" not in buttons
     assert [area.text for area in browser.all(".areas a")] == ["Secrets"]
     browser.go(f"/ui/secrets/secret/{secret}?edit=json").field("json", "{}").press("Save")
     assert "do not allow" in browser.text
@@ -179,15 +179,15 @@ def test_edit_with_rights_to_the_data_alone(browser, server, secret):
     browser.log_in(server.token_for("writer", {"secret/data/*": "read update"})).go(f"/ui/secrets/secret/{secret}").press("Edit")
     assert "second" not in browser.source
     server.write(f"secret/data/{secret}", data={"user": "theirs"})
-    assert "Somebody has saved version 3" in browser.fill(name="host", text="db").press("Save").text
+    assert "Version 3 was written" in browser.fill(name="host", text="db").press("Save").text
     browser.press("Save version 4")
     assert server.read(f"secret/data/{secret}")["data"] == {"user": "theirs", "host": "db"}
 
 
 def test_wrap_and_unwrap_a_text(admin):
-    admin.go("/ui/").press("Share a text once").fill(text="the door code").press("Make the link")
-    link = admin.one("[data-copy]").text
-    assert "the door code" in admin.go("/ui/once").fill(token=link).press("Open it now").text
+    admin.go("/ui/").press("Wrap a secret").fill(text="the door code").press("Create link")
+    link = admin.reveal("link")
+    assert "the door code" in admin.go("/ui/once").fill(token=link).press("Unwrap").reveal("text")
 
 
 @pytest.mark.scripts
@@ -195,6 +195,14 @@ def test_copy(admin, secret):
     admin.cdp("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
     admin.go(f"/ui/secrets/secret/{secret}?show=password").press("Copy")
     admin.until(lambda: admin.js("return navigator.clipboard.readText()") == "second <b>")
+
+
+@pytest.mark.scripts
+def test_copy_without_showing(admin, secret):
+    admin.cdp("Browser.grantPermissions", permissions=["clipboardReadWrite", "clipboardSanitizedWrite"])
+    admin.go(f"/ui/secrets/secret/{secret}").press("Copy", "[data-name=port] button")
+    admin.until(lambda: admin.js("return navigator.clipboard.readText()") == "5432")
+    assert "5432" not in admin.texts(".values")[0]
 
 
 def test_scripts_are_off_unless_a_test_asks(admin, secret, pytestconfig):
@@ -214,11 +222,11 @@ def test_by_the_keyboard_alone(admin, secret):
 
     admin.go("/ui/secrets/secret/")
     keys("/", secret, Keys.ENTER)
-    for page, link in [("1 name with", secret), ("Versions", "Show all")]:
+    for page, link in [("1 result for", secret), ("Versions", "Show all")]:
         admin.until(lambda: page in " ".join(admin.texts("h2")))
         assert tab() == "Skip to content"
         keys(Keys.ENTER)
-        assert any(tab() == link for _ in range(8))
+        assert any(tab() == link for _ in range(12))
         keys(Keys.ENTER)
     admin.shows("second <b>")
 
@@ -234,7 +242,7 @@ def test_a_version_that_nobody_has_seen_is_not_deleted(admin, server):
     server.write("secret/data/raced", data={"a": "1"})
     admin.go("/ui/secrets/secret/raced")
     server.write("secret/data/raced", data={"a": "2"})
-    assert "written meanwhile" in admin.press("Delete").text
+    assert "Nothing was deleted" in admin.press("Delete").text
     assert server.read("secret/data/raced")["data"] == {"a": "2"}
 
 

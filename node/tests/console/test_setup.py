@@ -21,9 +21,9 @@ def empty(browser, server, tmp_path):
 
 
 def set_up(browser, inspect):
-    assert "belongs to no cluster yet" in browser.go("/ui/").text
+    assert "is not initialized" in browser.go("/ui/").text
     inspect("setup")
-    browser.fill(keepers="Ada\nGrace", threshold="2").press("Set up the cluster")
+    browser.fill(keepers="Ada\nGrace", threshold="2").press("Initialize the cluster")
     assert "not the last characters" in browser.press("I stored", "label").fill(end="??????").press("Confirm share").text
     inspect("setup-share")
     shares = []
@@ -35,7 +35,7 @@ def set_up(browser, inspect):
         # Going back shows nothing either.
         assert shares[-1] not in browser.source + browser.server.form("/ui/setup", {"progress": old, "do": "stored", "end": "x"}).text
     inspect("setup-administrator")
-    assert "The node serves." in browser.fill(name="admin", password=PASSWORD).press("Make the administrator").text
+    assert "The node is serving requests." in browser.fill(name="admin", password=PASSWORD).press("Create administrator").text
     return shares
 
 
@@ -56,11 +56,11 @@ def test_with_two_seals(browser, empty):
 def test_with_unseal_keys(browser, empty):
     node = empty()
     first, second = set_up(browser, browser.inspect)
-    assert "Only by unseal keys" in browser.text
+    assert "needs unseal keys" in browser.text
     browser.go("/ui/once")
     node.kill()
     node.start()
-    assert "Not taken" in browser.go("/ui/").fill(key="nonsense").press("Give this key").text
-    assert "1 of 2 keys" in browser.fill(key=first).press("Give this key").inspect("unseal").text
-    assert "0 of 2 keys" in browser.press("Start again").text
-    browser.fill(key=first).press("Give this key").fill(key=second).press("Give this key").finds("/ui/cluster", "The node serves.")
+    assert "Key rejected" in browser.go("/ui/").fill(key="nonsense").press("Submit key").text
+    assert "1 of 2 keys" in browser.fill(key=first).press("Submit key").inspect("unseal").text
+    assert "0 of 2 keys" in browser.press("Reset progress").text
+    browser.fill(key=first).press("Submit key").fill(key=second).press("Submit key").finds("/ui/cluster", "The node is serving requests.")
