@@ -4,8 +4,8 @@ import base64
 
 import pytest
 
-ENGINES = {"x-transit": "transit", "x-pki": "pki", "x-totp": "totp", "x-ssh": "ssh", "x-kv": "kv"}
-METHODS = {"x-users": "userpass", "x-apps": "approle", "x-github": "github", "x-jwt": "jwt"}
+ENGINES = {"x-transit": "transit", "x-pki": "pki", "x-totp": "totp", "x-ssh": "ssh", "x-kv": "kv", "x-db": "database"}
+METHODS = {"x-users": "userpass", "x-apps": "approle", "x-github": "github", "x-jwt": "jwt", "x-k8s": "kubernetes"}
 EXISTS = "already exists"
 
 
@@ -109,6 +109,23 @@ def test_edit_a_mount(admin, server):
     admin.go("/ui/at/sys/mounts/x-ssh").press("Edit").fill(description="Hosts").press("Save")
     mount = server.read("sys/mounts")["x-ssh/"]
     assert (mount["description"], mount["config"]["max_lease_ttl"]) == ("Hosts", 0)
+
+
+def test_an_edit_does_not_drop_a_secret_that_cannot_be_read(admin, server):
+    path = "auth/x-k8s/config"
+    server.write(path, kubernetes_host="https://127.0.0.1:1", token_reviewer_jwt="a.b.c", disable_local_ca_jwt=True)
+    assert "would remove the stored value" in admin.go(f"/ui/at/{path}").press("Edit").fill(issuer="new").press("Save").text
+    assert server.read(path)["token_reviewer_jwt_set"]
+    admin.press("Save without", "label").press("Save", "button")
+    assert (server.read(path)["issuer"], server.read(path)["token_reviewer_jwt_set"]) == ("new", False)
+
+
+def test_edit_a_database_connection(admin, server):
+    url = "postgres://127.0.0.1:1/app"
+    server.write("x-db/config/pg", plugin_name="postgresql-database-plugin", connection_url=url, username="old", password="pw", verify_connection=False)
+    assert admin.go("/ui/at/x-db/config/pg").press("Edit").one("[name='field.connection_url']").get_attribute("value") == url
+    admin.fill(username="new").press("Save")
+    assert server.read("x-db/config/pg")["connection_details"] == {"connection_url": url, "username": "new"}
 
 
 def test_an_edit_without_effect_is_reported(admin, server):

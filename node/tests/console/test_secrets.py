@@ -134,6 +134,13 @@ def test_new_secret_and_find_it(admin, server):
     assert "Not saved" in admin.text
 
 
+def test_new_secret_as_json(admin, server):
+    assert "Invalid JSON" in admin.go("/ui/secrets/secret/?new").press("JSON").fill(secret="as-json", json="{").press("Save").text
+    admin.fill(json='{"a": [1]}').press("Save")
+    assert "already exists" in admin.go("/ui/secrets/secret/?new=json").fill(secret="as-json", json='{"b": 2}').press("Save").text
+    assert server.read("secret/data/as-json")["data"] == {"a": [1]}
+
+
 @pytest.mark.scripts
 def test_a_link_works_once(admin, secret):
     admin.go(f"/ui/secrets/secret/{secret}").press("Share with").press("Create link").inspect("link")

@@ -32,6 +32,9 @@ const NEW: &str = "new";
 /// Checkboxes with which the user overrides a check.
 const OVERWRITE: (&str, &str) = ("overwrite", "Overwrite the entry if it exists");
 const UNKNOWN_POLICIES: (&str, &str) = ("unknown-policies", "Use policies that do not exist yet");
+const CLEAR_SECRETS: (&str, &str) = ("clear-secrets", "Save without the stored secret");
+/// Where a database connection reads back some of its fields, with passwords redacted.
+const DETAILS: &str = "connection_details";
 /// Of a long form, these come first and in this order; the others are folded away.
 #[rustfmt::skip]
 const USUAL: [&str; 32] = [
@@ -156,11 +159,8 @@ pub(super) async fn show(
         ),
         false => (place.above(), place.last()),
     };
-    let values = stored.as_ref().and_then(Said::data);
-    let input = |field: &Field| {
-        let value = values.and_then(|values| values.get(&field.name));
-        input::field(field, value, typed, &names)
-    };
+    let values = stored.as_ref().map(values_of).unwrap_or_default();
+    let input = |field: &Field| input::field(field, values.get(&field.name), typed, &names);
     let offered = rejection.as_ref().and_then(|rejection| rejection.checkbox);
     let content = html! {
         div.head { div {
@@ -173,7 +173,7 @@ pub(super) async fn show(
         form.narrow-form method="post" action=(place.address()) {
             @for name in ["at", "below"] { @if given.has(name) { input type="hidden" name=(name) value=(given.get(name)); } }
             @if is_new { input type="hidden" name=(NEW); }
-            @for checkbox @ (name, text) in [OVERWRITE, UNKNOWN_POLICIES] {
+            @for checkbox @ (name, text) in [OVERWRITE, UNKNOWN_POLICIES, CLEAR_SECRETS] {
                 @if offered == Some(checkbox) || typed.has(name) {
                     div.field { label.tick { input type="checkbox" name=(name) checked[typed.has(name)]; span { (text) } } }
                 }
@@ -215,6 +215,15 @@ fn fields<'o>(
         .partition(|field| field.needed || operation.fields.len() <= 8 || rank(field).is_some());
     first.sort_by_key(|field| rank(field).unwrap_or(USUAL.len()));
     (first, more)
+}
+
+/// The stored values in a response, by field.
+fn values_of(said: &Said) -> Map<String, Value> {
+    let details = said.field(DETAILS).as_object();
+    let values = details.into_iter().chain(said.data()).flatten();
+    values
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 /// Where the values that are written to `target` can be read.
@@ -321,8 +330,7 @@ impl Submission<'_> {
         if self.purpose != Purpose::Edit {
             return Map::new();
         }
-        let said = self.user.get(&source(self.path, &self.target)).await;
-        said.data().cloned().unwrap_or_default()
+        values_of(&self.user.get(&source(self.path, &self.target)).await)
     }
 
     fn is_edited(&self, field: &Field, before: &Map<String, Value>) -> bool {
@@ -334,11 +342,24 @@ impl Submission<'_> {
     async fn checked_body(&self, before: &Map<String, Value>) -> Result<Value, Rejection> {
         let (fields, given) = (&self.operation.fields, self.given);
         let mut body = input::body(self.operation, given).map_err(|why| Rejection::new(&why))?;
-        // A mount's settings read back as their effective values. Writing those would pin the defaults.
-        if self.path.pattern.ends_with("/tune") {
-            for field in fields.iter().filter(|field| !self.is_edited(field, before)) {
+        // A mount's settings read back as their effective values, and a connection's URL redacted. Neither must be written back.
+        let is_tune = self.path.pattern.ends_with("/tune");
+        let details = before.get(DETAILS).unwrap_or(&Value::Null);
+        for field in fields {
+            if (is_tune || details.get(&field.name).is_some()) && !self.is_edited(field, before) {
                 body.remove(&field.name);
             }
+        }
+        // An endpoint that reports `token_reviewer_jwt_set` instead of the value also drops the value if a write omits it.
+        let is_set = |name: &str| before.get(&format!("{name}_set")) == Some(&Value::Bool(true));
+        let lost = fields
+            .iter()
+            .find(|field| is_set(&field.name) && !body.contains_key(&field.name));
+        if let Some(field) = lost.filter(|_| !given.has(CLEAR_SECRETS.0)) {
+            return Err(Rejection {
+                why: html! { "Saving would remove the stored value of “" (label(&field.name)) "”, which cannot be read back. Enter it again, or confirm below." },
+                checkbox: Some(CLEAR_SECRETS),
+            });
         }
         let body = Value::Object(body);
         if self.purpose == Purpose::Create {

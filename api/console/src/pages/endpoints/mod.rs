@@ -130,7 +130,8 @@ impl Place {
 
     /// A page of the API explorer.
     fn page(&self, user: &User, content: &Markup) -> Outcome {
-        let content = html! { p.small.soft { a href="/ui/at/" { (TITLE) } } (content) };
+        let content =
+            html! { p.small.soft.section-name { a href="/ui/at/" { (TITLE) } } (content) };
         user.page(&format!("{} – {TITLE}", self.last()), self.area(), &content)
     }
 

@@ -29,6 +29,8 @@ pub(super) struct Draft {
     pub(super) known: Vec<(String, String, bool)>,
     /// New fields.
     pub(super) fresh: Vec<(String, String)>,
+    /// The data of a new secret, if it is entered as JSON.
+    pub(super) json: Option<String>,
     /// The version that was seen; `None`: nobody knows.
     pub(super) cas: Option<u64>,
 }
@@ -47,6 +49,7 @@ impl Draft {
             fresh: fresh
                 .map(|(name, value)| (name.trim().to_owned(), value.to_owned()))
                 .collect(),
+            json: form.has("json").then(|| form.get("json").to_owned()),
             cas: form.get("cas").parse().ok(),
         }
     }
@@ -73,8 +76,11 @@ pub(super) async fn new(
     draft: &Draft,
     refused: Option<&str>,
 ) -> Outcome {
+    let link = |form| with_query(&place.address(), &[("new", form)]);
+    let is_json = draft.json.is_some();
     let content = html! {
         div.head { (page::breadcrumb(&above_new(place), "New secret")) }
+        (page::tabs("Enter as", &[("Keys and values", &link(""), !is_json), ("JSON", &link("json"), is_json)]))
         (not_saved(refused))
         form method="post" action=(place.address()) {
             div.field {
@@ -82,10 +88,15 @@ pub(super) async fn new(
                 input.path #secret name="secret" required value=(draft.name) autocapitalize="none" spellcheck="false" aria-describedby="secret-hint";
                 p.hint #secret-hint { "In " (place.name()) @if !place.inner.is_empty() { "/" } ". Use slashes to create folders." }
             }
-            (rows(draft, true))
+            @if let Some(text) = &draft.json {
+                div.field {
+                    label for="json" { "Secret data (not masked)" }
+                    textarea #json name="json" rows="14" spellcheck="false" wrap="off" { "\n" (text) }
+                }
+            } @else { (rows(draft, true)) }
             div.actions.after {
                 button.button.main name="do" value="create" { "Save" }
-                button.button name="do" value="more-new" formnovalidate { "Add a key" }
+                @if !is_json { button.button name="do" value="more-new" formnovalidate { "Add a key" } }
                 a.button href=(place.address()) { "Cancel" }
             }
         }

@@ -96,8 +96,12 @@ pub(crate) async fn stores(user: User) -> Outcome {
 pub(crate) async fn show(user: User, Path(path): Path<String>, Query(query): Query) -> Outcome {
     let place = Place::find(&user, &path)?;
     if place.is_folder {
+        let draft = edit::Draft {
+            json: (query.get("new") == "json").then(|| "{}".to_owned()),
+            ..edit::Draft::default()
+        };
         return match query.has("new") {
-            true => edit::new(&user, &place, &edit::Draft::default(), None).await,
+            true => edit::new(&user, &place, &draft, None).await,
             false => browse::folder(&user, &place, &query).await,
         };
     }

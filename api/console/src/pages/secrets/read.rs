@@ -378,7 +378,7 @@ fn versions(place: &Place<'_>, known: &Known, shown: u64, may: &May) -> Markup {
             h2 { "Versions" }
             table {
                 caption.unseen { "Versions of this secret" }
-                thead { tr { th scope="col" { "Version" } th scope="col" { "Created" } th scope="col" { span.unseen { "Action" } } } }
+                thead { tr { th scope="col" { "No." } th scope="col" { "Created" } th scope="col" { span.unseen { "Action" } } } }
                 tbody {
                     @for version in &known.versions {
                         @let number = version.number.to_string();

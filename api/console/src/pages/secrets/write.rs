@@ -115,7 +115,14 @@ fn versioned(values: Map<String, Value>, cas: Option<u64>) -> Value {
 async fn create(user: &User, folder: &Place<'_>, form: &Pairs) -> Outcome {
     let draft = Draft::of(form);
     let name = draft.name.trim_matches('/');
-    let values = draft.changes();
+    let values = match draft
+        .json
+        .as_deref()
+        .map_or_else(|| Ok(draft.changes()), object)
+    {
+        Ok(values) => values,
+        Err(why) => return edit::new(user, folder, &draft, Some(&why)).await,
+    };
     let place = folder.inside(name);
     let why = if name.is_empty() || name.split('/').any(|part| matches!(part, "" | "." | "..")) {
         "Enter a name. Its path segments cannot be empty, “.” or “..”.".to_owned()
@@ -218,28 +225,24 @@ async fn explained(
     (why, Some(now))
 }
 
+/// Parses a secret's data. The error does not repeat any of it.
+fn object(text: &str) -> Result<Map<String, Value>, String> {
+    match serde_json::from_str::<Value>(text) {
+        Ok(Value::Object(values)) => Ok(values),
+        Ok(_) => Err("The data must be a JSON object.".to_owned()),
+        Err(error) => Err(format!(
+            "Invalid JSON at line {}, column {}.",
+            error.line(),
+            error.column()
+        )),
+    }
+}
+
 async fn json(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
     let (text, cas) = (form.get("json"), form.get("cas").parse().ok());
-    let values = match serde_json::from_str::<Value>(text) {
-        Ok(Value::Object(values)) => values,
-        Ok(_) => {
-            return edit::json(
-                user,
-                place,
-                text,
-                cas,
-                Some("The data must be a JSON object."),
-            )
-            .await;
-        }
-        Err(error) => {
-            let why = format!(
-                "Invalid JSON at line {}, column {}.",
-                error.line(),
-                error.column()
-            );
-            return edit::json(user, place, text, cas, Some(&why)).await;
-        }
+    let values = match object(text) {
+        Ok(values) => values,
+        Err(why) => return edit::json(user, place, text, cas, Some(&why)).await,
     };
     let said = put(user, place, values, cas).await;
     if said.is_ok() {
