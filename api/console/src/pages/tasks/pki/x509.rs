@@ -1,0 +1,155 @@
+//! Reads the fields of a certificate for display. It verifies nothing.
+
+use std::net::IpAddr;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use maud::{Markup, html};
+use x509_parser::{
+    extensions::GeneralName, pem::parse_x509_pem, public_key::PublicKey, x509::SubjectPublicKeyInfo,
+};
+
+use crate::{
+    layout::text,
+    pages::tasks::{duration::DAY, output},
+};
+
+/// A certificate "expires soon" within this many days.
+pub(super) const SOON_DAYS: u64 = 30;
+
+/// What the console shows of a certificate.
+#[derive(Default)]
+pub(super) struct Certificate {
+    pub(super) common_name: String,
+    pub(super) issuer: String,
+    pub(super) serial: String,
+    pub(super) is_ca: bool,
+    /// Milliseconds since the Unix epoch.
+    pub(super) not_after: u64,
+    not_before: u64,
+    subject: String,
+    alt_names: Vec<String>,
+    key: String,
+    fingerprint: String,
+}
+
+impl Certificate {
+    /// Parses the first certificate in `pem`.
+    pub(super) fn parse(pem: &str) -> Option<Self> {
+        let (_, block) = parse_x509_pem(pem.as_bytes()).ok()?;
+        let parsed = block.parse_x509().ok()?;
+        let millis = |seconds: i64| {
+            u64::try_from(seconds)
+                .unwrap_or_default()
+                .saturating_mul(1_000)
+        };
+        let common_name = parsed.subject().iter_common_name().next();
+        let common_name = common_name.and_then(|name| name.as_str().ok());
+        let alt_names = parsed.subject_alternative_name().ok().flatten();
+        let alt_names = alt_names
+            .iter()
+            .flat_map(|names| &names.value.general_names);
+        Some(Self {
+            common_name: common_name.unwrap_or_default().to_owned(),
+            issuer: parsed.issuer().to_string(),
+            serial: hex(&parsed.serial.to_bytes_be()),
+            is_ca: parsed.is_ca(),
+            not_after: millis(parsed.validity().not_after.timestamp()),
+            not_before: millis(parsed.validity().not_before.timestamp()),
+            subject: parsed.subject().to_string(),
+            alt_names: alt_names.map(alt_name).collect(),
+            key: key(parsed.public_key()),
+            fingerprint: hex(digest(&SHA256, &block.contents).as_ref()),
+        })
+    }
+
+    /// The common name, or the serial number if there is none.
+    pub(super) fn name(&self) -> &str {
+        if self.common_name.is_empty() {
+            &self.serial
+        } else {
+            &self.common_name
+        }
+    }
+
+    /// The position of a CA in its chain.
+    pub(super) fn kind(&self) -> &'static str {
+        if self.subject == self.issuer {
+            "Root"
+        } else {
+            "Intermediate"
+        }
+    }
+
+    /// Its fields, as terms of a description list.
+    pub(super) fn facts(&self) -> Markup {
+        html! {
+            dt { "Subject" } dd { (self.subject) }
+            @if !self.alt_names.is_empty() { dt { "SANs" } dd { span.path.lines { (self.alt_names.join("\n")) } } }
+            dt { "Issuer" } dd { (self.issuer) }
+            dt { "Valid from" } dd { (text::moment(self.not_before)) }
+            dt { "Expires" } dd { (text::moment(self.not_after)) }
+            dt { "Key" } dd { (self.key) }
+            dt { "Serial number" } dd { (output::copyable(&self.serial)) }
+            dt { "SHA-256 fingerprint" } dd { (output::copyable(&self.fingerprint)) }
+        }
+    }
+}
+
+/// The status of a certificate. Times are milliseconds since the Unix epoch.
+pub(super) fn status(not_after: u64, is_revoked: bool, now: u64) -> Markup {
+    let left = not_after.saturating_sub(now) / 1_000;
+    html! {
+        @if is_revoked { span.badge.act { "Revoked" } }
+        @else if not_after < now { span.badge.soft { "Expired" } }
+        @else if left <= SOON_DAYS * DAY { span.badge.look { "Expires in " (text::seconds(left)) } }
+        @else { span.badge.sound { "Valid" } }
+    }
+}
+
+/// The [`status`] of a certificate that has expired or expires soon, and nothing for others.
+pub(super) fn expiry_warning(not_after: u64, now: u64) -> Markup {
+    html! { @if not_after.saturating_sub(now) / 1_000 <= SOON_DAYS * DAY { (status(not_after, false, now)) } }
+}
+
+/// Public PEM text, collapsed.
+pub(super) fn pem(text: &str) -> Markup {
+    html! { details.opens { summary { "PEM" } (output::copyable(text)) } }
+}
+
+fn hex(bytes: &[u8]) -> String {
+    let pairs: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+    pairs.join(":")
+}
+
+fn alt_name(name: &GeneralName<'_>) -> String {
+    match name {
+        GeneralName::DNSName(name) => format!("DNS: {name}"),
+        GeneralName::RFC822Name(address) => format!("Email: {address}"),
+        GeneralName::URI(uri) => format!("URI: {uri}"),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+            let address = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+            format!(
+                "IP: {}",
+                address.map_or_else(|_| hex(bytes), |ip| ip.to_string())
+            )
+        }
+        GeneralName::OtherName(oid, _) => format!("Other name: {oid}"),
+        GeneralName::X400Address(_)
+        | GeneralName::DirectoryName(_)
+        | GeneralName::EDIPartyName(_)
+        | GeneralName::RegisteredID(_)
+        | GeneralName::Invalid(..) => name.to_string(),
+    }
+}
+
+fn key(info: &SubjectPublicKeyInfo<'_>) -> String {
+    let algorithm = info.algorithm.algorithm.to_id_string();
+    match (info.parsed(), algorithm.as_str()) {
+        (Ok(PublicKey::RSA(key)), _) => format!("RSA {}", key.key_size()),
+        // The size is that of a coordinate in whole bytes.
+        (Ok(PublicKey::EC(point)), _) => format!("ECDSA P-{}", point.key_size().min(521)),
+        (_, "1.3.101.112") => "Ed25519".to_owned(),
+        (_, oid) => format!("Algorithm {oid}"),
+    }
+}
