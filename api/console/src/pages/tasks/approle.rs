@@ -39,7 +39,7 @@ const ROLES: Resource = Resource {
 const SECRET_ID_SETTINGS: [Field; 4] = [
     Field::new("secret_id_ttl", "Secret ID TTL", Input::Duration).hint("How long a secret ID is valid.").empty("no expiry"),
     Field::new("secret_id_num_uses", "Secret ID use limit", Input::Number).hint("The number of logins with one secret ID.").empty("unlimited"),
-    Field::new("secret_id_bound_cidrs", "Login CIDR blocks", Input::List).hint("The addresses that can log in, one block a line.").empty("any address").advanced(),
+    Field::new("secret_id_bound_cidrs", "Login CIDR blocks", Input::List).hint("The addresses that can log in, one block per line.").empty("any address").advanced(),
     Field::new("bind_secret_id", "Require a secret ID", Input::Checkbox).hint("If turned off, the role needs CIDR blocks.").initial("true").advanced(),
 ];
 
@@ -47,7 +47,7 @@ const SECRET_ID_SETTINGS: [Field; 4] = [
 const SECRET_ID: [Field; 3] = [
     Field::new("ttl", "TTL", Input::Duration).hint("At most the role’s secret ID TTL.").empty("the role’s setting"),
     Field::new("num_uses", "Use limit", Input::Number).hint("At most the role’s limit.").empty("the role’s setting"),
-    Field::new("cidr_list", "Login CIDR blocks", Input::List).hint("The addresses that can log in with it, one block a line.").empty("the role’s setting").advanced(),
+    Field::new("cidr_list", "Login CIDR blocks", Input::List).hint("The addresses that can log in with it, one block per line.").empty("the role’s setting").advanced(),
 ];
 
 fn fields(_: &Value) -> Vec<Field> {

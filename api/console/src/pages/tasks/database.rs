@@ -63,7 +63,7 @@ const STATIC_ROLES: Resource = Resource {
     update: Update::Merge,
 };
 
-const URL: Field = Field::new("connection_url", "Connection URL", Input::Text).required();
+const URL: Field = Field::new("connection_url", "Connection URL", Input::ConnectionUrl).required();
 const CA: Field = Field::new("tls_ca", "CA certificate", Input::Multiline)
     .hint("The CA of the database’s TLS certificate, in PEM format.")
     .advanced();
@@ -99,7 +99,7 @@ const REDIS: [Field; 4] = [
 const ACCOUNT: [Field; 6] = [
     Field::new("username", "Username", Input::Text).hint("An account that can create and drop users."),
     Field::new("password", "Password", Input::Password).hint("It is never shown again. When editing, leave it empty to keep the stored password."),
-    Field::new("allowed_roles", "Allowed roles", Input::List).hint("The roles that can use this connection, one name a line. `*` matches any characters.").empty("no role"),
+    Field::new("allowed_roles", "Allowed roles", Input::List).hint("The roles that can use this connection, one name per line. `*` matches any characters.").empty("no role"),
     Field::new("verify_connection", "Verify the connection before saving", Input::Checkbox).initial("true"),
     Field::new("password_policy", "Password policy", Input::Pick(Source::PasswordPolicies)).hint("The rules for generated passwords.").empty("the built-in rules").advanced(),
     Field::new("username_template", "Username template", Input::Text).hint("The template for generated usernames.").empty("the plugin’s default").advanced(),
@@ -235,7 +235,7 @@ async fn credentials(task: &Task, path: &str) -> Outcome {
                 dt { "Lease ID" } dd { (output::copyable(lease)) }
             }
         }
-        @if !lease.is_empty() { p.soft.after { "These credentials are revoked with the token of this session, which a logout can revoke." } }
+        @if !lease.is_empty() { p.soft.after { "The lease belongs to the token of this session. When that token expires or is revoked, the credentials are revoked." } }
     };
     let back = html! { a.button href=(task.here()) { "Back to the role" } };
     task.page(&format!("Credentials of {}", task.name), &back, &content)

@@ -53,7 +53,7 @@ pub(super) fn picker(
         Err(_) => (String::new(), "hours"),
     };
     html! {
-        div.duration {
+        div.with-unit {
             input id=(name) name=(name) type="number" min="0" value=(number) required[required] aria-describedby=[hint];
             select name=(unit_field(name)) aria-label={ (label) ": unit" } {
                 @for (_, _, many) in UNITS.iter().rev() { option value=(many) selected[*many == unit] { (many) } }

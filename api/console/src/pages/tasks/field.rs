@@ -22,12 +22,14 @@ pub(super) enum Input {
     Name,
     /// One attribute of an X.509 subject. Sent as a list, because the API splits a string at its commas.
     Attribute,
+    /// A database URL, which the API returns with its password redacted.
+    ConnectionUrl,
     Password,
     Number,
     Checkbox,
     /// Canonical text: seconds, or empty for 0.
     Duration,
-    /// One item a line, or separated by commas.
+    /// One item per line, or separated by commas.
     List,
     Multiline,
     /// Several lines that are masked, and never sent back to the browser.
@@ -206,8 +208,12 @@ impl Field {
             Input::Name | Input::Pick(Source::Mount(_)) if text.contains('/') => {
                 return Err(self.invalid("a name cannot contain a slash"));
             }
+            Input::ConnectionUrl if text.contains(":xxxxx@") => {
+                return Err(self.invalid("replace the redacted password xxxxx with {{password}}, and enter it under Password"));
+            }
             Input::Text
             | Input::Name
+            | Input::ConnectionUrl
             | Input::Password
             | Input::Multiline
             | Input::SecretLines

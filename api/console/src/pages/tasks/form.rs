@@ -164,9 +164,10 @@ fn parse(fields: &[Field], form: &Pairs, is_edit: bool) -> Result<Map<String, Va
         }
         let is_sent = if is_edit {
             let original = original(field, form);
-            // An item with a comma in it is submitted as two, even if the user has not touched the list.
-            let is_same_list = field.input == Input::List && form.get(field.name) == original;
-            text != original && !is_same_list
+            // Even untouched, a list item with a comma is submitted as two, and a one-line input loses line breaks.
+            let is_untouched = (field.input == Input::List && form.get(field.name) == original)
+                || (field.input == Input::Text && text == original.replace('\n', ""));
+            text != original && !is_untouched
         } else {
             !text.is_empty() || field.input == Input::Checkbox
         };

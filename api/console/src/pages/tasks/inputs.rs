@@ -28,6 +28,7 @@ pub(super) async fn render(task: &Task, field: &Field, text: &str) -> Markup {
         Input::Text
         | Input::Name
         | Input::Attribute
+        | Input::ConnectionUrl
         | Input::Password
         | Input::Number
         | Input::Checkbox
@@ -153,7 +154,7 @@ fn typed(field: &Field, text: &str, hint: Option<&str>) -> Markup {
     // HTML drops a line break at the start of a textarea, so the text's own first one needs another before it.
     let lines = |rows: usize| {
         html! {
-            textarea.masked[field.is_secret()] id=(name) name=(name) rows=(text.lines().count().clamp(rows, 16)) required[required]
+            textarea.secret[field.is_secret()] id=(name) name=(name) rows=(text.lines().count().clamp(rows, 16)) required[required]
                 autocomplete="off" autocapitalize="none" spellcheck="false" aria-describedby=[hint] { "\n" (text) }
         }
     };
@@ -170,6 +171,7 @@ fn typed(field: &Field, text: &str, hint: Option<&str>) -> Markup {
         Input::Text
         | Input::Name
         | Input::Attribute
+        | Input::ConnectionUrl
         | Input::Checkbox
         | Input::Select(_)
         | Input::Key(_)

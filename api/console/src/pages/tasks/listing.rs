@@ -67,7 +67,7 @@ pub(super) fn denied(task: &Task, folder: &str, label: &str) -> Markup {
 pub(super) fn table(caption: &str, headings: &[&str], rows: &Markup) -> Markup {
     html! {
         div.scroll tabindex="0" role="group" aria-label=(caption) {
-            table {
+            table.listing {
                 thead { tr { @for heading in headings { th scope="col" { (heading) } } } }
                 tbody { (rows) }
             }

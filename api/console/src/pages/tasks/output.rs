@@ -51,10 +51,10 @@ pub(super) fn setting(field: &Field, data: &Value) -> Markup {
     }
 }
 
-/// The stored values of `fields`, without secrets and without advanced ones that are not set.
+/// The stored values of `fields`, without secrets and without advanced ones that are empty by default and not set.
 pub(super) fn settings(fields: &[Field], data: &Value) -> Markup {
     let is_shown = |field: &&Field| {
-        let is_unused = field.advanced && field.stored(data).is_empty();
+        let is_unused = field.advanced && field.initial.is_empty() && field.stored(data).is_empty();
         !(field.is_secret() || is_unused)
     };
     html! {

@@ -337,7 +337,11 @@ fn data(said: &Said) -> Value {
 async fn patch(task: &Task, inner: &str, stored: &Value, changes: &Value) -> Said {
     let path = task.path(inner);
     if task.user.rights_at(&[&path]).await.may("patch", &path) {
-        return task.user.patch(&path, changes).await;
+        let said = task.user.patch(&path, changes).await;
+        // A token that cannot query its capabilities appears to have all of them.
+        if said.status != 403 {
+            return said;
+        }
     }
     let mut whole = stored.as_object().cloned().unwrap_or_default();
     whole.extend(changes.as_object().cloned().unwrap_or_default());

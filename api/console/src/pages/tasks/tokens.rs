@@ -9,6 +9,6 @@ pub(super) const FIELDS: [Field; 7] = [
     Field::new("token_max_ttl", "Token maximum TTL", Input::Duration).hint("The limit for renewals.").empty("the mount’s maximum"),
     Field::new("token_period", "Token period", Input::Duration).hint("Makes tokens periodic: they can be renewed indefinitely, for this long each time.").empty("not periodic").advanced(),
     Field::new("token_num_uses", "Token use limit", Input::Number).empty("unlimited").advanced(),
-    Field::new("token_bound_cidrs", "Token CIDR blocks", Input::List).hint("The addresses that can use a token, one block a line.").empty("any address").advanced(),
+    Field::new("token_bound_cidrs", "Token CIDR blocks", Input::List).hint("The addresses that can use a token, one block per line.").empty("any address").advanced(),
     Field::new("token_no_default_policy", "Do not add the default policy", Input::Checkbox).advanced(),
 ];

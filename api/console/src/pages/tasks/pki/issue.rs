@@ -26,11 +26,11 @@ use crate::{
 const FIELDS: [Field; 8] = [
     Field::new("role", "Role", Input::Pick(Source::Mount("roles"))).hint("The role limits the names and the validity.").required(),
     Field::new("common_name", "Common name", Input::Text).hint("Such as `www.example.com`. A host name is also added as a SAN."),
-    Field::new("alt_names", "DNS and email SANs", Input::List).hint("Further names, one a line."),
-    Field::new("ip_sans", "IP SANs", Input::List).hint("One address a line."),
+    Field::new("alt_names", "DNS and email SANs", Input::List).hint("Further names, one per line."),
+    Field::new("ip_sans", "IP SANs", Input::List).hint("One address per line."),
     Field::new("ttl", "Validity", Input::Duration).empty("the role’s default"),
     Field::new("csr", "CSR", Input::Multiline).hint("A certificate signing request in PEM format, to keep the private key to yourself.").empty("the server generates a key").advanced(),
-    Field::new("uri_sans", "URI SANs", Input::List).hint("One URI a line.").advanced(),
+    Field::new("uri_sans", "URI SANs", Input::List).hint("One URI per line.").advanced(),
     Field::new("key_type", "Key type", Input::Key(KEY_TYPES)).hint("Only for a role that allows any key type.").empty("the role’s key type").advanced(),
 ];
 
@@ -73,6 +73,9 @@ fn issued(task: &Task, said: &Said, role: &str) -> Outcome {
     let name = certificate.name();
     let content = html! {
         @if !key.is_empty() { (page::alert(Mood::Look, &html! { "Download the private key before you leave this page. The server does not store it." })) }
+        @if !text_at(&said.body, "lease_id").is_empty() {
+            (page::alert(Mood::Look, &html! { "The role attaches a lease to the certificate. Revoking the token of this session, as a logout can, revokes the certificate." }))
+        }
         (page::warnings(&said.body))
         div.actions.about {
             (output::download(task, "Download certificate", name, pem))

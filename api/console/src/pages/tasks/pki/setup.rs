@@ -55,7 +55,7 @@ const RAISE: Field = Field::new("raise_max_ttl", "Raise the signing mount’s ma
 #[rustfmt::skip]
 const CONSTRAINTS: [Field; 2] = [
     Field::new("max_path_length", "Maximum path length", Input::Number).hint("The number of CA levels allowed below this CA.").empty("no limit of its own").advanced(),
-    Field::new("permitted_dns_domains", "Permitted DNS domains", Input::List).hint("A name constraint, one domain a line.").empty("any domain").advanced(),
+    Field::new("permitted_dns_domains", "Permitted DNS domains", Input::List).hint("A name constraint, one domain per line.").empty("any domain").advanced(),
 ];
 
 const ISSUER_NAME: Field = Field::new("issuer_name", "Issuer name", Input::Text)
@@ -75,7 +75,7 @@ pub(super) async fn choices(task: &Task) -> Option<Markup> {
     let allowed: Vec<_> = allowed.collect();
     let choices = html! {
         @for (action, _, label, about) in &allowed {
-            div.choice { p { (about) } a.button href=(address(task, action)) { (label) } }
+            div.choice.setup { p { (about) } a.button href=(address(task, action)) { (label) } }
         }
     };
     (!allowed.is_empty()).then_some(choices)
@@ -108,7 +108,7 @@ pub(super) async fn root(task: &Task) -> Outcome {
     let mut body = form.body().await?;
     // The name of a CA is no host name.
     form::set(&mut body, "exclude_cn_from_sans", true);
-    let said = sign_in(&form, &task.mount, GENERATE_ROOT, body).await?;
+    let said = request_certificate(&form, &task.mount, GENERATE_ROOT, body).await?;
     task.done(&said, &task.link("overview", ""), "created")
 }
 
@@ -193,7 +193,7 @@ pub(super) async fn sign(task: &Task) -> Outcome {
     };
     form::set(&mut body, "use_csr_values", true);
     form::set(&mut body, "exclude_cn_from_sans", true);
-    let signed = sign_in(&form, &parent.path, "root/sign-intermediate", body).await?;
+    let signed = request_certificate(&form, &parent.path, "root/sign-intermediate", body).await?;
     let mut chain = vec![text_at(at(&signed.body, "data"), "certificate")];
     chain.extend(texts(signed.field("ca_chain")));
     chain.dedup();
@@ -221,7 +221,12 @@ pub(super) async fn sign(task: &Task) -> Outcome {
 ///
 /// The API shortens a validity above the mount's maximum TTL, with only a warning. This raises the maximum if the user has chosen that,
 /// and otherwise stops before anything is signed. If the user cannot read the maximum, the API's warning is shown afterwards.
-async fn sign_in(form: &Form<'_>, mount: &str, inner: &str, mut body: Value) -> Result<Said, Stop> {
+async fn request_certificate(
+    form: &Form<'_>,
+    mount: &str,
+    inner: &str,
+    mut body: Value,
+) -> Result<Said, Stop> {
     let user = &form.task.user;
     let may_raise = form::take(&mut body, RAISE.name) == true;
     let ttl = text_at(&body, "ttl").trim_end_matches('s');

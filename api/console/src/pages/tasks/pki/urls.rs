@@ -19,9 +19,9 @@ const TITLE: &str = "Certificate URLs";
 
 #[rustfmt::skip]
 const FIELDS: [Field; 3] = [
-    Field::new("issuing_certificates", "Issuer certificate URLs", Input::List).hint("One URL a line. The mount serves its default issuer at `ca`."),
-    Field::new("crl_distribution_points", "CRL distribution points", Input::List).hint("One URL a line. The mount serves the default issuer’s CRL at `crl`."),
-    Field::new("ocsp_servers", "OCSP servers", Input::List).hint("One URL a line. The mount responds at `ocsp`."),
+    Field::new("issuing_certificates", "Issuer certificate URLs", Input::List).hint("One URL per line. The mount serves its default issuer at `ca`."),
+    Field::new("crl_distribution_points", "CRL distribution points", Input::List).hint("One URL per line. The mount serves the default issuer’s CRL at `crl`."),
+    Field::new("ocsp_servers", "OCSP servers", Input::List).hint("One URL per line. The mount responds at `ocsp`."),
 ];
 
 pub(super) async fn serve(task: &Task) -> Outcome {

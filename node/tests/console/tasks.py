@@ -1,0 +1,54 @@
+"""Steps that the tests of the task pages share."""
+
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from servers import wait_for
+
+MARKUP = "<img src=x id=planted>"
+
+
+def mount(server, kind, path):
+    """Enables a secrets engine, or an auth method if the path begins with `auth/`. Returns the address of its task pages."""
+    server.write(f"sys/{path}" if path.startswith("auth/") else f"sys/mounts/{path}", type=kind)
+    return f"/ui/tasks/{path}"
+
+
+def status(server, method, path, **body):
+    return server.http(method, f"/v1/{path}", json=body or None, headers={"X-Vault-Token": server.token}).status_code
+
+
+def submit(browser):
+    return browser.press("", "main form[method=post] button.main")
+
+
+def confirm(browser):
+    return browser.press("", "main form button.danger")
+
+
+def error(browser):
+    return browser.one("[role=alert]").text
+
+
+def tick(browser, label):
+    """Toggles the checkbox whose label begins with this text."""
+    return browser.press(label, "label.tick span")
+
+
+def reveal(browser, label):
+    """Opens a masked value, and checks that it was not visible before."""
+    before = browser.text
+    browser.press(f"Show {label}", "summary")
+    value = browser.js("return [...document.querySelectorAll('.cover[open] code')].pop().textContent")
+    assert value and value not in before
+    return value
+
+
+def download(browser, label):
+    """The name and text of the file that this button saves."""
+    with TemporaryDirectory() as folder:
+        browser.cdp("Browser.setDownloadBehavior", behavior="allow", downloadPath=folder)
+        next(button for button in browser.all("main button") if button.text == label).click()
+        wait_for(lambda: list(Path(folder).glob("*.pem")))
+        [file] = Path(folder).glob("*.pem")
+        return file.name, file.read_text()
