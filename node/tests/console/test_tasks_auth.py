@@ -66,3 +66,27 @@ def test_an_application_logs_in_with_a_role_id_and_a_secret_id(admin, server):
     assert (cells[0], cells[3]) == (accessor, "4") and login["secret_id"] not in admin.source
     confirm(admin.press("Destroy"))
     assert status(server, "POST", "auth/apps/login", **login) in (400, 403)
+
+
+def test_more_options_are_set_and_cleared(admin, server):
+    admin.go(mount(server, "approle", "auth/options")).press("Create role").press("More options")
+    options = {"token_period": "2", "token_num_uses": "3", "token_bound_cidrs": "10.0.0.0/8", "secret_id_bound_cidrs": "10.1.0.0/16"}
+    submit(admin.fill(name="r", **options))
+    assert [server.read("auth/options/role/r")[name] for name in options] == [7200, 3, ["10.0.0.0/8"], ["10.1.0.0/16"]]
+    accessor = submit(admin.press("Generate secret ID").press("More options").fill(ttl="1", cidr_list="10.1.2.0/24")).fact("Accessor")
+    stored = server.write("auth/options/role/r/secret-id-accessor/lookup", secret_id_accessor=accessor)["data"]
+    assert (stored["secret_id_ttl"], stored["cidr_list"]) == (3600, ["10.1.2.0/24"])
+    admin.press("Back to the role").press("Edit").press("More options")
+    for name in options:
+        admin.one(f"#{name}").clear()
+    submit(admin)
+    assert [server.read("auth/options/role/r")[name] for name in options] == [0, 0, [], []]
+
+
+def test_in_a_namespace(admin, server):
+    server.write("sys/namespaces/tasks")
+    server.write("tasks/sys/auth/userpass", type="userpass")
+    admin.go("/ui/namespace").press("tasks")
+    submit(admin.go("/ui/tasks/auth/userpass").press("Create user").fill(name="inside", password="pw"))
+    assert server.write("tasks/auth/userpass/login/inside", password="pw")
+    server.ask("DELETE", "sys/namespaces/tasks")

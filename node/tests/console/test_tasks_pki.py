@@ -138,3 +138,19 @@ def test_find_what_expires_and_revoke(admin, server):
     assert confirm(admin).fact("Status") == "Revoked" and server.read(path)["revocation_time"] > 0
     assert admin.press("Certificates").fill(show="revoked").press("Filter").texts("td a") == ["soon.example"]
     assert admin.go(page).texts("[aria-label=Certificates] td a") == ["sooner.example"]
+
+
+def test_more_options(admin, server):
+    admin.go(mount(server, "pki", "options")).press("Generate a root CA").press("More options").fill(common_name="Options", key_type="ed25519:0")
+    submit(admin.fill(ou="IT", country="DE", issuer_name="first", max_path_length="1", permitted_dns_domains="a.example\nb.example"))
+    root = parse(server.read("options/issuer/first")["certificate"])
+    assert root.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length == 1 and "C=DE" in root.subject.rfc4514_string()
+    assert len(root.extensions.get_extension_for_class(x509.NameConstraints).value.permitted_subtrees) == 2
+    admin.press("Roles").press("Create role").press("More options").fill(name="any", allowed_domains="a.example", key_type="any:0")
+    submit(tick(admin.fill(issuer_ref="first", allowed_uri_sans="spiffe://a.example/*"), "For TLS clients"))
+    role = server.read("options/roles/any")
+    assert (role["issuer_ref"], role["client_flag"], role["server_flag"]) == ("first", False, True)
+    assert (admin.fact("Key type"), admin.fact("For TLS clients")) == ("Any", "No")
+    admin.press("Issue certificate").press("More options")
+    submit(admin.fill(common_name="www.a.example", uri_sans="spiffe://a.example/www", key_type="rsa:2048"))
+    assert admin.fact("Key") == "RSA 2048" and "URI: spiffe://a.example/www" in admin.fact("SANs")

@@ -55,6 +55,9 @@ pub(super) async fn serve(task: &Task) -> Outcome {
     let mut body = form.body().await?;
     let role = form::take(&mut body, "role");
     let role = role.as_str().unwrap_or_default();
+    // Unlike the other lists, this one must be a comma-separated string.
+    let alt_names = texts(at(&body, "alt_names")).join(",");
+    form::set(&mut body, "alt_names", alt_names);
     let operation = if at(&body, "csr").is_null() {
         "issue"
     } else {
