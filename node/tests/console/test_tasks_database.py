@@ -81,3 +81,12 @@ def test_an_sql_connection(admin, server, kind, url):
     assert "inline-password" not in admin.source
     redacted = admin.one("#connection_url").get_attribute("value")
     assert "Connection URL" in error(submit(admin.fill(connection_url=redacted + "?a=b")))
+
+
+def test_a_password_among_the_parameters_of_a_url_is_masked(admin, server):
+    page, url = mount(server, "database", "parameters"), f"postgresql://u@127.0.0.1:{free_port()}/app?password=in-the-query"
+    server.write("parameters/config/app", plugin_name="postgresql-database-plugin", connection_url=url, verify_connection=False)
+    assert "in-the-query" not in admin.go(f"{page}/connections/app").text
+    assert reveal(admin, "Connection URL") == url
+    assert admin.press("Edit").one("#connection_url").get_attribute("type") == "password"
+    assert "Nothing was changed" in submit(admin).text

@@ -234,6 +234,13 @@ impl Field {
     }
 }
 
+/// Whether a connection URL has a password as a parameter. The API redacts only one that stands before the `@`.
+pub(super) fn has_password(url: &str) -> bool {
+    let url = url.to_lowercase().replace([' ', '\''], "");
+    let mut values = url.split("password=").skip(1);
+    values.any(|value| !value.starts_with("{{"))
+}
+
 fn sorted(mut names: Vec<&str>) -> String {
     names.sort_unstable();
     names.dedup();

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::{
     duration,
-    field::{Field, Input, Options, Source},
+    field::{Field, Input, Options, Source, has_password},
     task::Task,
 };
 use crate::{
@@ -161,6 +161,7 @@ fn typed(field: &Field, text: &str, hint: Option<&str>) -> Markup {
     match field.input {
         Input::Duration => duration::picker(name, field.label, text, required, hint),
         Input::Password => line("password", "new-password"),
+        Input::ConnectionUrl if has_password(text) => line("password", "new-password"),
         Input::Number => line("number", "off"),
         Input::List | Input::Policies => lines(2),
         Input::Multiline

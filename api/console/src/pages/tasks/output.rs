@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     duration,
-    field::{Field, Input},
+    field::{Field, Input, has_password},
     inputs::capitalized,
     task::Task,
 };
@@ -39,6 +39,7 @@ pub(super) fn setting(field: &Field, data: &Value) -> Markup {
         (Input::Checkbox, _) => html! { "Yes" },
         (_, "") if field.empty.is_empty() => html! { span.soft { "None" } },
         (_, "") => html! { span.soft { (capitalized(field.empty)) } },
+        (Input::ConnectionUrl, _) if has_password(&text) => masked(field.label, &text),
         (Input::Duration, _) => {
             html! { (text.parse().map_or_else(|_| text.clone(), duration::exact)) }
         }
