@@ -44,7 +44,7 @@ use self::{
     pages::{
         access, assets, cluster, endpoints,
         login::{elsewhere, logout, setup, unseal, welcome},
-        namespace, once, secrets,
+        namespace, once, secrets, tasks,
     },
     request::guard,
 };
@@ -82,6 +82,7 @@ pub fn router() -> Router {
             "/ui/at/{*path}",
             get(endpoints::show).post(endpoints::change),
         )
+        .route("/ui/tasks/{*path}", get(tasks::show).post(tasks::submit))
         .route("/ui/cluster", get(cluster::cluster))
         .route("/ui/cluster/live", get(cluster::stream))
         .route(

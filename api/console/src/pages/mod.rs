@@ -9,3 +9,4 @@ pub(crate) mod login;
 pub(crate) mod namespace;
 pub(crate) mod once;
 pub(crate) mod secrets;
+pub(crate) mod tasks;

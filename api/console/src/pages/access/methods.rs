@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::{
     client::api::at,
     layout::page::{self, Area, Mood},
-    pages::endpoints,
+    pages::{endpoints, tasks},
     request::{form::Form, frame, outcome::Outcome, pairs::Pairs, user::User},
 };
 
@@ -32,7 +32,7 @@ pub(crate) async fn methods(user: User) -> Outcome {
             tbody {
                 @for (path, method) in &methods {
                     tr {
-                        td.path { a href=(endpoints::address(&format!("auth/{path}"))) { (path) } }
+                        td.path { a href=(tasks::landing(&format!("auth/{path}"), text(method, "type"))) { (path) } }
                         td { (text(method, "type")) }
                         td.wide { (text(method, "description")) }
                         td.num { a href=(endpoints::address(&format!("sys/auth/{}/tune", path.trim_end_matches('/')))) { "Settings" span.unseen { " of " (path) } } }
@@ -123,7 +123,7 @@ pub(crate) async fn enable(user: User, Path(what): Path<String>, Form(form): For
     let path = if path.is_empty() { kind } else { path };
     let description = form.get("description").trim();
     let (folder, to, body) = if what == "auth" {
-        let to = endpoints::address(&format!("auth/{path}/"));
+        let to = tasks::landing(&format!("auth/{path}/"), kind);
         let body = json!({ "type": kind, "description": description });
         ("sys/auth", to, body)
     } else {

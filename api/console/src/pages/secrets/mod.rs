@@ -13,7 +13,7 @@ use http::HeaderMap;
 use maud::html;
 
 use self::place::Place;
-use super::endpoints;
+use super::tasks;
 use crate::{
     layout::{
         page::{self, Area},
@@ -68,7 +68,7 @@ pub(crate) async fn stores(user: User) -> Outcome {
                             thead { tr { th scope="col" { "Engine" } th scope="col" { "Type" } th.wide scope="col" { "Description" } } }
                             tbody {
                                 @for store in &others {
-                                    tr { td.path { a href=(endpoints::address(&store.path)) { (store.path) } } td { (store.kind) } td.wide { (store.description) } }
+                                    tr { td.path { a href=(tasks::landing(&store.path, &store.kind)) { (store.path) } } td { (store.kind) } td.wide { (store.description) } }
                                 }
                             }
                         }

@@ -145,7 +145,7 @@ async fn role_id(task: &Task) -> Outcome {
     resource::require_form(task)?;
     let said = task.user.expect(task.get(&below(task, "role-id")).await)?;
     let content = html! {
-        dl.facts { dt { "Role ID" } dd { (output::masked("role ID", text_at(at(&said.body, "data"), "role_id"))) } }
+        dl.facts { dt { "Role ID" } dd { (page::masked("role ID", text_at(at(&said.body, "data"), "role_id"))) } }
     };
     task.page(&format!("Role ID of {}", task.name), &back(task), &content)
 }
@@ -163,8 +163,8 @@ async fn generate(task: &Task) -> Outcome {
         (page::alert(Mood::Look, &html! { "Copy the secret ID before you leave this page. It cannot be shown again." }))
         (page::warnings(&said.body))
         dl.facts {
-            @if let Some(role_id) = role_id.field("role_id").as_str() { dt { "Role ID" } dd { (output::masked("role ID", role_id)) } }
-            dt { "Secret ID" } dd { (output::masked("secret ID", text_at(data, "secret_id"))) }
+            @if let Some(role_id) = role_id.field("role_id").as_str() { dt { "Role ID" } dd { (page::masked("role ID", role_id)) } }
+            dt { "Secret ID" } dd { (page::masked("secret ID", text_at(data, "secret_id"))) }
             dt { "Accessor" } dd { (output::copyable(text_at(data, "secret_id_accessor"))) }
             dt { "Valid for" } dd { (ttl.map_or_else(|| "No expiry".to_owned(), duration::exact)) }
             dt { "Uses" } dd { (uses(&said)) }

@@ -226,7 +226,7 @@ async fn credentials(task: &Task, path: &str) -> Outcome {
         (page::warnings(&said.body))
         dl.facts {
             dt { "Username" } dd { (output::copyable(text_at(data, "username"))) }
-            dt { "Password" } dd { (output::masked("password", text_at(data, "password"))) }
+            dt { "Password" } dd { (page::masked("password", text_at(data, "password"))) }
             @if lease.is_empty() {
                 dt { "Last rotation" } dd { (text::time(text_at(data, "last_vault_rotation"))) }
                 dt { "Next rotation in" } dd { (text::seconds(at(data, "ttl").as_u64().unwrap_or_default())) }

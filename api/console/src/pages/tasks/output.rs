@@ -1,4 +1,4 @@
-//! Values on task pages: settings, masked secrets, and downloads.
+//! Values on task pages: settings and downloads.
 
 use axum::response::IntoResponse as _;
 use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
@@ -11,20 +11,10 @@ use super::{
     inputs::capitalized,
     task::Task,
 };
-use crate::request::outcome::Outcome;
+use crate::{layout::page::masked, request::outcome::Outcome};
 
 /// The section that returns a posted text as a file.
 pub(super) const DOWNLOAD: &str = "download";
-
-/// A secret value, hidden until the user opens it.
-pub(super) fn masked(label: &str, value: &str) -> Markup {
-    html! {
-        details.cover {
-            summary { span.if-shut { "Show" } span.if-open { "Hide" } span.unseen { " " (label) } }
-            code data-copy { (value) }
-        }
-    }
-}
 
 /// A value that is no secret, with a copy button if scripts run.
 pub(super) fn copyable(value: &str) -> Markup {

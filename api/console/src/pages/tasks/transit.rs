@@ -243,7 +243,7 @@ fn plaintext(data: &Value) -> Markup {
         Some(text) if !text.contains(is_binary) => ("Plaintext", text.as_str()),
         Some(_) | None => ("Plaintext in base64", encoded),
     };
-    html! { dl.facts { dt { (label) } dd { (output::masked("plaintext", shown)) } } }
+    html! { dl.facts { dt { (label) } dd { (page::masked("plaintext", shown)) } } }
 }
 
 fn verdict(data: &Value) -> Markup {

@@ -88,7 +88,7 @@ fn issued(task: &Task, said: &Said, role: &str) -> Outcome {
         dl.facts {
             (certificate.facts())
             dt { "Certificate" } dd { (x509::pem(pem)) }
-            @if !key.is_empty() { dt { "Private key" } dd { (output::masked("private key", key)) } }
+            @if !key.is_empty() { dt { "Private key" } dd { (page::masked("private key", key)) } }
         }
     };
     let actions = html! { a.button href=(address(task, role)) { "Issue another" } };
