@@ -28,6 +28,15 @@ def test_create_edit_and_delete_a_user(admin, server):
     assert status(server, "GET", "auth/branch/users/ann") == 404
 
 
+def test_an_edit_does_not_split_the_name_of_a_policy(admin, server):
+    page = mount(server, "userpass", "auth/commas")
+    policies = ["dev-a,admin", "dev-b\nadmin"]
+    server.write("auth/commas/users/ann", password="pw", token_policies=policies)
+    submit(admin.go(f"{page}/users/ann").press("Edit").fill(token_ttl="1"))
+    stored = server.read("auth/commas/users/ann")
+    assert (stored["token_ttl"], stored["token_policies"]) == (3600, policies)
+
+
 def test_an_edit_does_not_bring_back_a_deleted_role(admin, server):
     page = mount(server, "approle", "auth/gone")
     server.write("auth/gone/role/r")

@@ -58,6 +58,11 @@ pub(crate) fn value(value: &Value) -> String {
     }
 }
 
+/// A list item on one line. With its line breaks, a form would submit it as several items.
+pub(crate) fn one_line(item: &str) -> String {
+    item.replace(['\r', '\n'], "\u{fffd}")
+}
+
 /// `1 secret`, `2 secrets`.
 pub(crate) fn count(number: usize, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })

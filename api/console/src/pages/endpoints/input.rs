@@ -44,6 +44,8 @@ impl Names {
     fn offered(&self, field: &Field) -> Vec<&str> {
         let names = self.0.get(&field.name).into_iter().flatten();
         let names = names.filter(|name| !field.is_policies() || *name != "root");
+        // A name with a line break would be submitted as two.
+        let names = names.filter(|name| !name.contains(['\r', '\n']));
         names.take(MAX_OFFERED).map(String::as_str).collect()
     }
 

@@ -404,9 +404,13 @@ impl Kind {
     pub(super) fn text(self, value: &Value) -> String {
         match (self, value) {
             (_, Value::Null) => String::new(),
-            (Self::List | Self::Blocks, Value::Array(values)) => {
-                let lines: Vec<_> = values.iter().map(text::value).collect();
-                lines.join(if self == Self::List { "\n" } else { BETWEEN })
+            (Self::List, Value::Array(values)) => {
+                let line = |value: &Value| text::one_line(&text::value(value));
+                values.iter().map(line).collect::<Vec<_>>().join("\n")
+            }
+            (Self::Blocks, Value::Array(values)) => {
+                let blocks: Vec<_> = values.iter().map(text::value).collect();
+                blocks.join(BETWEEN)
             }
             (Self::Duration, Value::Number(number)) => number
                 .as_u64()
@@ -530,6 +534,15 @@ mod tests {
         assert_eq!(ttl.text(&json!(5_400)), "1h30m");
         assert!(ttl.is_same("24h", "1d") && ttl.is_same("1h0m0s", "3600") && ttl.is_same("0", ""));
         assert!(!ttl.is_same("1h", "1m") && !ttl.is_same("1m", "1ms"));
+    }
+
+    #[test]
+    fn a_stored_item_is_not_submitted_as_two() {
+        let shown = Kind::List.text(&json!(["dev-a\nadmin"]));
+        assert_eq!(
+            Kind::List.value(&shown),
+            Some(json!(["dev-a\u{fffd}admin"]))
+        );
     }
 
     #[test]

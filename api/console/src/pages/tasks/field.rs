@@ -2,6 +2,8 @@
 //!
 //! Each value has one canonical text, whether it was read from the API or submitted. A field was edited if the two texts differ.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 use super::duration;
@@ -10,6 +12,11 @@ use crate::{
     layout::text,
     request::pairs::Pairs,
 };
+
+/// Prefix of the hidden fields that hold the values with which an edit form was first shown.
+pub(super) const ORIGINAL: &str = "original.";
+/// Prefix of the hidden fields that mark a list whose items are checkboxes.
+pub(super) const PICKED: &str = "picked.";
 
 /// Value and label of each option of a select.
 pub(super) type Options = &'static [(&'static str, &'static str)];
@@ -147,6 +154,7 @@ impl Field {
     /// The canonical text of this field in the API's `data`.
     pub(super) fn stored(&self, data: &Value) -> String {
         let value = at(data, self.name);
+        let lines = || -> Vec<String> { texts(value).into_iter().map(text::one_line).collect() };
         match (self.input, value) {
             (_, Value::Null) => String::new(),
             (Input::Key(_), _) => format!("{}:{}", text_at(data, "key_type"), at(data, "key_bits")),
@@ -155,25 +163,42 @@ impl Field {
                 String::from(if is_set { "true" } else { "" })
             }
             (Input::Duration | Input::Number, _) if *value == 0 => String::new(),
-            (Input::Policies, _) => sorted(texts(value)),
+            (Input::Policies, _) => sorted(lines().iter().map(String::as_str).collect()),
+            (Input::List, Value::Array(_)) => lines().join("\n").trim().to_owned(),
             (Input::Statements, Value::Array(all)) if all.len() > 1 => format!("{value:#}"),
             (_, Value::Array(_)) => texts(value).join("\n").trim().to_owned(),
             (_, _) => text::value(value).trim().to_owned(),
         }
     }
 
+    /// The canonical text with which an edit form first showed this field.
+    pub(super) fn original<'f>(&self, form: &'f Pairs) -> &'f str {
+        form.get(&format!("{ORIGINAL}{}", self.name))
+    }
+
+    /// The items of a submitted list. Only what the user typed is split at commas: a stored `dev-a,admin` is one policy.
+    fn items<'f>(&self, form: &'f Pairs) -> Vec<&'f str> {
+        let is_picked = form.has(&format!("{PICKED}{}", self.name));
+        let stored: BTreeSet<&str> = self.original(form).lines().collect();
+        let mut items = Vec::new();
+        for line in form.all(self.name).flat_map(str::lines).map(str::trim) {
+            if is_picked || stored.contains(line) || is_one_url(line) {
+                items.push(line);
+            } else {
+                items.extend(line.split(',').map(str::trim));
+            }
+        }
+        items.retain(|item| !item.is_empty());
+        items
+    }
+
     /// The canonical text of this field in a submitted form, or why it is invalid.
     pub(super) fn submitted(&self, form: &Pairs) -> Result<String, String> {
         let raw = form.get(self.name);
-        let items = || {
-            let items = form.all(self.name).flat_map(|all| all.split(['\n', ',']));
-            let items = items.map(str::trim).filter(|item| !item.is_empty());
-            items.collect::<Vec<_>>()
-        };
         Ok(match (self.input, raw.trim()) {
             (Input::Password | Input::Message | Input::SecretMessage, _) => raw.to_owned(),
-            (Input::List, _) => items().join("\n"),
-            (Input::Policies, _) => sorted(items()),
+            (Input::List, _) => self.items(form).join("\n"),
+            (Input::Policies, _) => sorted(self.items(form)),
             (Input::Duration, number) if !number.is_empty() => {
                 match duration::seconds(number, form.get(&duration::unit_field(self.name))) {
                     Some(0) => String::new(),
@@ -241,6 +266,13 @@ pub(super) fn has_password(url: &str) -> bool {
     values.any(|value| !value.starts_with("{{"))
 }
 
+/// Whether the commas of a line belong to one URL, as in `ldap://host/CN=a,DC=b`.
+fn is_one_url(line: &str) -> bool {
+    let mut parts = line.split(',').filter(|part| !part.trim().is_empty());
+    parts.next().is_some_and(|first| first.contains("://"))
+        && parts.any(|part| !part.contains("://"))
+}
+
 fn sorted(mut names: Vec<&str>) -> String {
     names.sort_unstable();
     names.dedup();
@@ -269,6 +301,30 @@ mod tests {
                 Ok(field.stored(&json!({ "f": stored }))),
                 "{form}"
             );
+        }
+    }
+
+    #[test]
+    fn only_typed_lists_are_split_at_commas() {
+        for (form, want) in [
+            ("f=a,+b", "a\nb"),
+            ("f=a,b&picked.f=", "a,b"),
+            ("f=a,b%0D%0Ac,d&original.f=a,b", "a,b\nc\nd"),
+            ("f=ldap://h/CN%3Da,DC%3Db", "ldap://h/CN=a,DC=b"),
+            ("f=http://a,http://b,", "http://a\nhttp://b"),
+        ] {
+            for input in [Input::List, Input::Policies] {
+                let text = Field::new("f", "F", input).submitted(&Pairs::parse(form.as_bytes()));
+                assert_eq!(text.as_deref(), Ok(want), "{form}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_stored_item_takes_one_line() {
+        let data = json!({ "f": ["dev-a\nadmin"] });
+        for input in [Input::List, Input::Policies] {
+            assert_eq!(Field::new("f", "F", input).stored(&data).lines().count(), 1);
         }
     }
 

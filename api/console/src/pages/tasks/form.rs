@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use serde_json::{Map, Value};
 
 use super::{
-    field::{Field, Input},
+    field::{Field, Input, ORIGINAL},
     inputs,
     task::Task,
 };
@@ -13,9 +13,6 @@ use crate::{
     layout::page::{self, Mood},
     request::{outcome::Stop, pairs::Pairs},
 };
-
-/// Prefix of the hidden fields that hold the values with which an edit form was first shown.
-const ORIGINAL: &str = "original.";
 
 /// A page with one form.
 pub(super) struct Form<'a> {
@@ -87,7 +84,7 @@ impl<'a> Form<'a> {
         let mut opens_more = false;
         for field in self.fields {
             let original = match submitted {
-                Some(form) if self.is_edit => original(field, form).to_owned(),
+                Some(form) if self.is_edit => field.original(form).to_owned(),
                 _ if self.is_edit || !at(&self.values, field.name).is_null() => {
                     field.stored(&self.values)
                 }
@@ -150,10 +147,6 @@ pub(super) fn set(body: &mut Value, name: &str, value: impl Into<Value>) {
     }
 }
 
-fn original<'f>(field: &Field, form: &'f Pairs) -> &'f str {
-    form.get(&format!("{ORIGINAL}{}", field.name))
-}
-
 /// An edit sends the fields that differ from what the form first showed. Other forms send checkboxes and all that is not empty.
 fn parse(fields: &[Field], form: &Pairs, is_edit: bool) -> Result<Map<String, Value>, String> {
     let mut body = Map::new();
@@ -163,8 +156,8 @@ fn parse(fields: &[Field], form: &Pairs, is_edit: bool) -> Result<Map<String, Va
             return Err(field.invalid("a value is required"));
         }
         let is_sent = if is_edit {
-            let original = original(field, form);
-            // Even untouched, a list item with a comma is submitted as two, and a one-line input loses line breaks.
+            let original = field.original(form);
+            // Even untouched, a list loses empty items, and a one-line input loses line breaks.
             let is_untouched = (field.input == Input::List && form.get(field.name) == original)
                 || (field.input == Input::Text && text == original.replace('\n', ""));
             text != original && !is_untouched

@@ -1,10 +1,12 @@
 //! The controls of typed fields, including the pickers whose options come from the server.
 
+use std::collections::BTreeSet;
+
 use maud::{Markup, html};
 
 use super::{
     duration,
-    field::{Field, Input, Options, Source, has_password},
+    field::{Field, Input, Options, PICKED, Source, has_password},
     task::Task,
 };
 use crate::{
@@ -121,8 +123,10 @@ fn select(field: &Field, text: &str, choices: &[(String, String)], hint: Option<
 
 /// A checkbox for each policy that exists, and for each assigned one that does not.
 fn policies(field: &Field, text: &str, known: &[(String, String)], hint: Option<&str>) -> Markup {
-    let assigned: Vec<_> = text.lines().collect();
-    let known: Vec<_> = known.iter().map(|(name, _)| name.as_str()).collect();
+    let assigned: BTreeSet<&str> = text.lines().collect();
+    let known = known.iter().map(|(name, _)| name.as_str());
+    // A name with a line break would be submitted as two.
+    let known: Vec<_> = known.filter(|name| !name.contains(['\r', '\n'])).collect();
     let offered = known
         .iter()
         .filter(|name| **name != "root" || assigned.contains(*name));
@@ -130,6 +134,7 @@ fn policies(field: &Field, text: &str, known: &[(String, String)], hint: Option<
     html! {
         fieldset aria-describedby=[hint] {
             legend.label { (field.label) }
+            input type="hidden" name={ (PICKED) (field.name) };
             div.policies {
                 @for name in offered.chain(missing) {
                     label.tick {
