@@ -63,6 +63,13 @@ pub(crate) fn one_line(item: &str) -> String {
     item.replace(['\r', '\n'], "\u{fffd}")
 }
 
+/// Whether a connection URL has a password as a parameter. The API redacts only one that stands before the `@`.
+pub(crate) fn has_password(url: &str) -> bool {
+    let url = url.to_lowercase().replace([' ', '\''], "");
+    let mut values = url.split("password=").skip(1);
+    values.any(|value| !value.starts_with("{{"))
+}
+
 /// `1 secret`, `2 secrets`.
 pub(crate) fn count(number: usize, one: &str, many: &str) -> String {
     format!("{number} {}", if number == 1 { one } else { many })

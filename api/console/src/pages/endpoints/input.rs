@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::spec::{Field, Kind, Operation};
 use crate::{
-    layout::page,
+    layout::{page, text::has_password},
     request::{pairs::Pairs, user::User},
 };
 
@@ -156,10 +156,13 @@ pub(super) fn field(field: &Field, stored: Option<&Value>, given: &Pairs, names:
         Some(default) => format!("Default ({default})"),
         None => "Not set".to_owned(),
     };
-    // An input would drop the line breaks.
-    let kind = match field.kind == Kind::Text && text.contains('\n') {
-        true => Kind::Lines,
-        false => field.kind,
+    let kind = if field.name == "connection_url" && has_password(&text) {
+        Kind::Secret
+    } else if field.kind == Kind::Text && text.contains('\n') {
+        // An input would drop the line breaks.
+        Kind::Lines
+    } else {
+        field.kind
     };
     let format = match kind {
         Kind::List if offered.is_empty() => " One per line.",

@@ -50,6 +50,7 @@ fn is_secret(path: &str, name: &str, value: &Value) -> bool {
         // Such as `bind_secret_id`.
         Value::Null | Value::Bool(_) | Value::Number(_) => false,
         _ if has_secret_name => true,
+        Value::String(url) if name == "connection_url" && text::has_password(url) => true,
         Value::String(text) => looks_secret(text),
         Value::Array(items) => items.iter().any(|item| is_secret(path, "", item)),
         Value::Object(fields) => any_secret(path, fields),
@@ -162,6 +163,8 @@ mod tests {
             ("", "certificate", json!("-----BEGIN EC PRIVATE KEY-----"), true),
             ("", "url", json!("otpauth://totp/a?secret=x"), true),
             ("", "details", json!({ "url": "postgres://a:x@db/app" }), true),
+            ("", "details", json!({ "connection_url": "host=db password=x" }), true),
+            ("", "connection_url", json!("host=db password={{password}}"), false),
             ("transit/export/hmac-key/a", "keys", json!({ "1": "x" }), true),
             ("sys/wrapping/unwrap", "anything", json!(1234), true),
             ("transit/keys/a", "keys", json!({ "1": 5 }), false),

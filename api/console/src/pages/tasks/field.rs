@@ -259,13 +259,6 @@ impl Field {
     }
 }
 
-/// Whether a connection URL has a password as a parameter. The API redacts only one that stands before the `@`.
-pub(super) fn has_password(url: &str) -> bool {
-    let url = url.to_lowercase().replace([' ', '\''], "");
-    let mut values = url.split("password=").skip(1);
-    values.any(|value| !value.starts_with("{{"))
-}
-
 /// Whether the commas of a line belong to one URL, as in `ldap://host/CN=a,DC=b`.
 fn is_one_url(line: &str) -> bool {
     let mut parts = line.split(',').filter(|part| !part.trim().is_empty());

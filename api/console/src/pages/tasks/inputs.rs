@@ -6,12 +6,12 @@ use maud::{Markup, html};
 
 use super::{
     duration,
-    field::{Field, Input, Options, PICKED, Source, has_password},
+    field::{Field, Input, Options, PICKED, Source},
     task::Task,
 };
 use crate::{
     client::api::{Said, at, text_at},
-    layout::page,
+    layout::{page, text::has_password},
 };
 
 /// Most options of a picker. With more, or without permission to list them, the user types the name.

@@ -7,11 +7,14 @@ use serde_json::Value;
 
 use super::{
     duration,
-    field::{Field, Input, has_password},
+    field::{Field, Input},
     inputs::capitalized,
     task::Task,
 };
-use crate::{layout::page::masked, request::outcome::Outcome};
+use crate::{
+    layout::{page::masked, text::has_password},
+    request::outcome::Outcome,
+};
 
 /// The section that returns a posted text as a file.
 pub(super) const DOWNLOAD: &str = "download";
