@@ -21,6 +21,9 @@ isolated() {
   wait $holder || true
 }
 
+# Whether this shell is the command of `isolated`.
+is_isolated() { [ $$ -eq 1 ] && [ "$(xargs </proc/self/uid_map)" = '0 0 65536' ]; }
+
 prepare_node() {
   local path
   hostname node
