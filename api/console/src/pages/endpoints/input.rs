@@ -137,8 +137,11 @@ pub(super) fn field(field: &Field, stored: Option<&Value>, given: &Pairs, names:
     );
     let (hint, list) = (format!("{id}-hint"), format!("{id}-list"));
     let text = stored.map_or_else(|| typed(field, given), |value| field.kind.text(value));
-    // A field that had a value can be cleared.
-    let had = (stored.is_some() && !text.is_empty()) || given.all(HAD).any(|had| had == field.name);
+    // A field that had a value can be cleared. An empty list counts as one if omitting it would select a default.
+    let overrides_default = stored.is_some_and(Value::is_array) && !field.default.is_empty();
+    let had = overrides_default
+        || (stored.is_some() && !text.is_empty())
+        || given.all(HAD).any(|had| had == field.name);
     let offered = match field.kind {
         Kind::Duration => DURATIONS.to_vec(),
         Kind::List if !field.choices.is_empty() => {
@@ -238,4 +241,28 @@ pub(super) fn body(operation: &Operation, given: &Pairs) -> Result<Map<String, V
         }
     }
     Ok(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_empty_list_is_not_replaced_by_its_default() {
+        let usage = Field {
+            name: "key_usage".to_owned(),
+            about: String::new(),
+            kind: Kind::List,
+            needed: false,
+            choices: Vec::new(),
+            default: "DigitalSignature".to_owned(),
+        };
+        let (given, names) = (Pairs::default(), Names(BTreeMap::new()));
+        for (stored, is_sent) in [(Some(json!([])), true), (None, false)] {
+            let markup = field(&usage, stored.as_ref(), &given, &names).into_string();
+            assert_eq!(markup.contains("name=\"had\""), is_sent);
+        }
+    }
 }
