@@ -23,11 +23,8 @@ enter 'seal keys'; prints strongroom-seal-b
 enter may-destroy
 
 # Every node unseals without the old key.
+on_nodes '1 2 3' enter --delete-object
 crash 1 2 3
-destroy() {
-  pkcs11-tool --module /usr/lib/softhsm/libsofthsm2.so --token-label strongroom --login --pin 12345678 --delete-object --type secrkey --id 01
-}
-on_nodes '1 2 3' destroy
 start 1 2 3
 voters 3
 has_secret before
