@@ -15,6 +15,7 @@ use super::{
 /// `path-help`.
 #[derive(Args)]
 pub(crate) struct PathHelp {
+    /// API path, without /v1/.
     path: String,
 }
 

@@ -56,6 +56,7 @@ impl Run for Audit {
 /// `audit disable`.
 #[derive(Args)]
 pub(crate) struct Disable {
+    /// Path of the audit device, as "audit list" shows it.
     path: String,
 }
 
@@ -182,6 +183,7 @@ fn row(path: &str, device: &Value) -> [String; 5] {
 /// `audit verify`.
 #[derive(Args)]
 pub(crate) struct Verify {
+    /// Files of one audit device on one node, oldest first.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
 }

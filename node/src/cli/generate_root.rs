@@ -56,6 +56,7 @@ pub(crate) struct GenerateRoot {
     /// It ensures that the share is applied to the intended operation.
     #[arg(long)]
     nonce: Option<String>,
+    /// One key share; "-" reads it from standard input. Omit it to be prompted.
     share: Option<String>,
 }
 

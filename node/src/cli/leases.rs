@@ -38,6 +38,7 @@ impl Run for Lease {
 /// `lease lookup`.
 #[derive(Args)]
 pub(crate) struct Lookup {
+    /// Lease ID.
     id: String,
 }
 
@@ -62,6 +63,7 @@ pub(crate) struct Renew {
     /// Requested TTL, counted from now. The server can grant less.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     increment: Option<String>,
+    /// Lease ID.
     id: String,
 }
 
@@ -91,6 +93,7 @@ pub(crate) struct Revoke {
     /// Wait for the revocation to complete.
     #[arg(long)]
     sync: bool,
+    /// Lease ID, or its prefix with -prefix.
     id: String,
 }
 

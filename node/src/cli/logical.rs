@@ -66,6 +66,7 @@ fn nothing_at(path: &str) -> Failure {
 /// `read`.
 #[derive(Args)]
 pub(crate) struct Read {
+    /// API path, without /v1/.
     path: String,
     /// Query parameters, as KEY=VALUE pairs.
     #[arg(value_name = "K=V")]
@@ -95,7 +96,9 @@ impl Run for Read {
 /// `write`.
 #[derive(Args)]
 pub(crate) struct Write {
+    /// API path, without /v1/.
     path: String,
+    /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
     /// Send the request without data.
@@ -118,7 +121,9 @@ impl Run for Write {
 /// `patch`.
 #[derive(Args)]
 pub(crate) struct Patch {
+    /// API path, without /v1/.
     path: String,
+    /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
     /// Send the request without data.
@@ -175,6 +180,7 @@ pub(crate) fn written(
 /// `delete`.
 #[derive(Args)]
 pub(crate) struct Delete {
+    /// API path, without /v1/.
     path: String,
     /// Query parameters, as KEY=VALUE pairs.
     #[arg(value_name = "K=V")]
@@ -217,6 +223,7 @@ pub(crate) fn deleted(
 /// `list`.
 #[derive(Args)]
 pub(crate) struct List {
+    /// API path, without /v1/.
     path: String,
     /// List only keys that sort after this one, if the endpoint supports pagination.
     #[arg(long, value_name = "NAME")]

@@ -20,6 +20,7 @@ enum Shell {
 /// `completion`.
 #[derive(Args)]
 pub(crate) struct Completion {
+    /// Shell to generate the completion script for.
     #[arg(value_enum)]
     shell: Shell,
 }

@@ -125,6 +125,7 @@ impl TypeOptions {
 /// A mount to be.
 #[derive(Args)]
 pub(crate) struct NewMount {
+    /// Type of the secrets engine or auth method, such as kv-v2 or approle.
     #[arg(value_name = "TYPE")]
     kind: String,
     /// Mount path [default: the type].
@@ -206,6 +207,7 @@ fn merged(mut one: Value, other: Value) -> Value {
 /// A mount to be changed.
 #[derive(Args)]
 pub(crate) struct Changes {
+    /// Mount path.
     path: String,
     /// Description of the mount.
     #[arg(long, value_name = "TEXT")]
@@ -257,6 +259,7 @@ pub(crate) fn tune_with(
 /// A mount that is to go.
 #[derive(Args)]
 pub(crate) struct OldMount {
+    /// Mount path.
     path: String,
 }
 
@@ -277,7 +280,9 @@ pub(crate) fn disable(cx: &mut Context<'_>, kind: Kind, old: &OldMount) -> Resul
 /// A mount that is to be elsewhere.
 #[derive(Args)]
 pub(crate) struct Route {
+    /// Current mount path.
     source: String,
+    /// New mount path.
     destination: String,
 }
 

@@ -73,6 +73,7 @@ pub(crate) struct Create {
     /// Custom metadata to set; can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_value)]
     custom_metadata: Vec<(String, String)>,
+    /// Name of the namespace, below the current one.
     name: String,
 }
 
@@ -120,6 +121,7 @@ impl Run for Patch {
 /// `namespace delete`.
 #[derive(Args)]
 pub(crate) struct Delete {
+    /// Name of the namespace, below the current one.
     name: String,
 }
 
@@ -178,6 +180,7 @@ impl Run for List {
 /// `namespace lookup`.
 #[derive(Args)]
 pub(crate) struct Lookup {
+    /// Name of the namespace, below the current one.
     name: String,
 }
 

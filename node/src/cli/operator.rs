@@ -90,7 +90,7 @@ pub(crate) enum Operator {
     /// All nodes encrypt new data with the new key. Data encrypted with older keys remains readable.
     #[command(after_help = "Example:\n  $ strongroom operator rotate")]
     Rotate(OnServer<WithFormat<Rotate>>),
-    /// Seal the node at -address.
+    /// Seal the node at -address, or manage the seal keys with a subcommand.
     ///
     /// The node discards its keys from memory and rejects requests until it is unsealed, or, with auto-unseal, restarted. The subcommands
     /// manage the cluster's seal keys and do not seal the node.

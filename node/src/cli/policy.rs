@@ -64,6 +64,7 @@ fn endpoint(name: &str) -> (String, String) {
 /// `policy delete`.
 #[derive(Args)]
 pub(crate) struct Delete {
+    /// Name of the policy.
     name: String,
 }
 
@@ -106,6 +107,7 @@ impl Run for List {
 /// `policy read`.
 #[derive(Args)]
 pub(crate) struct Read {
+    /// Name of the policy.
     name: String,
 }
 
@@ -133,6 +135,7 @@ impl Run for Read {
 /// `policy write`.
 #[derive(Args)]
 pub(crate) struct Write {
+    /// Name of the policy.
     name: String,
     /// Policy file, or "-" for standard input.
     #[arg(value_name = "FILE")]
@@ -170,6 +173,7 @@ impl Run for Write {
 /// `policy fmt`.
 #[derive(Args)]
 pub(crate) struct Fmt {
+    /// Policy file to format.
     file: PathBuf,
 }
 

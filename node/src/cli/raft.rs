@@ -220,6 +220,7 @@ pub(crate) struct Join {
     /// Retry in the background until the join succeeds.
     #[arg(long)]
     retry: bool,
+    /// API address of a node of the cluster.
     #[arg(value_name = "LEADER-API-ADDR")]
     leader: Option<String>,
 }

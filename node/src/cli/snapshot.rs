@@ -69,6 +69,7 @@ pub(crate) struct Save {
     /// Save this node's local data, without a leader or quorum. Recent writes may be missing.
     #[arg(long)]
     stale: bool,
+    /// Snapshot file.
     file: PathBuf,
 }
 
@@ -177,6 +178,7 @@ pub(crate) struct Restore {
     /// Restore even if the seal key of some values is lost; those values stay unreadable. Requires an uninitialized node.
     #[arg(long)]
     allow_data_loss: bool,
+    /// Snapshot file.
     file: PathBuf,
 }
 
@@ -283,6 +285,7 @@ fn table(items: &Value, fields: &[(&str, &str)]) -> String {
 /// `operator raft snapshot inspect`.
 #[derive(Args)]
 pub(crate) struct Inspect {
+    /// Snapshot file.
     file: PathBuf,
 }
 

@@ -61,6 +61,7 @@ impl Run for Token {
 /// `token capabilities`.
 #[derive(Args)]
 pub(crate) struct Capabilities {
+    /// An API path, optionally preceded by the token to check.
     #[arg(value_names = ["TOKEN", "PATH"], num_args = 1..=2, required = true)]
     words: Vec<String>,
 }
@@ -165,6 +166,7 @@ pub(crate) struct Lookup {
     /// Treat the argument as a token accessor.
     #[arg(long, requires = "token")]
     accessor: bool,
+    /// The token, or its accessor with -accessor.
     #[arg(value_name = "TOKEN | ACCESSOR")]
     token: Option<String>,
 }
@@ -200,6 +202,7 @@ pub(crate) struct Renew {
     /// Exit with 1 if the new TTL is shorter than -increment.
     #[arg(long)]
     fail_if_not_fulfilled: bool,
+    /// The token, or its accessor with -accessor.
     #[arg(value_name = "TOKEN | ACCESSOR")]
     token: Option<String>,
 }
@@ -259,6 +262,7 @@ pub(crate) struct Revoke {
     /// Revoke the current token.
     #[arg(long = "self", conflicts_with_all = ["token", "accessor", "mode"])]
     own: bool,
+    /// The token, or its accessor with -accessor.
     #[arg(value_name = "TOKEN | ACCESSOR", required_unless_present = "own")]
     token: Option<String>,
 }

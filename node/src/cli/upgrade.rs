@@ -60,7 +60,11 @@ impl Run for Finalize {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
         let body = json!({ "level": self.level });
         let response = cx.api()?.call(Method::PUT, PATH, Some(&body));
-        print(cx, response, "Error finalizing the upgrade")
+        print(cx, response, "Error finalizing the upgrade")?;
+        if cx.format == Format::Table {
+            cx.print("\nSuccess! The upgrade is finalized.\n")?;
+        }
+        Ok(())
     }
 }
 

@@ -132,6 +132,7 @@ fn the_level_rises_only_on_request_and_with_every_member() {
 
     let finalized = cluster.strongroom(follower, &finalize).ok();
     assert_eq!(finalized.stderr, "");
+    assert!(finalized.all().contains("The upgrade is finalized."));
     for node in 1..=3 {
         assert_eq!(identity(&cluster, node)["feature_level"], 2);
         assert_eq!(metric(&cluster, node), 2.0);

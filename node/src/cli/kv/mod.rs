@@ -93,6 +93,7 @@ struct Named {
     /// Without this flag, PATH includes the mount path.
     #[arg(long)]
     mount: Option<String>,
+    /// Path of the secret, including the mount path unless -mount is set.
     path: String,
 }
 
@@ -275,6 +276,7 @@ pub(crate) struct Put {
     cas: Option<i64>,
     #[command(flatten)]
     named: Named,
+    /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
@@ -333,6 +335,7 @@ pub(crate) struct Patch {
     remove_data: Vec<String>,
     #[command(flatten)]
     named: Named,
+    /// Fields to write, as KEY=VALUE, KEY=@FILE or KEY=-.
     #[arg(value_name = "K=V")]
     data: Vec<String>,
 }
@@ -408,6 +411,7 @@ pub(crate) struct List {
     /// Mount path of the KV engine; PATH is then optional and relative to it.
     #[arg(long)]
     mount: Option<String>,
+    /// Path of the folder, including the mount path unless -mount is set.
     #[arg(required_unless_present = "mount")]
     path: Option<String>,
 }

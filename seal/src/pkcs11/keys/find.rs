@@ -279,7 +279,10 @@ pub(crate) fn resolve_one(
             return Err(missing(label, ", the HMAC key of this cluster's seal key"));
         }
         Located::Nothing { .. } => {
-            return Err(missing(&key.label, ", which is this cluster's seal key"));
+            return Err(missing(
+                &key.label,
+                ", which is a current or former seal key of this cluster",
+            ));
         }
     };
     prove(conn, session, key, &handles)?;
