@@ -376,7 +376,7 @@ mod tests {
             ("file_prefix", json!("a/b"), "file_prefix must be"),
             ("file_prefix", json!(""), "file_prefix must be"),
             ("local_max_space", json!(-1), "local_max_space must be"),
-            ("aws_s3_bucket", json!("b"), "aws_s3_bucket does not go"),
+            ("aws_s3_bucket", json!("b"), "aws_s3_bucket cannot be"),
             ("autoload_enabled", json!(true), "autoload_enabled is not"),
         ] {
             let error = with(name, value).unwrap_err();
