@@ -100,8 +100,8 @@ fn the_guard_can_be_reset_by_an_operator() {
         block_on(async {
             let hsm = Hsm::start(with_pin(&token, "00000000")).unwrap();
             settled(&hsm).await;
-            // The guard is locked during each attempt.
-            assert!(eventually(async || guard::reset(&token.guard())).await);
+            // The guard is locked during each attempt, and the reset waits for that.
+            assert!(guard::reset(&token.guard()).unwrap());
             until(&hsm, "the second try", |_| token.calls("C_Login") >= 2).await;
             two_more_attempts(&hsm, &token).await;
             assert_eq!(token.calls("C_Login"), 2, "one more try, not more");

@@ -56,6 +56,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60 * 60);
 const BACKOFF_SECONDS: [u64; 6] = [0, 5, 60, 120, 300, 900];
 /// The first of those pauses that follows an [`Outcome::Suspect`].
 const SUSPECT_STEP: usize = 2;
+/// How long a change from another process waits for the lock. A node takes it at every connection attempt, also with a blocked PIN.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the token says about its user PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -185,12 +187,12 @@ struct File {
 /// whom the folder belongs to, since it is often root who says so.
 ///
 /// # Errors
-/// When the file cannot be replaced, or a login is in progress.
+/// When the file cannot be replaced, or a login does not finish within five seconds.
 pub fn reset(path: &Path) -> io::Result<bool> {
     if !folder(path).try_exists()? {
         return Ok(false);
     }
-    let _alone = lock(path)?;
+    let _alone = wait_for_turn(path, LOCK_TIMEOUT)?;
     // Whatever it held, even if it cannot be parsed: this is the operator's way out.
     let mut file = File::new()?;
     file.retry = true;
@@ -225,7 +227,7 @@ pub(crate) fn inform(
     if outcome(answer) != Outcome::Refused {
         return Ok(());
     }
-    let _alone = lock(path)?;
+    let _alone = wait_for_turn(path, LOCK_TIMEOUT)?;
     let mut file = File::load(path)?.map_or_else(File::new, Ok)?;
     file.refuse(file.tag(token, pin)?);
     file.save(path)
@@ -249,6 +251,22 @@ fn lock(path: &Path) -> io::Result<fs::File> {
         fs::TryLockError::Error(error) => error,
     })?;
     Ok(folder)
+}
+
+/// Takes the lock, waiting up to `timeout` for its holder.
+fn wait_for_turn(path: &Path, timeout: Duration) -> io::Result<Turn> {
+    let (began, mut has_waited) = (Instant::now(), false);
+    loop {
+        match lock(path) {
+            Err(error)
+                if error.kind() == io::ErrorKind::WouldBlock && began.elapsed() < timeout =>
+            {
+                std::thread::sleep(Duration::from_millis(10));
+                has_waited = true;
+            }
+            locked => return locked.map(|alone| Turn { alone, has_waited }),
+        }
+    }
 }
 
 impl File {
@@ -397,20 +415,13 @@ impl PinGuard {
     /// # Errors
     /// It takes longer, or the guard's folder cannot be used.
     pub(crate) fn turn(&self, patience: Duration) -> Result<Turn, HsmError> {
-        let (began, mut has_waited) = (Instant::now(), false);
-        loop {
-            match lock(&self.path) {
-                Ok(alone) => return Ok(Turn { alone, has_waited }),
-                Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                    return Err(self.unusable(&error));
-                }
-                Err(error) if began.elapsed() >= patience => {
-                    return Err(unavailable(error.to_string()));
-                }
-                Err(_) => std::thread::sleep(Duration::from_millis(10)),
+        wait_for_turn(&self.path, patience).map_err(|error| {
+            if error.kind() == io::ErrorKind::WouldBlock {
+                unavailable(error.to_string())
+            } else {
+                self.unusable(&error)
             }
-            has_waited = true;
-        }
+        })
     }
 
     /// Writes down that a login begins, durably, if nothing speaks against trying `pin` at `token` (serial and label).
