@@ -20,6 +20,7 @@ HVAC_SOURCE=$STRONGROOM_CACHE/hvac-$HVAC_VERSION
 VAULT_VERSION=2.0.1
 TERRAFORM_VERSION=1.15.5
 TERRAFORM_PROVIDER_VERSION=5.9.0
+KUBERNETES_VERSION=1.34
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
 # The one that is installed where there is none: the lints are those of this version.
@@ -233,6 +234,32 @@ ensure_terraform() {
     micromamba create -q -y -p "$prefix" -c conda-forge "terraform=$TERRAFORM_VERSION" "terraform-provider-vault=$TERRAFORM_PROVIDER_VERSION" >&2 || return 1
   fi
   export STRONGROOM_TEST_TERRAFORM=$prefix
+}
+
+# Puts Kubernetes, etcd and Helm on PATH: those that are there already, or conda-forge's. Fails if there are neither.
+ensure_kubernetes() {
+  local prefix=$STRONGROOM_TOOLS/kubernetes-$KUBERNETES_VERSION
+  PATH=$PATH:$prefix/bin
+  if hash etcd helm kube-apiserver kubectl kubelet 2>/dev/null; then return; fi
+  command -v micromamba >/dev/null || return 1
+  say "installing Kubernetes $KUBERNETES_VERSION, etcd and Helm into $prefix"
+  micromamba create -q -y -p "$prefix" -c conda-forge etcd kubernetes-helm "kubernetes-"{server,client}"=$KUBERNETES_VERSION" >&2
+}
+
+# What a kubelet needs. containerd and BusyBox are unpacked: installing them would start a service and change the initramfs.
+ensure_container_runtime() {
+  local work package
+  ensure_packages "${CONTAINER_PACKAGES[@]}" containernetworking-plugins dnsmasq-base iproute2
+  PATH=$PATH:$STRONGROOM_TOOLS/containerd/usr/bin
+  [ -d "$STRONGROOM_TOOLS/containerd" ] && return
+  mkdir -p "$STRONGROOM_TOOLS"
+  work=$(mktemp -d "$STRONGROOM_TOOLS/containerd.XXXXXX")
+  ensure_package_lists
+  (cd "$work" && apt-get download -q containerd busybox-static >&2) || die 'the Debian packages containerd and busybox-static could not be downloaded'
+  for package in "$work"/*.deb; do dpkg-deb -x "$package" "$work"; done
+  # Debian 12 has it in /bin.
+  [ -e "$work/usr/bin/busybox" ] || mv "$work/bin/busybox" "$work/usr/bin/"
+  mv "$work" "$STRONGROOM_TOOLS/containerd"
 }
 
 # What it takes to compile (RocksDB: a C++ compiler and libclang), and to have an HSM in software.

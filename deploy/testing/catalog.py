@@ -66,6 +66,7 @@ STAGES = (
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", full=True, alone=True),
     Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, full=True),
     Stage("helm", DEPLOYMENT, "the Helm chart", BUILD, full=True),
+    Stage("kubelet", DEPLOYMENT, "the Helm chart and the image on a real kubelet; needs root and conda-forge", BUILD, full=True, alone=True),
     Stage("ansible", DEPLOYMENT, "the Ansible playbooks, on three local nodes", BUILD, full=True),
     Stage("packages", DEPLOYMENT, "builds a release and installs its packages; needs root", BUILD, full=True, alone=True),
     Stage("image", DEPLOYMENT, "runs the container image; needs root", ("packages",), full=True, alone=True),

@@ -68,6 +68,14 @@ run_helm() {
   done
 }
 
+prepare_kubelet() {
+  require_namespaces
+  as_root unshare --user true || skip 'this machine does not allow user namespaces'
+  ensure_kubernetes || skip 'needs Kubernetes, etcd and Helm: micromamba and conda-forge, or these programs on PATH'
+  ensure_container_runtime
+}
+run_kubelet() { as_root env PATH="$PATH" STRONGROOM_CACHE="$STRONGROOM_CACHE" deploy/helm/check-kubelet "$STRONGROOM_BIN"; }
+
 prepare_ansible() { ensure_packages "${RUN_PACKAGES[@]}" ansible-core curl jq; }
 run_ansible() { deploy/ansible/check; }
 
