@@ -15,7 +15,7 @@ use crate::{
     state::core::Core,
 };
 
-/// How far a node can get within [`HOLD`], log entries; waiting for more is in vain.
+/// How far a node can get within `HOLD`, log entries; waiting for more is in vain.
 pub(super) const REACHABLE: u64 = 5_000_000;
 
 /// How a read may be answered.

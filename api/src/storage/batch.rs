@@ -30,7 +30,7 @@ pub(crate) struct KnownKeys(Vec<(String, Vec<u8>)>);
 impl KnownKeys {
     const MOST: usize = 4;
 
-    /// `key`: what [`Storage::stored_key`] gave for `path`.
+    /// `key`: what [`Storage::stored_key`](super::Storage::stored_key) gave for `path`.
     pub(crate) fn add(&mut self, path: String, key: Vec<u8>) {
         if self.0.len() < Self::MOST {
             self.0.push((path, key));
@@ -60,7 +60,7 @@ impl Batch {
         self
     }
 
-    /// The same by stored key, as [`Storage::stored_key`] gives it.
+    /// The same by stored key, as [`Storage::stored_key`](super::Storage::stored_key) gives it.
     pub fn check_stored(&mut self, key: Vec<u8>, expect: Expect) -> &mut Self {
         self.stored_checks.push((key, expect));
         self
@@ -104,7 +104,7 @@ impl Batch {
         self
     }
 
-    /// Writes what [`Storage::renew`] gave, unless something else was written meanwhile, or the keys were replaced again.
+    /// Writes what [`Storage::renew`](super::Storage::renew) gave, unless something else was written meanwhile, or the keys were replaced again.
     pub(crate) fn put_renewed(&mut self, renewed: Renewed) -> &mut Self {
         self.check_stored(renewed.key.clone(), Expect::ModIndex(renewed.mod_index));
         let keyring = renewed
@@ -127,7 +127,7 @@ impl Batch {
         self
     }
 
-    /// Removes a value by its stored key, as [`Storage::stored_keys`] gives it.
+    /// Removes a value by its stored key, as [`Storage::stored_keys`](super::Storage::stored_keys) gives it.
     pub fn delete_stored(&mut self, key: Vec<u8>) -> &mut Self {
         self.stored_deletes.push(key);
         self

@@ -141,7 +141,7 @@ impl Storage {
         Ok((committed.index, first))
     }
 
-    /// What came of the command that is named `request_id`, as far as this node has applied; see [`Store::outcome`].
+    /// What came of the command that is named `request_id`, as far as this node has applied; see [`crate::ports::Store::outcome`].
     ///
     /// # Errors
     /// `Unknown`: it was applied, and its answer cannot be read any more; see [`Storage::commit_with`].

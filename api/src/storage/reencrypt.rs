@@ -10,7 +10,7 @@ pub(crate) struct Renewed {
     pub(super) key: Vec<u8>,
     /// Log index of the write whose value it holds.
     pub(super) mod_index: u64,
-    /// [`Barrier::condition`] from before it was encrypted. The one that a commit adds is younger than the ciphertext.
+    /// [`crate::ports::Barrier::condition`] from before it was encrypted. The one that a commit adds is younger than the ciphertext.
     pub(super) keyring: Option<(Vec<u8>, Expect)>,
     pub(crate) value: Bytes,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Header {
     pub(crate) mod_index: u64,
     /// Version of the seal key that wraps it.
     pub(crate) wrapped_by: Option<u32>,
-    /// See [`SealWrap::lacks_key_for`].
+    /// See [`crate::ports::SealWrap::lacks_key_for`].
     pub(crate) lacks_key: bool,
 }
 

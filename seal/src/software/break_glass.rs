@@ -33,7 +33,7 @@ pub(crate) struct Recipient {
 pub(crate) struct BreakGlassKey {
     private: Zeroizing<[u8; 32]>,
     pub(crate) recipient: Recipient,
-    /// See [`BreakGlass::fingerprint`].
+    /// See [`crate::config::BreakGlass::fingerprint`].
     pub(crate) fingerprint: String,
 }
 

@@ -8,7 +8,7 @@
 //! - A token that carries the policy `root` is sealed by the HSM itself, in a folder of its own, and no other is accepted: an attacker
 //!   who has seen the keys in a node's memory and can write to its disk still cannot make one.
 //! - A token is dead on every node from the moment at which its entry, or that of one it descends from, is gone or out of time. What it
-//!   leaves behind is cleared away by the leader ([`sweep`](crate::sweep)).
+//!   leaves behind is cleared away by the leader (`jobs/sweep.rs`).
 
 mod entry;
 pub(crate) mod issue;

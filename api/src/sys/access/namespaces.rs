@@ -272,7 +272,7 @@ async fn change(cx: At<'_>, changed: Changed) -> Result<Data<Shown>, Failure> {
     save(cx, &table, &system, &[])
 }
 
-/// From this command on it answers no more and its tokens are dead; the leader does the rest ([`namespaces::remove`]).
+/// From this command on it answers no more and its tokens are dead; the leader does the rest (`jobs/namespace_removal.rs`).
 async fn remove(cx: At<'_>, Named { path }: Named) -> Result<Answer, Failure> {
     let table = cx.engine.mounts().await?;
     let Some(mut system) = child(cx, &table, &path)? else {
