@@ -60,7 +60,7 @@ impl Batch {
         self
     }
 
-    /// The same by stored key, as [`Storage::stored_key`](super::Storage::stored_key) gives it.
+    /// Requires `expect` of the value at a key from [`Storage::stored_key`](super::Storage::stored_key).
     pub fn check_stored(&mut self, key: Vec<u8>, expect: Expect) -> &mut Self {
         self.stored_checks.push((key, expect));
         self

@@ -2,23 +2,7 @@
 # Node N listens on 127.0.0.N, and has its own copy of HOST_FOLDERS in /run/host-N.
 HOST_FOLDERS=(/etc/strongroom /usr/local/bin /var/{lib,log,backups}/strongroom /var/lib/softhsm/tokens)
 declare -A SERVICE
-
-# on N: the commands that follow run on that node.
-on() {
-  local folder
-  for folder in "${HOST_FOLDERS[@]}"; do
-    mkdir -p "$folder" "/run/host-$1$folder"
-    if mountpoint -q "$folder"; then umount "$folder"; fi
-    mount --bind "/run/host-$1$folder" "$folder"
-  done
-  HOST=$1 NODE=strongroom-$1
-}
-
-# on_nodes 'N…' FUNCTION ARGUMENT…: the function enters the same commands on each of these nodes.
-on_nodes() {
-  local first=$NEXT node
-  for node in $1; do NEXT=$first; on "$node"; "${@:2}"; done
-}
+. "$HERE/hosts.sh"
 
 # `run-node N` is the unit's command, as its user, in the folders of that node.
 cat >/run/bin/run-node <<SH
