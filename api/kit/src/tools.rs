@@ -1,5 +1,7 @@
 //! Random bytes and hashes, for scripts that have nothing better at hand: ready handlers for `sys/tools` and transit.
 
+mod drbg;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -11,13 +13,13 @@ use super::{Answer, Cx, Data, Failure, Secret, encoding, made};
 /// Bytes, if nobody says how many.
 const USUAL: i64 = 32;
 /// Most bytes at a time.
-const MOST: i64 = 128 << 10;
+const MOST: i64 = 10 << 20;
 
 /// Parameters for generating random bytes.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Wanted {
-    /// Number of bytes to generate, from 1 to 131072.
+    /// Number of bytes to generate, from 1 to 10485760.
     #[schemars(extend("default" = USUAL))]
     bytes: Option<i64>,
     /// Number of bytes to generate, or the entropy source, given in the path. A number overrides `bytes`.
@@ -25,6 +27,9 @@ pub struct Wanted {
     /// Entropy source. Every source returns the operating system's random bytes, mixed with the HSM's if entropy augmentation is enabled.
     #[schemars(extend("enum" = ["platform", "seal", "all"], "default" = "platform"))]
     source: String,
+    /// If set, the source seeds an HMAC-DRBG, which generates the bytes. Both values have this effect.
+    #[schemars(extend("enum" = ["auto", "hmacdrbg"]))]
+    drbg: String,
     /// Encoding of the returned bytes.
     #[schemars(extend("enum" = ["base64", "hex"], "default" = "base64"))]
     format: String,
@@ -61,7 +66,11 @@ pub async fn random(_: Cx<'_, impl Sync>, wanted: Wanted) -> Result<Answer, Fail
     let count = usize::try_from(count).ok().filter(|_| count <= MOST);
     let count =
         count.ok_or_else(|| Failure::BadRequest(format!("'bytes' should be less than {MOST}")))?;
-    let bytes = made::bytes(count)?;
+    let bytes = match wanted.drbg.as_str() {
+        "" => made::bytes(count)?,
+        "auto" | "hmacdrbg" => drbg::generate(&made::bytes(drbg::SEED_LEN)?, count),
+        _ => return Err(Failure::bad("drbg must be \"auto\" or \"hmacdrbg\"")),
+    };
     let format = match wanted.format.as_str() {
         "" => "base64",
         format => format,

@@ -58,7 +58,12 @@ impl Server {
             Ok(admitted) => admitted,
             Err(error) => return Box::pin(self.reject(head, facts, error)).await,
         };
-        let body = match body.take_if(|_| head.operation.has_body()) {
+        // Vault's clients send the nonce of a rekey in the body of the DELETE that cancels it.
+        let has_body = head.operation.has_body()
+            || (head.operation == strongroom_kit::Operation::Delete
+                && head.query.is_empty()
+                && sys::seal::shares::is_about(&head.path));
+        let body = match body.take_if(|_| has_body) {
             Some(body) => room.body(self, body).await?,
             None => Bytes::new(),
         };
@@ -71,7 +76,7 @@ impl Server {
         }
         let fields = if facts.takes_bytes {
             serde_json::Map::new()
-        } else if head.operation.has_body() {
+        } else if has_body {
             room.fields(self, &head.headers, &body)?
         } else {
             request::query_fields(&head.query)

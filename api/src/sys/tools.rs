@@ -1,25 +1,19 @@
 //! `sys/tools`: random bytes and hashes.
 
 use strongroom_kit::{
-    Endpoint, Unsupported,
+    Endpoint,
     tools::{hash, random},
     write,
 };
 
 use super::Sys;
 
-const DRBG: &[Unsupported] = &[Unsupported::ignored(
-    "drbg",
-    "random bytes always come from the system's generator",
-)
-.default_is("auto")];
-
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        write("tools/random",                     random, "Generates random bytes").only_reads().unsupported(DRBG),
-        write("tools/random/{urlbytes}",          random, "Generates the given number of random bytes").only_reads().unsupported(DRBG),
-        write("tools/random/{source}/{urlbytes}", random, "Generates the given number of random bytes from the given source").only_reads().unsupported(DRBG),
+        write("tools/random",                     random, "Generates random bytes").only_reads(),
+        write("tools/random/{urlbytes}",          random, "Generates the given number of random bytes").only_reads(),
+        write("tools/random/{source}/{urlbytes}", random, "Generates the given number of random bytes from the given source").only_reads(),
         write("tools/hash",                       hash,   "Hashes base64-encoded data").only_reads(),
         write("tools/hash/{urlalgorithm}",        hash,   "Hashes base64-encoded data with the given algorithm").only_reads(),
     ]

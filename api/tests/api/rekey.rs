@@ -30,7 +30,7 @@ impl Caller<'_> {
         };
         let service = Service::for_clients(self.node.port(), settings);
         let path = format!("sys/{}/{action}", self.at);
-        let body = if method == "PUT" {
+        let body = if method == "PUT" || body.get("nonce").is_some() {
             body.to_string()
         } else {
             String::new()
@@ -128,6 +128,25 @@ async fn new_shares_take_the_place_of_the_old_ones() {
         assert!(!caller.is_valid(&valid[..2]).await, "the old ones are void");
         assert!(caller.is_valid(&new[1..]).await);
         valid = new[..2].to_vec();
+    }
+}
+
+#[tokio::test]
+async fn a_cancellation_with_a_nonce_affects_only_that_attempt() {
+    let (_, nodes, _) = Cluster::start(2).await;
+    let caller = Caller {
+        node: &nodes[1],
+        token: "",
+        shares_suffice: true,
+        at: "rekey-recovery-key",
+    };
+    let wanted = json!({ "secret_shares": 3, "secret_threshold": 2 });
+    let nonce = caller.begin(wanted).await;
+    for (given, code, is_started) in [("another", 400, true), (&nonce, 204, false)] {
+        let answer = caller.ask("DELETE", "init", json!({ "nonce": given }));
+        assert_eq!(answer.await.code(), code);
+        let status = caller.done("GET", "init", json!({})).await;
+        assert_eq!(status["started"], is_started);
     }
 }
 

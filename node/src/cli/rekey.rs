@@ -108,7 +108,7 @@ struct Wanted {
     backup_delete: bool,
     /// Nonce that -init printed.
     ///
-    /// It ensures that the share is applied to the intended operation.
+    /// It ensures that the share, or -cancel, is applied to the intended operation.
     #[arg(long)]
     nonce: Option<String>,
     /// One key share; "-" reads it from standard input. Omit it to be prompted.
@@ -178,7 +178,11 @@ impl Wanted {
 
     fn cancel(&self, cx: &mut Context<'_>, words: &Words) -> Result<(), Failure> {
         let what = if self.verify { "verify" } else { "init" };
-        let canceled = cx.api()?.call(Method::DELETE, &words.at(what), None);
+        let nonce = self.nonce.as_ref().filter(|_| !self.verify);
+        let body = nonce.map(|nonce| json!({ "nonce": nonce }));
+        let canceled = cx
+            .api()?
+            .call(Method::DELETE, &words.at(what), body.as_ref());
         canceled.map_err(|e| e.during(&format!("Error canceling {}", words.verb)))?;
         cx.print(&if self.verify {
             format!(

@@ -87,11 +87,6 @@ const VERIFY: &[Unsupported] = &[
         "it applies to CMAC keys, which are not available",
     ),
 ];
-const DRBG: &[Unsupported] = &[Unsupported::ignored(
-    "drbg",
-    "all bytes come from the system's random number generator",
-)
-.default_is("auto")];
 
 #[rustfmt::skip]
 fn key_rows() -> impl IntoIterator<Item = Endpoint> {
@@ -138,9 +133,9 @@ fn use_rows() -> impl IntoIterator<Item = Endpoint> {
         write("verify/{name}/{urlalgorithm}",    signatures::verify, "Verifies a signature or an HMAC, with the hash algorithm in the path").only_reads().unsupported(VERIFY),
         write("hmac/{name}",                     signatures::hmac,   "Generates an HMAC").only_reads(),
         write("hmac/{name}/{urlalgorithm}",      signatures::hmac,   "Generates an HMAC, with the hash algorithm in the path").only_reads(),
-        write("random",                          tools::random,      "Generates random bytes").only_reads().unsupported(DRBG),
-        write("random/{urlbytes}",               tools::random,      "Generates the given number of random bytes").only_reads().unsupported(DRBG),
-        write("random/{source}/{urlbytes}",      tools::random,      "Generates the given number of random bytes from the given source").only_reads().unsupported(DRBG),
+        write("random",                          tools::random,      "Generates random bytes").only_reads(),
+        write("random/{urlbytes}",               tools::random,      "Generates the given number of random bytes").only_reads(),
+        write("random/{source}/{urlbytes}",      tools::random,      "Generates the given number of random bytes from the given source").only_reads(),
         write("hash",                            tools::hash,        "Hashes data").only_reads(),
         write("hash/{urlalgorithm}",             tools::hash,        "Hashes data, with the algorithm in the path").only_reads(),
     ]

@@ -223,11 +223,25 @@ async fn shown(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
     reply(cx, Shown::of(&state, needed))
 }
 
-async fn cancel(cx: At<'_>, (): ()) -> Result<(), Failure> {
+/// Parameters for canceling a rekey.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Cancel {
+    /// The nonce of the attempt to cancel. If it is set, an attempt with another nonce is not canceled.
+    nonce: String,
+}
+
+async fn cancel(cx: At<'_>, Cancel { nonce }: Cancel) -> Result<(), Failure> {
     let with_token = enter(cx).await?;
     let asked = asked(cx)?;
     let mut state = asked.attempts.0.lock().await;
     state.may_touch(with_token, asked.what)?;
+    let current = state.attempt.as_ref();
+    if !nonce.is_empty() && current.is_some_and(|attempt| attempt.collected.nonce != nonce) {
+        return Err(Failure::bad(
+            "invalid request: the nonce is not that of the attempt in progress",
+        ));
+    }
     state.attempt = None;
     Ok(())
 }
