@@ -77,11 +77,11 @@ impl<W: Write> Writer<W> {
     }
 
     pub(crate) fn row(&mut self, key: &[u8], mod_index: u64, value: &[u8]) -> io::Result<()> {
-        let too_long = |_| io::Error::other("a row is too long for a snapshot");
+        let too_long = |_| io::Error::other("an entry is too large for a snapshot");
         let key_len = u32::try_from(key.len()).map_err(too_long)?;
         let value_len = u32::try_from(value.len()).map_err(too_long)?;
         if key_len > MAX_KEY || value_len > MAX_VALUE {
-            return Err(io::Error::other("a row is too long for a snapshot"));
+            return Err(io::Error::other("an entry is too large for a snapshot"));
         }
         self.out.write_all(&[ROW])?;
         self.out.write_all(&key_len.to_be_bytes())?;
@@ -135,7 +135,7 @@ impl<R: Read> Reader<R> {
         match tag {
             [ROW] => self.row().map(Some),
             [TRAILER] => self.trailer().map(|()| None),
-            _ => Err(RowsError::Damaged("a row of unknown kind")),
+            _ => Err(RowsError::Damaged("unknown entry type")),
         }
     }
 
@@ -149,7 +149,7 @@ impl<R: Read> Reader<R> {
         let value_len = u32::from_be_bytes(self.array()?);
         let mod_index = u64::from_be_bytes(self.array()?);
         if key_len > MAX_KEY || value_len > MAX_VALUE {
-            return Err(RowsError::Damaged("a row is too long"));
+            return Err(RowsError::Damaged("an entry exceeds the maximum size"));
         }
         let row = Row {
             key: self.bytes(key_len)?,
@@ -170,10 +170,10 @@ impl<R: Read> Reader<R> {
             checksum: u32::from_be_bytes(self.array()?),
         };
         if sum != self.sum {
-            return Err(RowsError::Damaged("the checksum does not fit"));
+            return Err(RowsError::Damaged("the checksum does not match"));
         }
         if self.input.read(&mut [0])? != 0 {
-            return Err(RowsError::Damaged("something follows the last row"));
+            return Err(RowsError::Damaged("unexpected data follows the last entry"));
         }
         self.done = true;
         Ok(())

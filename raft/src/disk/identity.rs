@@ -300,8 +300,9 @@ mod cluster_id {
 
     pub(super) fn deserialize<'de, D: Deserializer<'de>>(d: D) -> Result<[u8; 16], D::Error> {
         let text = String::deserialize(d)?;
-        super::cluster_id_from_hex(&text)
-            .ok_or_else(|| D::Error::custom("a cluster id is 32 lower-case hexadecimal digits"))
+        super::cluster_id_from_hex(&text).ok_or_else(|| {
+            D::Error::custom("the cluster ID must be 32 lowercase hexadecimal digits")
+        })
     }
 }
 

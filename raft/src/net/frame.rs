@@ -97,7 +97,7 @@ impl Decoder for FrameCodec {
         // A length above `usize` cannot occur below the limit, so saturating is refusing.
         let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
         if !(HEADER..=MAX_FRAME).contains(&length) {
-            return Err(invalid(format!("a frame of {length} bytes")));
+            return Err(invalid(format!("invalid frame length: {length} bytes")));
         }
         if src.len() < LENGTH + length {
             src.reserve(LENGTH + length - src.len());
@@ -112,10 +112,10 @@ impl Decoder for FrameCodec {
             frame.get_u64(),
         );
         let Some(kind) = Kind::of(kind) else {
-            return Err(invalid(format!("a frame of unknown kind {kind}")));
+            return Err(invalid(format!("unknown frame type {kind}")));
         };
         if zero != 0 {
-            return Err(invalid("a frame with a malformed header".to_owned()));
+            return Err(invalid("malformed frame header".to_owned()));
         }
         Ok(Some(Frame {
             kind,
@@ -146,7 +146,7 @@ pub(crate) fn begin(
 ) -> io::Result<()> {
     let length = HEADER + body;
     let Some(prefix) = u32::try_from(length).ok().filter(|_| length <= MAX_FRAME) else {
-        return Err(invalid(format!("a frame of {length} bytes")));
+        return Err(invalid(format!("invalid frame length: {length} bytes")));
     };
     dst.reserve(LENGTH + length);
     dst.put_u32(prefix);

@@ -317,18 +317,18 @@ impl Command {
         // prost drops the fields that it does not know. Applying the rest would make this node's state differ.
         if proto.encoded_len() < encoded.0.len() {
             return Err(CommandError::Malformed(
-                "an operation or field of unknown kind; this node runs an older version than the leader",
+                "unknown operation or field; this node runs an older version than the leader",
             ));
         }
         let request_id = <[u8; 16]>::try_from(&proto.request_id[..])
-            .map_err(|_| CommandError::Malformed("the request id is not 16 bytes"))?;
+            .map_err(|_| CommandError::Malformed("the request ID is not 16 bytes"))?;
         let mut ops = Vec::with_capacity(proto.ops.len());
         for op in proto.ops {
             ops.push(op_of(op.kind)?);
         }
         if ops.iter().skip(1).any(|op| matches!(op, Op::Restore(_))) {
             return Err(CommandError::Malformed(
-                "a step of a restore is not its command's first operation",
+                "a restore step must be the first operation of its command",
             ));
         }
         Ok(Self {
@@ -359,7 +359,7 @@ fn op_of(kind: Option<OpKind>) -> Result<Op, CommandError> {
         Some(OpKind::Restore(proto)) => Op::Restore(step_of(proto)?),
         None => {
             return Err(CommandError::Malformed(
-                "an operation of unknown kind; this node runs an older version than the leader",
+                "unknown operation; this node runs an older version than the leader",
             ));
         }
     })
@@ -398,7 +398,7 @@ fn step_to_proto(step: RestoreStep) -> RestoreProto {
 
 fn step_of(proto: RestoreProto) -> Result<RestoreStep, CommandError> {
     let id = <[u8; 16]>::try_from(&proto.id[..])
-        .map_err(|_| CommandError::Malformed("the id of a restore is not 16 bytes"))?;
+        .map_err(|_| CommandError::Malformed("the restore ID is not 16 bytes"))?;
     Ok(match proto.step {
         Some(StepProto::Begin(_)) => RestoreStep::Begin { id },
         Some(StepProto::Chunk(ChunkProto { seq, rows })) => RestoreStep::Chunk {
@@ -415,7 +415,7 @@ fn step_of(proto: RestoreProto) -> Result<RestoreStep, CommandError> {
         Some(StepProto::Abort(_)) => RestoreStep::Abort { id },
         None => {
             return Err(CommandError::Malformed(
-                "a step of a restore of unknown kind; this node runs an older version than the leader",
+                "unknown restore step; this node runs an older version than the leader",
             ));
         }
     })
@@ -518,7 +518,7 @@ pub(crate) mod tests {
         // Field 15 with the value 1: in the command, and in that deletion.
         for added in [&[0x78, 1][..], &[0x22, 7, 0x12, 5, 0x0a, 1, b'k', 0x78, 1]] {
             let error = decode(added).unwrap_err().to_string();
-            assert!(error.contains("field of unknown kind"), "{error}");
+            assert!(error.contains("unknown operation or field"), "{error}");
         }
     }
 

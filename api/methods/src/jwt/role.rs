@@ -24,7 +24,7 @@ impl<'de> Deserialize<'de> for Leeway {
             type Value = Leeway;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("seconds, or a duration such as 1m30s; -1 for none")
+                f.write_str("seconds, a duration such as 1m30s, or -1 to disable the leeway")
             }
 
             fn visit_i64<E>(self, seconds: i64) -> Result<Leeway, E> {
@@ -46,7 +46,9 @@ impl<'de> Deserialize<'de> for Leeway {
                     duration::parse(text)
                 };
                 let seconds = seconds.and_then(|seconds| i64::try_from(seconds).ok());
-                let seconds = seconds.ok_or_else(|| E::custom("no duration"))?;
+                let seconds = seconds.ok_or_else(|| {
+                    E::custom("invalid duration: expected seconds, or a duration such as 1m30s")
+                })?;
                 Ok(Leeway(sign * seconds))
             }
         }

@@ -227,7 +227,12 @@ async fn nonce(cx: Cx<'_>) -> Result<String, Failure> {
 
 /// Takes a nonce: it was given out here, not long ago, and nobody has used it.
 async fn take_nonce(cx: Cx<'_>, text: &str) -> Result<(), Refused> {
-    let bad = || Problem::new(Kind::BadNonce, "the nonce is not good, or not any more");
+    let bad = || {
+        Problem::new(
+            Kind::BadNonce,
+            "the nonce is invalid, expired or already used",
+        )
+    };
     let nonce = decode(text).map_err(|_| bad())?;
     let (head, tag) = nonce.split_at_checked(NONCE_HEAD).ok_or_else(bad)?;
     let mac = hmac::sign(&nonce_key(cx).await?, head);

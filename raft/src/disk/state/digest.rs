@@ -92,7 +92,9 @@ impl State {
         let snapshot = generation.db.snapshot();
         let restores = generation.restores.load(Ordering::Acquire);
         if point.resume.send(()).is_err() {
-            return Err(io::Error::other("the node was too busy to hold the index"));
+            return Err(io::Error::other(
+                "the node was too busy to pause at the requested log index",
+            ));
         }
         // A restore deletes the files of the replaced family, whatever snapshots there are.
         let check_current = || {
@@ -101,7 +103,9 @@ impl State {
             if live.as_ref().is_some_and(is_live) && self.restores() == restores {
                 return Ok(());
             }
-            Err(io::Error::other("the state was replaced meanwhile"))
+            Err(io::Error::other(
+                "the state was replaced while its digest was being computed",
+            ))
         };
         let family = cf(&generation.db, keys::live(restores))?;
         let mut rows = snapshot.raw_iterator_cf_opt(family, rocks::once());

@@ -258,7 +258,7 @@ fn decode(record: &[u8; RECORD]) -> io::Result<([u8; ID], Outcome)> {
         },
         2 => Outcome::Superseded,
         3 => Outcome::Expired,
-        _ => return Err(damaged("a remembered outcome")),
+        _ => return Err(damaged("a stored request outcome")),
     };
     Ok((id, outcome))
 }

@@ -64,7 +64,12 @@ fn encode(meta: &Meta, cluster_id: &[u8; 16]) -> Vec<u8> {
 }
 
 fn decode(bytes: &[u8], cluster_id: &[u8; 16]) -> io::Result<Meta> {
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "what it covers is damaged");
+    let damaged = || {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            "the snapshot metadata is damaged",
+        )
+    };
     let (crc, body) = bytes
         .strip_prefix(MAGIC)
         .and_then(|rest| rest.split_first_chunk::<4>())
@@ -75,7 +80,7 @@ fn decode(bytes: &[u8], cluster_id: &[u8; 16]) -> io::Result<Meta> {
     let proto = MetaProto::decode(body).map_err(|_| damaged())?;
     if proto.format != FORMAT || proto.cluster_id != cluster_id {
         return Err(io::Error::other(
-            "it is of another cluster or another layout",
+            "the snapshot belongs to another cluster or has an unsupported format",
         ));
     }
     let membership = proto.membership.ok_or_else(damaged)?;
