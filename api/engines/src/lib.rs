@@ -26,7 +26,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use jiff::Timestamp;
 use strongroom_kit::{Endpoints, Failure, Unsupported, table::is_name};
 
-pub use self::kv_v2::kv_upgrade;
+pub use self::kv_v2::{KV_INTERNAL, KV_METADATA, kv_upgrade};
 
 static KV_V1: LazyLock<Endpoints> = LazyLock::new(kv_v1::endpoints);
 static KV_V2: LazyLock<Endpoints> = LazyLock::new(kv_v2::endpoints);

@@ -49,8 +49,11 @@ async fn holder(routed: &Routed<'_>) -> Result<Result<Caller, ApiError>, ApiErro
         return Ok(Err(ApiError::Denied));
     };
     let tokens = core.tokens();
+    let timing = super::measure::TOKEN_LOOKUP.start();
     let known = tokens.look_again(core.storage(), token, api.caller.as_ref());
-    let Some(mut known) = known.await? else {
+    let known = known.await?;
+    drop(timing);
+    let Some(mut known) = known else {
         return Ok(Err(invalid_token()));
     };
     if known.entry.is_for(api.client.ip()) {

@@ -2,21 +2,54 @@
 //!
 //! Invariant: a write that a follower starts and then leaves to the leader is counted on the leader only.
 
-use std::sync::Once;
+use std::{sync::Once, time::Instant};
 
 use metrics::{counter, describe_counter};
-use strongroom_kit::Who;
+use strongroom_kit::{Operation, Who};
 
 use super::{
     Mode,
     audit::{Outcome, Response},
-    route::Routed,
+    authorize::Authorized,
+    route::{Routed, Target},
 };
-use crate::{message::error::ApiError, ports::Timer};
+use crate::{message::error::ApiError, ports::Timer, state::usage::ttl_label};
 
 pub(super) static CHECK_TOKEN: Timer = Timer::new(
     "vault.core.check_token",
     "Time to validate a request's token and check its policies, in milliseconds",
+);
+pub(super) static TOKEN_LOOKUP: Timer = Timer::new(
+    "vault.token.lookup",
+    "Time to look up a request's token, in milliseconds",
+);
+static TOKEN_CREATE: Timer = Timer::new(
+    "vault.token.create",
+    "Time to generate and commit a token, in milliseconds",
+);
+static TOKEN_RENEW: Timer = Timer::new(
+    "vault.expire.renew-token",
+    "Time to renew a token, in milliseconds",
+);
+static TOKEN_REVOKE: Timer = Timer::new(
+    "vault.token.revoke",
+    "Time to revoke a token and orphan its children, in milliseconds",
+);
+static TOKEN_REVOKE_TREE: Timer = Timer::new(
+    "vault.token.revoke-tree",
+    "Time to revoke a token with its children, in milliseconds",
+);
+static LEASE_RENEW: Timer = Timer::new(
+    "vault.expire.renew",
+    "Time to renew a lease, in milliseconds",
+);
+static SET_POLICY: Timer = Timer::new(
+    "vault.policy.set_policy",
+    "Time to write an ACL policy, in milliseconds",
+);
+static DELETE_POLICY: Timer = Timer::new(
+    "vault.policy.delete_policy",
+    "Time to delete an ACL policy, in milliseconds",
 );
 const TOKENS: &str = "vault.token.creation";
 const ROOT_TOKENS: &str = "vault.token.create_root";
@@ -43,6 +76,53 @@ pub(super) fn outcome(routed: &Routed<'_>, outcome: &Result<Outcome, ApiError>) 
     if response.issued.is_some() || response.answer.lease.is_some() {
         issued(routed, response);
     }
+}
+
+/// Times the handle and commit stages, which started at `began`. A token is created from `issuing` on.
+pub(super) fn executed(
+    authorized: &Authorized<'_>,
+    target: Target<'_>,
+    outcome: &Result<Outcome, ApiError>,
+    began: Instant,
+    issuing: Instant,
+) {
+    let Routed { api, mode, .. } = authorized.routed;
+    let is_final = match outcome {
+        Ok(Outcome::Handled(_, Some(_))) => true,
+        Err(ApiError::NotLeader | ApiError::NoLeader | ApiError::Overtaken) => false,
+        Ok(_) | Err(_) => !matches!(mode, Mode::Prepare),
+    };
+    if !is_final || api.wants_help {
+        return;
+    }
+    let time = began.elapsed();
+    target
+        .mount
+        .record_request(api.operation, authorized.creates, time);
+    let Ok(Outcome::Handled(response, _)) = outcome else {
+        return;
+    };
+    if response.issued.is_some() {
+        TOKEN_CREATE.record(issuing.elapsed(), 1);
+    }
+    if let Some(timer) = endpoint_timer(target, api.operation) {
+        timer.record(time, 1);
+    }
+}
+
+/// Vault's timer of the step that is all that an endpoint does.
+fn endpoint_timer(target: Target<'_>, operation: Operation) -> Option<&'static Timer> {
+    let is_under = |folders: [&str; 2]| folders.iter().any(|it| target.inside.starts_with(it));
+    let is_policy = || is_under(["policies/acl/", "policy/"]);
+    Some(match (operation, target.mount.kind.as_str()) {
+        (Operation::Write, "token") if target.inside.starts_with("renew") => &TOKEN_RENEW,
+        (Operation::Write, "token") if target.inside.starts_with("revoke-orphan") => &TOKEN_REVOKE,
+        (Operation::Write, "token") if target.inside.starts_with("revoke") => &TOKEN_REVOKE_TREE,
+        (Operation::Write, "system") if is_under(["leases/renew", "renew"]) => &LEASE_RENEW,
+        (Operation::Write, "system") if is_policy() => &SET_POLICY,
+        (Operation::Delete, "system") if is_policy() => &DELETE_POLICY,
+        _ => return None,
+    })
 }
 
 fn mark_handled(routed: &Routed<'_>) {
@@ -82,24 +162,4 @@ fn issued(routed: &Routed<'_>, response: &Response) {
         )
         .increment(1);
     }
-}
-
-/// The smallest of Vault's ranges that holds a TTL; 0 is no expiry.
-fn ttl_label(seconds: u64) -> &'static str {
-    const DAY: u64 = 86_400;
-    const RANGES: [(u64, &str); 9] = [
-        (60, "1m"),
-        (600, "10m"),
-        (1200, "20m"),
-        (3600, "1h"),
-        (7200, "2h"),
-        (DAY, "1d"),
-        (2 * DAY, "2d"),
-        (7 * DAY, "7d"),
-        (30 * DAY, "30d"),
-    ];
-    let found = RANGES
-        .iter()
-        .find(|(longest, _)| (1..=*longest).contains(&seconds));
-    found.map_or("+Inf", |(_, label)| label)
 }

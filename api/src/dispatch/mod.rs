@@ -32,7 +32,7 @@ mod token_use;
 mod trail;
 mod wrap;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Instant};
 
 pub(crate) use self::{
     audit::Done,
@@ -83,13 +83,22 @@ pub(crate) async fn execute(
 
 /// The handle and commit stages.
 async fn run(audited: &Audited<'_>, target: Target<'_>) -> Result<Outcome, ApiError> {
+    let began = Instant::now();
     let token_use = TokenUse::begin(audited, target).await?;
     let guarded = handle::guarded_storage(audited)?;
     let execution = Execution::new(audited, target, &token_use, guarded.as_ref());
+    let mut issuing = began;
     let outcome = match execution.handle().await {
-        Ok(handled) => execution.commit(handled).await,
+        Ok(handled) => {
+            // Checking credentials is no part of creating a token.
+            if target.mount.is_auth() {
+                issuing = Instant::now();
+            }
+            execution.commit(handled).await
+        }
         Err(error) => Box::pin(execution.refuse(error)).await,
     };
+    measure::executed(audited.authorized, target, &outcome, began, issuing);
     if !outcome.as_ref().is_ok_and(Outcome::has_lease) {
         execution.early.abandon(execution.routed.core).await;
     }

@@ -22,14 +22,19 @@ use super::{
 };
 use crate::{
     message::error::ApiError,
-    ports::StoreError,
+    ports::{StoreError, Timer},
     storage::{Batch, Layer, StorageError},
 };
+
+static GET_POLICY: Timer = Timer::new(
+    "vault.policy.get_policy",
+    "Time to load a policy for a token whose ACL is not cached, in milliseconds",
+);
 
 /// Written by every change that rights depend on.
 const VERSION: &str = "sys/rights-version";
 /// Where policies are kept.
-const POLICIES: &str = "sys/policy";
+pub(super) const POLICIES: &str = "sys/policy";
 /// Times a change in between is followed.
 const ATTEMPTS: usize = 16;
 /// Most tokens above one another.
@@ -171,6 +176,7 @@ impl Core {
         namespace: &Namespace,
         name: &str,
     ) -> Result<Option<Arc<Policy>>, ApiError> {
+        let _timing = GET_POLICY.start();
         let path = namespace.stored(format!("{POLICIES}/{name}"));
         let stored = self.storage().get(&path, Layer::Barrier).await?;
         let written = stored.as_ref().map_or(0, |stored| stored.mod_index);

@@ -217,7 +217,6 @@ pub(super) const TELEMETRY: &[(&str, &str)] = &[
     ("dogstatsd_tags", PULL_ONLY),
     ("filter_default", ALL_SHOWN),
     ("lease_metrics_epsilon", NO_LEASE_METRICS),
-    ("maximum_gauge_cardinality", ALL_SHOWN),
     ("num_lease_metrics_buckets", NO_LEASE_METRICS),
     ("prefix_filter", ALL_SHOWN),
     ("rollback_metrics_include_mount_point", NO_MOUNT_METRICS),
@@ -227,7 +226,6 @@ pub(super) const TELEMETRY: &[(&str, &str)] = &[
     ("stackdriver_project_id", PULL_ONLY),
     ("statsd_address", PULL_ONLY),
     ("statsite_address", PULL_ONLY),
-    ("usage_gauge_period", ALL_SHOWN),
 ];
 
 /// Storage backends of Vault and OpenBao that are not offered.

@@ -9,6 +9,7 @@ use super::{
     report::Report,
     section::Section,
     setting::{Setting, settings},
+    values::{parse_duration, parse_number},
 };
 
 settings! {
@@ -21,6 +22,10 @@ settings! {
     ENABLE_HOSTNAME_LABEL: bool = Setting::new("enable_hostname_label", false);
     /// Metric names never include the host name; `false` is ignored with a warning
     DISABLE_HOSTNAME: bool = Setting::new("disable_hostname", true);
+    /// Pause between two collections of the usage gauges, such as tokens by policy and KV secrets by mount. `none` or 0 disables them
+    USAGE_GAUGE_PERIOD: Duration = Setting::new("usage_gauge_period", Duration::from_secs(600));
+    /// Series of one usage gauge that keep their labels. The smaller ones are added up in one more series
+    MAXIMUM_GAUGE_CARDINALITY: usize = Setting::new("maximum_gauge_cardinality", 500);
 }
 
 settings! {
@@ -40,6 +45,10 @@ pub(crate) struct Telemetry {
     pub(crate) metrics_prefix: String,
     /// Every series carries the machine's name.
     pub(crate) enable_hostname_label: bool,
+    /// The pause between two collections of the usage gauges; `None` disables them.
+    pub(crate) usage_gauge_period: Option<Duration>,
+    /// Series of one usage gauge that keep their labels.
+    pub(crate) maximum_gauge_cardinality: usize,
 }
 
 impl Default for Telemetry {
@@ -48,6 +57,8 @@ impl Default for Telemetry {
             prometheus: !PROMETHEUS_RETENTION_TIME.default.is_zero(),
             metrics_prefix: METRICS_PREFIX.default.to_owned(),
             enable_hostname_label: ENABLE_HOSTNAME_LABEL.default,
+            usage_gauge_period: Some(USAGE_GAUGE_PERIOD.default),
+            maximum_gauge_cardinality: MAXIMUM_GAUGE_CARDINALITY.default,
         }
     }
 }
@@ -86,8 +97,34 @@ pub(super) fn check(top: &mut Section, report: &mut Report) -> Telemetry {
             "telemetry: disable_hostname = false has no effect: metric names never include the host name; set enable_hostname_label",
         );
     }
+    take_usage_gauges(&mut section, &mut telemetry, report);
     section.finish(known::TELEMETRY, report);
     telemetry
+}
+
+/// Version 0.1.0 starts with any value of these settings, so an invalid one is only a warning.
+fn take_usage_gauges(section: &mut Section, telemetry: &mut Telemetry, report: &mut Report) {
+    if let Some(text) = section.take_string(USAGE_GAUGE_PERIOD, report) {
+        match parse_duration(&text.value) {
+            Some(period) => telemetry.usage_gauge_period = (!period.is_zero()).then_some(period),
+            None if text.value == "none" => telemetry.usage_gauge_period = None,
+            None => report.warn(
+                &text.at,
+                "telemetry: usage_gauge_period must be a duration such as \"10m\", or \"none\"; the default is used",
+            ),
+        }
+    }
+    if let Some(text) = section.take_string(MAXIMUM_GAUGE_CARDINALITY, report) {
+        match parse_number(&text.value).and_then(|number| usize::try_from(number).ok()) {
+            // The default, as in Vault.
+            Some(0) => {}
+            Some(number) => telemetry.maximum_gauge_cardinality = number,
+            None => report.warn(
+                &text.at,
+                "telemetry: maximum_gauge_cardinality must be a whole number; the default is used",
+            ),
+        }
+    }
 }
 
 /// `telemetry` in a listener.

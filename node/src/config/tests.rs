@@ -502,6 +502,30 @@ fn vaults_other_settings_are_warnings() {
 }
 
 #[test]
+fn usage_gauges_can_be_tuned_and_disabled() {
+    for (setting, seconds, series, warns) in [
+        ("", Some(600), 500, false),
+        ("usage_gauge_period = \"5m\"", Some(300), 500, false),
+        ("usage_gauge_period = \"none\"", None, 500, false),
+        ("usage_gauge_period = 0", None, 500, false),
+        ("usage_gauge_period = \"soon\"", Some(600), 500, true),
+        ("maximum_gauge_cardinality = 7", Some(600), 7, false),
+        ("maximum_gauge_cardinality = 0", Some(600), 500, false),
+        ("maximum_gauge_cardinality = -1", Some(600), 500, true),
+    ] {
+        let loaded = load_text(&format!("{GOOD}telemetry {{\n{setting}\n}}\n"), &[]).unwrap();
+        let telemetry = &loaded.config.telemetry;
+        let period = telemetry.usage_gauge_period.map(|period| period.as_secs());
+        let warned = short(&loaded.warnings).join("\n").contains("gauge");
+        assert_eq!(
+            (period, telemetry.maximum_gauge_cardinality, warned),
+            (seconds, series, warns),
+            "{setting}"
+        );
+    }
+}
+
+#[test]
 fn telemetry_is_vaults() {
     let open = |inside: &str| {
         GOOD.replace(
@@ -511,7 +535,7 @@ fn telemetry_is_vaults() {
     };
     let text = format!(
         "{}telemetry {{\n  prometheus_retention_time = \"0s\"\n  disable_hostname = true\n  metrics_prefix = \"bank\"\n  \
-         enable_hostname_label = true\n  statsd_address = \"a:1\"\n  usage_gauge_period = \"5m\"\n}}\n",
+         enable_hostname_label = true\n  statsd_address = \"a:1\"\n  filter_default = true\n}}\n",
         open("telemetry {\n unauthenticated_metrics_access = \"true\"\n}")
     );
     let loaded = load_text(&text, &[]).unwrap();
@@ -526,7 +550,7 @@ fn telemetry_is_vaults() {
     );
     assert_eq!(loaded.config.listeners[0].metrics, MetricsAccess::Everybody);
     let said = short(&loaded.warnings).join("\n");
-    for name in ["statsd_address", "usage_gauge_period"] {
+    for name in ["statsd_address", "filter_default"] {
         assert!(
             said.contains(&format!("telemetry: {name} has no effect: ")),
             "{said}"

@@ -18,7 +18,7 @@ use strongroom_api::{
         InitError, InitRequest, InitResult, JoinError, JoinRequest, SnapshotError, UnsealTrial,
     },
     restore::{RestoreOptions, SnapshotReport},
-    usage::Usage,
+    usage::{Census, Usage},
 };
 use strongroom_raft::{Raft, State};
 use strongroom_seal::{
@@ -134,6 +134,8 @@ pub(crate) struct Running {
     pub(crate) unseal_trial: ArcSwapOption<UnsealTrial>,
     /// The last count of leases and tokens; on the leader only.
     pub(crate) usage: ArcSwapOption<Usage>,
+    /// The last collection of usage gauges; on the leader only.
+    pub(crate) census: ArcSwapOption<Census>,
     /// The task that this node cannot do without and that has panicked.
     pub(crate) died: watch::Sender<Option<&'static str>>,
     /// Cancelled to seal this node until its next start.

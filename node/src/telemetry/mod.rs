@@ -16,7 +16,7 @@ use std::{sync::LazyLock, time::Duration};
 
 use self::registry::{Listener, Registry};
 pub(crate) use self::{
-    registry::{MAX_PER_NAME, OVERFLOW, Reading, Series},
+    registry::{Reading, Series},
     show::{Naming, json, prometheus},
 };
 use crate::clock;

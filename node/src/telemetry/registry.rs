@@ -5,6 +5,8 @@
 //! - Recording through a handle takes no lock and no memory.
 //! - A name has at most [`MAX_PER_NAME`] series, and one more for all further labels. So labels that name mounts or namespaces cannot crowd
 //!   out other metrics.
+//! - Route timers have a mount's path in their names. There are at most [`MAX_ROUTES`], and one more for each operation. One that has no
+//!   handle is dropped when an interval ends.
 //! - The number of series is bounded by [`MAX_SERIES`]; what comes after is not counted.
 
 use std::{
@@ -18,13 +20,16 @@ use std::{
 use metrics::{
     Counter, Gauge, Histogram, HistogramFn, Key, KeyName, Metadata, Recorder, SharedString, Unit,
 };
+use strongroom_api::{mounts::ROUTE_METRICS, usage::OVERFLOW};
 
 /// Series of one type that are kept: room for all that the code can register.
 const MAX_SERIES: usize = 4096;
 /// Series of one name that keep their own labels.
-pub(crate) const MAX_PER_NAME: usize = 256;
-/// The value of every label in the series that takes the rest.
-pub(crate) const OVERFLOW: &str = "(other)";
+const MAX_PER_NAME: usize = 256;
+/// Route timers that keep their own names.
+const MAX_ROUTES: usize = 512;
+/// The longest name of such a timer, in bytes.
+const MAX_ROUTE_NAME: usize = 256;
 /// Quarters of a power of two, from 2^-24 (60 ns in seconds) to 2^32.
 const BUCKETS: usize = 56 * 4;
 /// Of a float: bits above the two highest of its fraction, at 2^-24.
@@ -46,6 +51,10 @@ impl Series {
             name: name.to_owned(),
             labels: Vec::new(),
         }
+    }
+
+    fn is_route(&self) -> bool {
+        self.name.starts_with(ROUTE_METRICS)
     }
 
     fn of(key: &Key) -> Self {
@@ -237,6 +246,34 @@ fn find<T: Default>(all: &Mutex<BTreeMap<Series, Arc<T>>>, key: &Key) -> Option<
     Some(Arc::clone(all.entry(series).or_default()))
 }
 
+/// The characters of a name in Prometheus's format: letters, digits and underscores.
+pub(super) fn prometheus_chars(name: &str) -> impl Iterator<Item = char> {
+    let fits = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
+    name.chars().map(fits)
+}
+
+/// The route timer that is kept under `name`. Names that are equal in Prometheus's format share one, because a duplicate fails a scrape.
+fn find_route(all: &mut BTreeMap<Series, Arc<Buckets>>, name: &str) -> Arc<Buckets> {
+    let routes = || {
+        let from_prefix = all.range(Series::bare(ROUTE_METRICS)..);
+        from_prefix.take_while(|(series, _)| series.is_route())
+    };
+    let known = |name: &str| {
+        let found = routes().find(|(it, _)| prometheus_chars(&it.name).eq(prometheus_chars(name)));
+        found.map(|(series, _)| series.clone())
+    };
+    let series = known(name).unwrap_or_else(|| {
+        if name.len() <= MAX_ROUTE_NAME && routes().count() < MAX_ROUTES {
+            return Series::bare(name);
+        }
+        let rest = name.strip_prefix(ROUTE_METRICS).unwrap_or_default();
+        let (operation, _) = rest.split_once('.').unwrap_or_default();
+        let overflow = format!("{ROUTE_METRICS}{operation}.{OVERFLOW}");
+        known(&overflow).unwrap_or_else(|| Series::bare(&overflow))
+    });
+    Arc::clone(all.entry(series).or_default())
+}
+
 impl Registry {
     /// Everything as it is now.
     pub(crate) fn read(&self, now_ms: u64) -> Reading {
@@ -263,8 +300,17 @@ impl Registry {
 
     /// Ends an interval.
     pub(crate) fn end_interval(&self, now_ms: u64) {
+        let is_in_use = |series: &Series, buckets: &mut Arc<Buckets>| {
+            !series.is_route() || Arc::strong_count(buckets) > 1
+        };
+        lock(&self.distributions).retain(is_in_use);
         let reading = self.read(now_ms);
         let mut past = lock(&self.past);
+        // A new mount at the same path starts at 0.
+        for earlier in &mut *past {
+            let distributions = &mut earlier.distributions;
+            distributions.retain(|series, _| reading.distributions.contains_key(series));
+        }
         past.push_back(reading);
         while past.len() > INTERVALS + 1 {
             past.pop_front();
@@ -322,6 +368,9 @@ impl Recorder for Listener {
     }
 
     fn register_histogram(&self, key: &Key, _metadata: &Metadata<'_>) -> Histogram {
+        if key.name().starts_with(ROUTE_METRICS) {
+            return Histogram::from_arc(find_route(&mut lock(&self.0.distributions), key.name()));
+        }
         find(&self.0.distributions, key).map_or_else(Histogram::noop, Histogram::from_arc)
     }
 }
@@ -407,6 +456,37 @@ mod tests {
         let counters = registry.read(0).counters;
         assert_eq!(counters.len(), MAX_PER_NAME + 1);
         assert_eq!(counters.values().sum::<u64>(), 2 * MAX_PER_NAME as u64);
+    }
+
+    #[test]
+    fn route_timers_are_bounded_and_last_as_long_as_their_handles() {
+        let registry: &'static Registry = Box::leak(Box::default());
+        let metadata = Metadata::new("", metrics::Level::INFO, None);
+        let timer = |mount: &str| {
+            let key = Key::from_name(format!("{ROUTE_METRICS}read.{mount}"));
+            let timer = Listener(registry).register_histogram(&key, &metadata);
+            timer.record(1.0);
+            timer
+        };
+        let count = |mount: &str| {
+            let series = Series::bare(&format!("{ROUTE_METRICS}read.{mount}"));
+            Some(registry.read(0).distributions.get(&series)?.count)
+        };
+        let kept = [timer("a-b-"), timer("a_b-")];
+        assert_eq!((count("a-b-"), count("a_b-")), (Some(2), None));
+        let many: Vec<_> = (0..MAX_ROUTES + 9)
+            .map(|n| timer(&format!("{n}-")))
+            .collect();
+        registry.end_interval(0);
+        assert_eq!(registry.read(0).distributions.len(), MAX_ROUTES + 1);
+        assert_eq!(count(OVERFLOW), Some(10));
+
+        drop(many);
+        registry.end_interval(1);
+        assert_eq!(registry.read(0).distributions.len(), 1);
+        assert_eq!(registry.oldest().unwrap().distributions.len(), 1);
+        drop((kept, timer(&"x".repeat(MAX_ROUTE_NAME))));
+        assert_eq!(count(OVERFLOW), Some(1));
     }
 
     #[test]

@@ -3,10 +3,11 @@
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use serde_json::{Value, json};
+use strongroom_api::mounts::ROUTE_METRICS;
 
 use super::{
     Gauge, REGISTRY, Series, aliases,
-    registry::{Distribution, Reading},
+    registry::{Distribution, Reading, prometheus_chars},
 };
 
 /// Metrics of the registry that have the label `cluster` in Vault.
@@ -23,6 +24,7 @@ const WITH_CLUSTER: &[&str] = &[
 const ENCRYPTIONS: &str = "vault.barrier.estimated_encryptions";
 /// The one summary that is no time.
 const BATCH_SIZE: &str = "vault.raft.fsm.applyBatchNum";
+const ROUTE_HELP: &str = "Time to handle and commit a request to this mount, in milliseconds";
 /// Powers of two that times are counted up to: 8 µs to 64 s.
 const TIMES: std::ops::RangeInclusive<i32> = -17..=6;
 /// The same for everything else.
@@ -144,10 +146,8 @@ impl Page<'_> {
     }
 }
 
-/// Letters, digits and underscores.
 fn prometheus_name(name: &str) -> String {
-    let fits = |c: char| if c.is_ascii_alphanumeric() { c } else { '_' };
-    name.chars().map(fits).collect()
+    prometheus_chars(name).collect()
 }
 
 fn escape(text: &str) -> String {
@@ -173,7 +173,12 @@ fn float(count: u64) -> f64 {
 pub(crate) fn prometheus(gauges: &[Gauge], naming: &Naming, now_ms: u64) -> String {
     let reading = REGISTRY.read(now_ms);
     let oldest = REGISTRY.oldest().unwrap_or_default();
-    let help = |name: &str| REGISTRY.help(name).unwrap_or_default();
+    let help = |name: &str| {
+        if name.starts_with(ROUTE_METRICS) {
+            return ROUTE_HELP.to_owned();
+        }
+        REGISTRY.help(name).unwrap_or_default()
+    };
     prometheus_page(gauges, naming, &reading, &oldest, help)
 }
 

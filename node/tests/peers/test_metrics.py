@@ -16,6 +16,11 @@ REPO = Path(__file__).resolve().parents[3]
 PAGE = (REPO / "docs/reference/metrics.md").read_text()
 ROWS = re.findall(r"^\| `(\w+)` \| (counter|gauge|summary|histogram) \|(.*?)\|", PAGE, re.M)
 DOCUMENTED = {name: (kind, set(re.findall(r"\w+", labels))) for name, kind, labels in ROWS}
+ROUTE = "vault_route_OPERATION_MOUNT_"
+
+
+def documented_name(name):
+    return re.sub(r"^vault_route_(create|read|update|patch|delete|list)_\w+_$", ROUTE, name)
 
 
 class Metrics:
@@ -32,7 +37,7 @@ class Metrics:
         for name, labels, _ in self.series:
             if name not in self.kinds:
                 name = re.sub("_(bucket|sum|count)$", "", name)
-            assert DOCUMENTED.get(name) == (self.kinds[name], labels.keys() - {"le", "quantile"}), name
+            assert DOCUMENTED.get(documented_name(name)) == (self.kinds[name], labels.keys() - {"le", "quantile"}), name
 
     def sum(self, metric, /, **labels):
         """None if there is no such series."""
@@ -183,10 +188,57 @@ def test_the_number_of_series_is_bounded(server):
         server.write(f"n{number}/auth/token/create", policies=["default"])
     wait_for(lambda: value(server, "vault_expire_num_leases") == 260)
     metrics = Metrics(server)
-    for metric in ["vault_token_creation", "vault_token_count"]:
-        assert sum(name == metric for name, _, _ in metrics.series) == 257
-        assert metrics.sum(metric, namespace="(other)") >= 3
-        assert metrics.sum(metric) >= 260
+    assert sum(name == "vault_token_creation" for name, _, _ in metrics.series) == 257
+    assert metrics.sum("vault_token_creation", namespace="(other)") >= 3
+    assert metrics.sum("vault_token_creation") == 260
+
+
+def test_route_timers_follow_the_mounts(server, tmp_path):
+    def routes():
+        return {name for name in Metrics(server).kinds if name.startswith("vault_route_")}
+
+    server.write("sys/namespaces/team")
+    for mount in ["sys/mounts/a/b.c", "sys/mounts/a_b-c", "sys/mounts/gone", "sys/mounts/old", "team/sys/mounts/kv"]:
+        server.write(mount, type="kv")
+    server.write("sys/audit/file", type="file", options={"file_path": str(tmp_path / "audit.log")})
+    for path in ["a/b.c/x", "a_b-c/x", "gone/x", "old/x", "team/kv/x", "team/kv/x"]:
+        server.write(path, v="1")
+    server.read("team/kv/x")
+    server.ask("LIST", "team/kv/")
+    server.ask("DELETE", "team/kv/x")
+    pytest.raises(Refused, server.read, "team/kv/x")
+    metrics = Metrics(server)
+    counts = [metrics.sum(f"vault_route_{operation}_team_kv__count") for operation in ["create", "update", "read", "list", "delete"]]
+    assert counts == [1, 1, 2, 1, 1]
+    assert metrics.sum("vault_route_create_a_b_c__count") == 2
+
+    before = routes()
+    pytest.raises(Refused, server.read, "no-such-mount/x")
+    pytest.raises(Refused, Vault(server.address, "invalid").read, "gone/x")
+    assert routes() == before
+
+    server.write("team/sys/mounts/kv/tune", description="still the same mount")
+    server.ask("DELETE", "sys/mounts/gone")
+    server.write("sys/remount", **{"from": "old", "to": "new"})
+    wait_for(lambda: not routes() & {"vault_route_create_gone_", "vault_route_create_old_"})
+    server.read("new/x")
+    assert value(server, "vault_route_read_new__count") == 1
+    assert value(server, "vault_route_read_team_kv__count") == 2
+
+
+def test_token_and_policy_timers(server):
+    with growth(server) as grown:
+        server.write("sys/policies/acl/app", policy='path "a" { capabilities = ["read"] }')
+        tokens = [server.write("auth/token/create", policies=["app"], ttl="1h")["auth"]["client_token"] for _ in range(2)]
+        Vault(server.address, tokens[0]).write("auth/token/renew-self")
+        server.write("auth/token/revoke", token=tokens[0])
+        server.write("auth/token/revoke-orphan", token=tokens[1])
+        server.ask("DELETE", "sys/policies/acl/app")
+    for timer in ["policy_set_policy", "policy_delete_policy", "expire_renew_token", "token_revoke_tree", "token_revoke"]:
+        assert grown(f"vault_{timer}_count") == 1, timer
+    assert grown("vault_token_create_count") == 2
+    assert grown("vault_token_lookup_count") == 7
+    assert grown("vault_policy_get_policy_count") >= 1
 
 
 def test_json_has_vaults_names(server):
@@ -202,15 +254,93 @@ def test_json_has_vaults_names(server):
 
 
 @contextmanager
-def node(folder, name, leader=None):
+def node(folder, name, leader=None, **telemetry):
     port = free_port()
     listener = {"address": f"127.0.0.1:{port}", "tls_disable": True, "telemetry": {"unauthenticated_metrics_access": True}}
     raft = {"path": f"{folder}/{name}", "node_id": name, "performance_multiplier": 4, "retry_join": [{"leader_api_addr": leader.address}] if leader else []}
     seal = {"static": {"current_key_id": "1", "current_key": "01" * 32}}
     config = folder / f"{name}.json"
-    config.write_text(json.dumps({"disable_mlock": True, "cluster_name": "bank", "listener": {"tcp": listener}, "storage": {"raft": raft}, "seal": seal}))
+    stanzas = {"listener": {"tcp": listener}, "storage": {"raft": raft}, "seal": seal, "telemetry": {"usage_gauge_period": "1s"} | telemetry}
+    config.write_text(json.dumps({"disable_mlock": True, "cluster_name": "bank"} | stanzas))
     with running([BINARY, "server", f"-config={config}"], port, "not initialized"):
         yield Vault(f"http://127.0.0.1:{port}", leader and leader.token)
+
+
+@contextmanager
+def single_node(folder, **telemetry):
+    with node(folder, "only", **telemetry) as server:
+        server.token = server.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        wait_for(lambda: value(server, "vault_token_count") == 1)
+        yield server
+
+
+def by(server, metric, label, **labels):
+    return {own[label]: count for name, own, count in Metrics(server).series if name == metric and labels.items() <= own.items()}
+
+
+def test_tokens_by_auth_method_policy_and_ttl(tmp_path):
+    with single_node(tmp_path) as server:
+        add_user(server)
+        server.write("sys/namespaces/team")
+        server.write("sys/policies/acl/app", policy='path "a" { capabilities = ["read"] }')
+        server.log_in("auth/people/login/app", password="right")
+        server.write("auth/token/create", policies=["app", "absent"], ttl="1h")
+        server.write("auth/token/create", policies=["app"], ttl="1h", type="batch")
+        server.write("team/auth/token/create", policies=["app"], ttl="10m")
+        wait_for(lambda: by(server, "vault_token_count_by_ttl", "creation_ttl") == {"+Inf": 1, "2h": 1, "1h": 1, "10m": 1})
+        assert by(server, "vault_token_count_by_auth", "auth_method", namespace="root") == {"token": 2, "userpass": 1}
+        assert by(server, "vault_token_count_by_policy", "policy", namespace="root") == {"root": 1, "default": 2, "app": 1}
+        assert by(server, "vault_token_count_by_policy", "policy", namespace="team") == {"default": 1}
+        assert by(server, "vault_identity_entity_alias_count", "mount_point", auth_method="userpass") == {"auth/people/": 1}
+        assert value(server, "vault_policy_configured_count", policy_type="acl") == 3
+
+        server.ask("DELETE", "sys/auth/people")
+        server.ask("DELETE", "sys/policies/acl/app")
+        wait_for(lambda: by(server, "vault_token_count_by_policy", "policy", namespace="root") == {"root": 1, "default": 1})
+        assert by(server, "vault_token_count_by_auth", "auth_method", namespace="root") == {"token": 2}
+        assert value(server, "vault_identity_entity_alias_count") is None
+
+
+def test_counts_span_several_pages_and_do_not_use_the_seal(tmp_path):
+    with single_node(tmp_path) as server:
+        server.write("sys/mounts/empty", type="kv")
+        server.write("sys/mounts/kv", type="kv", seal_wrap=True)
+        for number in range(530):
+            server.write(f"kv/{number % 7}/{number}", v="1")
+            server.write("auth/token/create", policies=["default"])
+        wait_for(lambda: value(server, "vault_token_count_by_policy", policy="default") == 530)
+        assert by(server, "vault_secret_kv_count", "mount_point") == {"kv/": 530, "empty/": 0}
+
+        # Secrets of version 1 stay where they are until they are changed.
+        server.write("sys/mounts/kv/tune", options={"version": "2"})
+        for number in range(400):
+            server.write(f"kv/data/{number % 7}/{number}", data={"v": "2"})
+        server.write("kv/data/new", data={})
+        server.ask("DELETE", "kv/data/new")
+        server.write("auth/token/create")
+        with growth(server) as grown:
+            server.ask("DELETE", "sys/mounts/empty")
+            wait_for(lambda: by(server, "vault_secret_kv_count", "mount_point") == {"kv/": 531})
+        assert value(server, "vault_token_count_by_policy", policy="root") == 2
+        # The periodic check that the node could unseal may decrypt its keys.
+        assert grown("vault_seal_decrypt") < 5
+        wait_for(lambda: by(server, "vault_core_mount_table_num_entries", "type", local="false") == {"auth": 1, "logical": 3})
+
+
+def test_maximum_gauge_cardinality(tmp_path):
+    with single_node(tmp_path, maximum_gauge_cardinality=2) as server:
+        for count in range(1, 5):
+            server.write(f"sys/mounts/kv{count}", type="kv")
+            for number in range(count):
+                server.write(f"kv{count}/{number}", v="1")
+        wait_for(lambda: by(server, "vault_secret_kv_count", "mount_point") == {"kv4/": 4, "kv3/": 3, "(other)": 3})
+
+
+def test_usage_gauges_can_be_disabled(tmp_path):
+    with single_node(tmp_path, usage_gauge_period="none") as server:
+        server.write("auth/token/create", policies=["default"])
+        wait_for(lambda: value(server, "vault_token_count") == 2)
+        assert value(server, "vault_token_count_by_auth") is None
 
 
 def test_a_cluster(tmp_path):
@@ -237,6 +367,10 @@ def test_a_cluster(tmp_path):
                     one.write("kv/a", v="1")
             assert grown("vault_token_creation", cluster="bank") == 6
             assert grown("vault_core_handle_login_request_count") == grown("vault_core_handle_request_count") == 6
+            assert grown("vault_route_update_auth_people__count") == 6
+            assert grown("vault_route_update_kv__count") == grown("vault_route_update_auth_token__count") == 3
+            assert grown("vault_token_create_count") == 6
+            wait_for(lambda: value(first, "vault_secret_kv_count") == 1)
             assert grown("vault_raft_apply") == grown("vault_raft_commitTime_count") >= 6
 
             with growth(first) as old, growth(second) as new:
@@ -246,8 +380,13 @@ def test_a_cluster(tmp_path):
             assert old("vault_core_step_down_count") == new("vault_raft_state_leader") == 1
             assert new("vault_raft_state_candidate") >= 1
             assert old("vault_raft_state_candidate") == 0
-            for metric in ["vault_expire_num_leases", "vault_token_count", "vault_autopilot_healthy"]:
+            for metric in ["vault_expire_num_leases", "vault_token_count", "vault_autopilot_healthy", "vault_token_count_by_auth", "vault_secret_kv_count"]:
                 assert value(first, metric) is None
+            wait_for(lambda: value(second, "vault_secret_kv_count") == 1)
+
+            # A follower that gets no request drops the timers too.
+            second.ask("DELETE", "sys/auth/people")
+            wait_for(lambda: [value(one, "vault_route_update_auth_people__count") for one in [first, second, third]] == [None] * 3)
 
         wait_for(lambda: value(second, "vault_autopilot_node_healthy", node_id="third") == 0)
         second.write("kv/a", v="2")
@@ -264,8 +403,9 @@ def test_the_page_lists_exactly_the_metrics_that_exist(server):
     for folder in ["api/src", "node/src/server", "node/src/telemetry", "raft/src", "seal/src"]:
         for file in (REPO / folder).rglob("*.rs"):
             code = file.read_text().split("\nmod tests {")[0]
-            in_source |= {name.replace(".", "_") for name in re.findall(r'"((?:strongroom|vault|process)\.[\w.]+)"', code)}
-    # A file name.
-    in_source.remove("vault_log")
+            in_source |= {re.sub("[.-]", "_", name) for name in re.findall(r'"((?:strongroom|vault|process)\.[\w.-]+)"', code)}
+    # A file name, and a prefix.
+    in_source -= {"vault_log", "vault_route_"}
+    server.read("sys/mounts")
     assert len(ROWS) == len(DOCUMENTED)
-    assert sorted((in_source | Metrics(server).kinds.keys()) ^ DOCUMENTED.keys()) == []
+    assert sorted((in_source | set(map(documented_name, Metrics(server).kinds))) ^ DOCUMENTED.keys()) == []

@@ -30,6 +30,7 @@ mod views;
 
 use strongroom_kit::{Endpoint, Endpoints, Kept, Unsupported, delete, list, read, write};
 
+pub use records::entity_aliases;
 use records::{Entity, Group};
 
 pub use alias_metadata::of_grant;

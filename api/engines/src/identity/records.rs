@@ -160,6 +160,14 @@ fn of_alias<R: Record>(mount_accessor: &str, name: &str) -> String {
     [R::FOLDER, "-alias-name/", &mount, "/", &name].concat()
 }
 
+/// The folder in which each entity alias of an auth method has exactly one value.
+#[must_use]
+pub fn entity_aliases(mount_accessor: &str) -> String {
+    let mut folder = of_alias::<Entity>(mount_accessor, "");
+    folder.truncate(folder.rfind('/').unwrap_or_default());
+    folder
+}
+
 /// The folder of pointers for the ids of aliases.
 pub(crate) fn alias_ids<R: Record>() -> String {
     [R::FOLDER, "-alias"].concat()

@@ -32,6 +32,11 @@ use self::{
 };
 use super::kv_v1::{Place, WRAPPED, is_secret, parse};
 
+/// The folder of a KV mount that holds everything of version 2.
+pub const KV_INTERNAL: &str = ".";
+/// The folder in which each secret of version 2 has exactly one value.
+pub const KV_METADATA: &str = <Key as strongroom_kit::Storable>::FOLDER;
+
 const OF_LIST: &str = "it applies to listing";
 const LIST_FIELDS: &[Unsupported] = &[
     Unsupported::ignored("after", OF_LIST),

@@ -14,6 +14,7 @@ mod queue;
 mod rows;
 pub(crate) mod seal_wrap;
 mod table;
+mod timers;
 
 use std::collections::BTreeMap;
 
@@ -21,10 +22,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Endpoints, Failure, Lifetime, request::Lockout};
 
-pub use self::table::{MountError, MountTable, Mounts};
+use self::timers::RouteTimers;
 pub(crate) use self::{
     rows::{MountRows, NoMounts, gather},
     table::follow_settings,
+};
+pub use self::{
+    table::{MountError, MountTable, Mounts},
+    timers::ROUTE_METRICS,
 };
 use super::{
     engines,
@@ -199,6 +204,8 @@ pub struct Mount {
     /// What holds where `config` says nothing.
     #[serde(skip)]
     pub system: LeaseLimits,
+    #[serde(skip)]
+    timers: RouteTimers,
 }
 
 fn is_default(state: &State) -> bool {
@@ -232,6 +239,7 @@ impl Mount {
             config: MountConfig::default(),
             tainted: false,
             system: LeaseLimits::default(),
+            timers: RouteTimers::default(),
         }
     }
 

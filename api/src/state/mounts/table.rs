@@ -255,7 +255,11 @@ impl Mounts {
                     .get(&format!("{FOLDER}/{uuid}"), Layer::Barrier)
                     .await?
                 {
-                    table.insert(parse(&entry, self.limits)?);
+                    let mut mount = parse(&entry, self.limits)?;
+                    if let Some(earlier) = cached.with_uuid(uuid) {
+                        mount.keep_timers(earlier);
+                    }
+                    table.insert(mount);
                 }
             }
             table.taint_deleted();

@@ -49,8 +49,8 @@ pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
 const ENTRY_VERSION: u32 = 1;
 /// The path of root tokens from `init` and `generate-root`. They have no lease, so that no revocation by prefix locks operators out.
 const ROOT_TOKEN_PATH: &str = "auth/token/root";
-const ORDINARY: &str = "sys/token/id";
-const ROOT: &str = "sys/token/root";
+pub(super) const ORDINARY: &str = "sys/token/id";
+pub(super) const ROOT: &str = "sys/token/root";
 /// Each namespace has its own; tokens themselves are found from anywhere.
 pub(super) const ACCESSORS: &str = "sys/token/accessor";
 /// A name here says that the token has, or had, children.

@@ -146,6 +146,7 @@ pub(crate) async fn start(
         trouble: ArcSwapOption::empty(),
         unseal_trial: ArcSwapOption::empty(),
         usage: ArcSwapOption::empty(),
+        census: ArcSwapOption::empty(),
         died: watch::Sender::default(),
         seal: CancellationToken::new(),
         saves: Arc::new(Semaphore::new(save::AT_ONCE)),
@@ -184,7 +185,8 @@ pub(crate) async fn start(
     running.spawn_critical("re-encryption", stop, renew);
     let follow = autopilot::follow_leadership(Arc::clone(&running));
     running.spawn_critical("leadership tracking", stop, follow);
-    running.spawn_critical("metrics", stop, measure::run(Arc::clone(&running)));
+    let metrics = measure::run(Arc::clone(&running), shared.config.telemetry.clone());
+    running.spawn_critical("metrics", stop, metrics);
     let settling = Arc::clone(&running);
     running.spawn_critical("readiness", stop, async move {
         settling.readiness.settle(&settling.raft).await;

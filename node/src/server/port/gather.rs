@@ -1,12 +1,12 @@
 //! Gauges that are read on request: the process, the node, Raft, the databases.
 
-use std::{cmp::Reverse, path::Path};
+use std::path::Path;
 
-use strongroom_api::usage::Usage;
+use strongroom_api::usage::{Tally, Usage};
 
 use crate::{
     server::shared::{Running, Shared},
-    telemetry::{Gauge, MAX_PER_NAME, OVERFLOW, Series, started_ms},
+    telemetry::{Gauge, Series, started_ms},
 };
 
 /// Linux counts processor time in hundredths of a second everywhere this server runs.
@@ -430,7 +430,11 @@ fn leader(gauges: &mut Gauges, running: &Running) {
         autopilot(gauges, &status, running.raft.status().applied);
     }
     if let Some(counted) = running.usage.load_full() {
-        usage(gauges, &counted, &running.cluster_name);
+        usage(gauges, &counted);
+        tallies(gauges, &counted.gauges, &running.cluster_name);
+    }
+    if let Some(census) = running.census.load_full() {
+        tallies(gauges, &census.gauges, &running.cluster_name);
     }
     if let Some(core) = running.core() {
         let key = core.storage().barrier().status();
@@ -483,29 +487,25 @@ fn autopilot(gauges: &mut Gauges, status: &strongroom_raft::AutopilotStatus, app
 }
 
 #[rustfmt::skip]
-fn usage(gauges: &mut Gauges, usage: &Usage, cluster: &str) {
-    let sum = |counts: &[(String, usize)]| counts.iter().map(|(_, count)| count).sum::<usize>();
+fn usage(gauges: &mut Gauges, usage: &Usage) {
     for (name, count, help) in [
-        ("vault.expire.num_leases",             Some(usage.leases),         "Leases of service tokens and secrets"),
-        ("vault.expire.num_irrevocable_leases", usage.irrevocable_leases,   "Leases whose revocation has failed or is overdue"),
-        ("vault.identity.num_entities",         Some(sum(&usage.entities)), "Identity entities in all namespaces"),
+        ("vault.expire.num_leases",             Some(usage.leases),       "Leases of service tokens and secrets"),
+        ("vault.expire.num_irrevocable_leases", usage.irrevocable_leases, "Leases whose revocation has failed or is overdue"),
+        ("vault.identity.num_entities",         Some(usage.entities),     "Identity entities in all namespaces"),
     ] {
         if let Some(count) = count {
             gauges.add(name, &[], float(count as u64), help);
         }
     }
-    for (name, counts, help) in [
-        ("vault.token.count",           &usage.tokens,   "Service tokens, by namespace"),
-        ("vault.identity.entity.count", &usage.entities, "Identity entities, by namespace"),
-    ] {
-        let mut counts = counts.clone();
-        if counts.len() > MAX_PER_NAME {
-            counts.sort_by_key(|(_, count)| Reverse(*count));
-            let rest = counts.split_off(MAX_PER_NAME);
-            counts.push((OVERFLOW.to_owned(), sum(&rest)));
-        }
-        for (namespace, count) in &counts {
-            gauges.add(name, &[("cluster", cluster), ("namespace", namespace)], float(*count as u64), help);
+}
+
+fn tallies(gauges: &mut Gauges, tallies: &[Tally], cluster: &str) {
+    for tally in tallies {
+        for (values, count) in tally.series() {
+            let mut labels: Vec<_> = tally.labels.iter().copied().zip(values).collect();
+            labels.push(("cluster", cluster));
+            labels.sort_unstable();
+            gauges.add(tally.name, &labels, float(count as u64), tally.help);
         }
     }
 }

@@ -1,0 +1,65 @@
+//! A mount's request timers, `vault.route.OPERATION.MOUNT`.
+//!
+//! Invariants
+//! - Only the mount holds their handles, and the node drops a route series that has no handle. So the series disappear with the mount.
+//! - A timer is registered at its first use. After that, recording takes no lock and no memory.
+
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use metrics::{Histogram, histogram};
+use strongroom_kit::Operation;
+
+use super::Mount;
+
+/// How the names of route timers begin. The operation and the mount's path follow, separated by a dot.
+pub const ROUTE_METRICS: &str = "vault.route.";
+
+/// One timer for each of Vault's operations, shared by all copies of a mount.
+#[derive(Clone, Default)]
+pub(super) struct RouteTimers(Arc<[OnceLock<Histogram>; 6]>);
+
+/// Timers are no part of what a mount is.
+impl PartialEq for RouteTimers {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for RouteTimers {}
+
+impl fmt::Debug for RouteTimers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("RouteTimers")
+    }
+}
+
+impl Mount {
+    /// Records the time of a request. `creates`: it is known to write something that did not exist.
+    pub(crate) fn record_request(&self, operation: Operation, creates: bool, time: Duration) {
+        let [create, read, update, patch, delete, list] = &*self.timers.0;
+        let (timer, operation) = match operation {
+            Operation::Write if creates => (create, "create"),
+            Operation::Write => (update, "update"),
+            Operation::Read => (read, "read"),
+            Operation::Patch => (patch, "patch"),
+            Operation::Delete => (delete, "delete"),
+            Operation::List => (list, "list"),
+        };
+        let register = || {
+            let mount = self.path.replace('/', "-");
+            histogram!(format!("{ROUTE_METRICS}{operation}.{mount}"))
+        };
+        timer.get_or_init(register).record(time.as_secs_f64());
+    }
+
+    /// Continues the timers of this mount's `earlier` entry, unless it has moved since.
+    pub(super) fn keep_timers(&mut self, earlier: &Self) {
+        if earlier.path == self.path {
+            self.timers = earlier.timers.clone();
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Paced scans of stored names.
+//!
+//! Invariant: a scan holds one page of names, and no lock or database iterator between two pages. So it is no snapshot: what is written
+//! meanwhile may or may not be counted.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use crate::storage::{Storage, StorageError};
+
+/// Names that are read at once.
+const PAGE: usize = 512;
+/// A scan pauses once it has worked for this long.
+const SLICE: Duration = Duration::from_millis(1);
+/// A pause is this many times as long as the work before it.
+const PAUSE_FACTOR: u32 = 9;
+/// On a busy node, most of a long slice was spent waiting.
+const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+
+/// Reads storage in the background, for about a tenth of the time.
+pub(super) struct Scanner<'a> {
+    pub(super) storage: &'a Storage,
+    resumed: Instant,
+}
+
+impl<'a> Scanner<'a> {
+    pub(super) fn new(storage: &'a Storage) -> Self {
+        Self {
+            storage,
+            resumed: Instant::now(),
+        }
+    }
+
+    /// Pauses if the current slice is used up.
+    pub(super) async fn pace(&mut self) {
+        let worked = self.resumed.elapsed();
+        if worked >= SLICE {
+            tokio::time::sleep(worked.saturating_mul(PAUSE_FACTOR).min(LONGEST_PAUSE)).await;
+            self.resumed = Instant::now();
+        }
+    }
+
+    /// The stored keys under `folder` that follow `cursor`, which is advanced; empty at the end.
+    pub(super) async fn page(
+        &mut self,
+        folder: &str,
+        cursor: &mut Option<Bytes>,
+    ) -> Result<Vec<Bytes>, StorageError> {
+        self.pace().await;
+        let keys = self.storage.keys_after(folder, cursor.as_deref(), PAGE);
+        let keys = keys.await?;
+        if let Some(last) = keys.last() {
+            *cursor = Some(last.clone());
+        }
+        Ok(keys)
+    }
+
+    /// The number of values under `folder`, at any depth. Reads none of them.
+    pub(super) async fn count(&mut self, folder: &str) -> Result<usize, StorageError> {
+        self.count_except(folder, None).await
+    }
+
+    /// As [`Scanner::count`], but skips the subfolder named `except`.
+    pub(super) async fn count_except(
+        &mut self,
+        folder: &str,
+        except: Option<&str>,
+    ) -> Result<usize, StorageError> {
+        let barrier = self.storage.barrier();
+        let skipped = except.map(|name| barrier.prefix(&format!("{folder}/{name}")));
+        let skipped = skipped.transpose()?;
+        let is_skipped = |key: &Bytes| skipped.as_ref().is_some_and(|it| key.starts_with(it));
+        let (mut count, mut cursor) = (0, None);
+        loop {
+            let keys = self.page(folder, &mut cursor).await?;
+            count += keys.iter().filter(|key| !is_skipped(key)).count();
+            if keys.len() < PAGE {
+                return Ok(count);
+            }
+            if let Some(last) = keys.last().filter(|key| is_skipped(key)) {
+                cursor = Some(barrier.child(folder, last)?.skip_to.into());
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Counts by label values, in bounded memory.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+/// The value of every label in the series that adds up all further ones.
+pub const OVERFLOW: &str = "(other)";
+/// Series that a count tells apart while it runs.
+const MAX_TRACKED: usize = 50_000;
+
+/// The series of one gauge.
+#[derive(Clone, Debug)]
+pub struct Tally {
+    /// The dotted metric name.
+    pub name: &'static str,
+    /// Its description for operators.
+    pub help: &'static str,
+    /// The label names, in the order of the values of a series.
+    pub labels: &'static [&'static str],
+    counts: BTreeMap<Vec<String>, usize>,
+    overflow: usize,
+}
+
+impl Tally {
+    pub(super) fn new(
+        name: &'static str,
+        labels: &'static [&'static str],
+        help: &'static str,
+    ) -> Self {
+        Self {
+            name,
+            help,
+            labels,
+            counts: BTreeMap::new(),
+            overflow: 0,
+        }
+    }
+
+    pub(super) fn contains(&self, values: &[&str]) -> bool {
+        self.counts.contains_key(&owned(values))
+    }
+
+    pub(super) fn add(&mut self, values: &[&str], count: usize) {
+        let values = owned(values);
+        if self.counts.len() < MAX_TRACKED || self.counts.contains_key(&values) {
+            *self.counts.entry(values).or_default() += count;
+        } else {
+            self.overflow += count;
+        }
+    }
+
+    /// Keeps the `max_series` largest series, and adds up the rest.
+    pub(super) fn limited(mut self, max_series: usize) -> Self {
+        let mut all: Vec<_> = self.counts.into_iter().collect();
+        all.sort_by_key(|(_, count)| Reverse(*count));
+        let rest = all.split_off(max_series.min(all.len()));
+        self.overflow += rest.iter().map(|(_, count)| count).sum::<usize>();
+        self.counts = all.into_iter().collect();
+        self
+    }
+
+    /// The sum of all series.
+    pub(super) fn total(&self) -> usize {
+        self.counts.values().sum::<usize>() + self.overflow
+    }
+
+    /// The label values and the count of each series.
+    pub fn series(&self) -> impl Iterator<Item = (Vec<&str>, usize)> {
+        let own = self.counts.iter();
+        let own = own.map(|(values, count)| (values.iter().map(String::as_str).collect(), *count));
+        let rest = (self.overflow > 0).then(|| (vec![OVERFLOW; self.labels.len()], self.overflow));
+        own.chain(rest)
+    }
+}
+
+fn owned(values: &[&str]) -> Vec<String> {
+    values.iter().copied().map(str::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_series_are_kept_and_the_total_stays() {
+        let mut tally = Tally::new("", &["policy"], "");
+        for number in 0..MAX_TRACKED + 10 {
+            tally.add(&[&number.to_string()], 1);
+        }
+        tally.add(&["7"], 4);
+        assert_eq!(tally.series().count(), MAX_TRACKED + 1);
+        let tally = tally.limited(1);
+        let series: Vec<_> = tally.series().collect();
+        assert_eq!(series, [(vec!["7"], 5), (vec![OVERFLOW], MAX_TRACKED + 9)]);
+    }
+}

@@ -1,0 +1,114 @@
+//! Service tokens by auth method, policy and TTL.
+
+use super::{Tally, scan::Scanner};
+use crate::{
+    ports::BarrierError,
+    state::{
+        mounts::MountTable,
+        namespaces::{self, Namespace},
+        policy::StoredPolicy,
+        rights::POLICIES,
+        token::{self, ROOT_POLICY, TokenEntry},
+    },
+    storage::{Layer, Storage, StorageError},
+};
+
+#[rustfmt::skip]
+fn tallies() -> [Tally; 3] {
+    [
+        Tally::new("vault.token.count.by_auth",   &["auth_method", "namespace"],  "Service tokens, by the type of the mount that issued them"),
+        Tally::new("vault.token.count.by_policy", &["namespace", "policy"],       "Service tokens, by attached policy"),
+        Tally::new("vault.token.count.by_ttl",    &["creation_ttl", "namespace"], "Service tokens, by their TTL at creation"),
+    ]
+}
+
+/// Decrypts every service token but the root tokens, each of which would take an HSM call.
+pub(super) async fn count(
+    scanner: &mut Scanner<'_>,
+    table: &MountTable,
+    now_ms: u64,
+) -> Result<[Tally; 3], StorageError> {
+    let storage = scanner.storage;
+    let [mut by_auth, mut by_policy, mut by_ttl] = tallies();
+    let roots = scanner.count(token::ROOT).await?;
+    if roots > 0 {
+        let namespace = namespaces::ROOT.metric_label();
+        by_auth.add(&["token", &namespace], roots);
+        by_policy.add(&[&namespace, ROOT_POLICY], roots);
+        by_ttl.add(&[ttl_label(0), &namespace], roots);
+    }
+    let mut cursor = None;
+    loop {
+        let keys = scanner.page(token::ORDINARY, &mut cursor).await?;
+        if keys.is_empty() {
+            return Ok([by_auth, by_policy, by_ttl]);
+        }
+        for key in &keys {
+            scanner.pace().await;
+            let entry = match read(storage, key).await {
+                Ok(Some(entry)) => entry,
+                // Revoked meanwhile, or unusable.
+                Ok(None) | Err(StorageError::Barrier(BarrierError::Damaged)) => continue,
+                Err(error) => return Err(error),
+            };
+            if entry.is_expired(now_ms) || !table.is_alive(&entry.namespace) {
+                continue;
+            }
+            let namespace = entry.namespace.metric_label();
+            let mount = table.route(&entry.path);
+            let method = mount.map_or("unknown", |(mount, _)| &mount.kind);
+            by_auth.add(&[method, &namespace], 1);
+            by_ttl.add(&[ttl_label(entry.creation_ttl), &namespace], 1);
+            for policy in &entry.policies {
+                let labels = [namespace.as_str(), policy];
+                if by_policy.contains(&labels)
+                    || StoredPolicy::built_in(policy).is_some()
+                    || is_stored(storage, &entry.namespace, policy).await?
+                {
+                    by_policy.add(&labels, 1);
+                }
+                scanner.pace().await;
+            }
+        }
+    }
+}
+
+async fn read(storage: &Storage, key: &[u8]) -> Result<Option<TokenEntry>, StorageError> {
+    let id = storage.barrier().child(token::ORDINARY, key)?.name;
+    let path = format!("{}/{id}", token::ORDINARY);
+    let stored = storage.read(&path, key, Some(Layer::Barrier)).await?;
+    Ok(stored.and_then(|stored| strongroom_kit::record::decode(&stored.value).ok()))
+}
+
+/// Whether a policy of this name has been written.
+pub(super) async fn is_stored(
+    storage: &Storage,
+    namespace: &Namespace,
+    policy: &str,
+) -> Result<bool, StorageError> {
+    // A token can name a policy that is no valid path.
+    let Ok(key) = storage.stored_key(&namespace.stored(format!("{POLICIES}/{policy}"))) else {
+        return Ok(false);
+    };
+    Ok(storage.mod_index(&key).await?.is_some())
+}
+
+/// The smallest of Vault's ranges that holds a TTL; 0 is no expiry.
+pub(crate) fn ttl_label(seconds: u64) -> &'static str {
+    const DAY: u64 = 86_400;
+    const RANGES: [(u64, &str); 9] = [
+        (60, "1m"),
+        (600, "10m"),
+        (1200, "20m"),
+        (3600, "1h"),
+        (7200, "2h"),
+        (DAY, "1d"),
+        (2 * DAY, "2d"),
+        (7 * DAY, "7d"),
+        (30 * DAY, "30d"),
+    ];
+    let found = RANGES
+        .iter()
+        .find(|(longest, _)| (1..=*longest).contains(&seconds));
+    found.map_or("+Inf", |(_, label)| label)
+}
