@@ -22,8 +22,20 @@ use crate::{
     named, policies_as_text, require, texts,
 };
 
+pub(crate) mod access_token;
+pub(crate) mod api;
 #[cfg(test)]
 pub(crate) mod tests;
+
+/// Unit tests have their own, so that they never use the machine's identity.
+#[cfg(test)]
+pub(crate) use tests::environment;
+
+/// A variable of the process, for the server's own credentials.
+#[cfg(not(test))]
+pub(crate) fn environment(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
 
 const NO_ROTATION: &str = "the mount's credentials are not rotated automatically";
 pub(crate) const NO_FEDERATION: &str = "plugin workload identity federation is not implemented";

@@ -45,6 +45,8 @@ mod tests;
 mod userpass;
 
 pub use aws::{credentials as aws_credentials, partition as aws_partition, sigv4};
+pub use azure::credentials as azure_credentials;
+pub use gcp::credentials as google_credentials;
 
 static TABLES: LazyLock<[Endpoints; 11]> = LazyLock::new(|| {
     [

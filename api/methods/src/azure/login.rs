@@ -3,11 +3,15 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use strongroom_kit::{Alias, Answer, Cx, Failure, Grant, Reply as _, Secret, remote::Trust};
+use strongroom_kit::{
+    Alias, Answer, Cx, Failure, Grant, Reply as _, Secret, elsewhere, remote::Trust,
+};
 
 use super::{
     Role, Settings,
-    role::{Principal, resource_id},
+    client::Service,
+    lookup,
+    role::{NO_LOCATIONS, Principal, resource_id},
     tenant,
 };
 use crate::{
@@ -20,8 +24,8 @@ use crate::{
     require, texts,
 };
 
-/// Credentials for an Azure login. The role's constraints are checked against the access token only. A field that the token does not
-/// confirm is ignored with a warning.
+/// Credentials for an Azure login. The role's constraints are checked against the access token, and against Azure Resource Manager if the
+/// mount has credentials. A field that neither confirms is ignored with a warning.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct LoginRequest {
@@ -29,12 +33,14 @@ pub(super) struct LoginRequest {
     role: String,
     /// An access token issued by Entra ID.
     jwt: Secret,
-    /// Resource group of the client. Ignored with a warning unless the access token confirms it.
-    resource_group_name: String,
-    /// Resource ID of the client. Added to the token's metadata if the access token confirms it.
-    resource_id: String,
-    /// Subscription ID of the client. Ignored with a warning unless the access token confirms it.
-    subscription_id: String,
+    /// Resource group of the client. Required if the role has resource constraints and neither the access token nor `resource_id` names a
+    /// resource.
+    pub(super) resource_group_name: String,
+    /// Resource ID of the client. If the access token names no resource, the token's principal must be a managed identity of this one.
+    pub(super) resource_id: String,
+    /// Subscription ID of the client. Required if the role has resource constraints and neither the access token nor `resource_id` names a
+    /// resource.
+    pub(super) subscription_id: String,
     /// Name of the client's virtual machine. Ignored if `vmss_name` is set or the access token does not confirm it.
     vm_name: String,
     /// Name of the client's virtual machine scale set. Ignored with a warning unless the access token confirms it.
@@ -42,7 +48,7 @@ pub(super) struct LoginRequest {
 }
 
 /// The claims of a valid token of the tenant.
-async fn verify(cx: Cx<'_>, settings: Settings, jwt: &str) -> Result<Value, Failure> {
+async fn verify(cx: Cx<'_>, settings: &Settings, jwt: &str) -> Result<Value, Failure> {
     let token = Token::parse(jwt).map_err(|why| Failure::BadRequest(why.to_string()))?;
     let discovered;
     let (issuer, source) = match settings.oidc_discovery_url.as_str() {
@@ -56,7 +62,7 @@ async fn verify(cx: Cx<'_>, settings: Settings, jwt: &str) -> Result<Value, Fail
     let claims = cloud::verified(&source, &token).await?;
     let expected = Expected {
         issuer,
-        audiences: &[settings.resource],
+        audiences: std::slice::from_ref(&settings.resource),
         ..Expected::default()
     };
     validity::check(&claims, expected, cx.now()).map_err(Failure::bad)?;
@@ -83,9 +89,27 @@ pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, F
     let role: Role = cloud::role(cx, &request.role).await?;
     let settings = cx.store.get::<Settings>("").await?;
     let settings = settings.ok_or_else(|| Failure::bad("the auth method is not configured"))?;
-    let claims = verify(cx, settings, request.jwt.reveal()).await?;
-    let principal = Principal::of(&claims);
+    let claims = verify(cx, &settings, request.jwt.reveal()).await?;
+    let mut principal = Principal::of(&claims);
     require(!principal.id.is_empty(), "the token has no oid claim")?;
+    let mut resource = resource_id(&claims);
+    if role.has_resource_bounds() {
+        role.admit_identity(&principal)?;
+        match Service::resource_manager(cx, &settings).await? {
+            Some(service) => {
+                let api = service.api();
+                resource = elsewhere(Box::pin(lookup::locate(
+                    &api,
+                    &role,
+                    &request,
+                    resource,
+                    &mut principal,
+                )))
+                .await?;
+            }
+            None => require(role.bound_locations.is_empty(), NO_LOCATIONS)?,
+        }
+    }
     let grant = cloud::grant(cx, &request.role, &role, &principal)?;
     let scale_set = match principal.scale_set.as_str() {
         "" => confirmed(&request.vmss_name, principal.scale_set_name()),
@@ -98,10 +122,7 @@ pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, F
     let mut metadata = texts([
         ("app_id", app_id),
         ("resource_group_name", &principal.resource_group),
-        (
-            "resource_id",
-            confirmed(&request.resource_id, resource_id(&claims)),
-        ),
+        ("resource_id", confirmed(&request.resource_id, resource)),
         ("subscription_id", &principal.subscription),
         ("vm_name", &principal.machine),
         ("vmss_name", scale_set),

@@ -7,12 +7,17 @@ use strongroom_kit::{
     Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, with_token_settings,
 };
 
+use super::{
+    Settings,
+    client::StoredSecret,
+    resource_id::{IDENTITY, MACHINE, ResourceId, SCALE_SET},
+};
 use crate::{
     cloud::{self, Bounds, claim, within},
     named, require,
 };
 
-const NO_LOCATIONS: &str = "bound_locations cannot be checked, so this role rejects every login";
+pub(super) const NO_LOCATIONS: &str = "bound_locations cannot be checked until the mount has client_secret or use_server_credentials, so this role rejects every login";
 
 with_token_settings! {
     /// Settings of an Azure role. A login must satisfy every constraint that is set.
@@ -21,16 +26,16 @@ with_token_settings! {
     pub(crate) struct Role {
         /// IDs of groups, at least one of which the principal must belong to. Empty or `*` allows any principal.
         bound_group_ids: Vec<String>,
-        /// Not supported: locations cannot be checked, so a role that sets this rejects every login.
-        bound_locations: Vec<String>,
-        /// Resource groups that can log in, compared with the resource ID in the access token. Empty allows any.
-        bound_resource_groups: Vec<String>,
-        /// Virtual machine scale sets that can log in, compared with the resource ID in the access token. Empty allows any.
-        bound_scale_sets: Vec<String>,
+        /// Locations of the resources that can log in, such as `westeurope`. Requires credentials in the mount's configuration. Empty allows any.
+        pub(super) bound_locations: Vec<String>,
+        /// Resource groups that can log in. Empty allows any.
+        pub(super) bound_resource_groups: Vec<String>,
+        /// Virtual machine scale sets that can log in. Empty allows any.
+        pub(super) bound_scale_sets: Vec<String>,
         /// Object IDs of the service principals that can log in. Empty or `*` allows any.
         bound_service_principal_ids: Vec<String>,
-        /// Subscription IDs that can log in, compared with the resource ID in the access token. Empty allows any.
-        bound_subscription_ids: Vec<String>,
+        /// Subscription IDs that can log in. Empty allows any.
+        pub(super) bound_subscription_ids: Vec<String>,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
@@ -53,7 +58,7 @@ impl Kept for Role {
     const FOLDER: &str = "role";
 }
 
-/// What a token says of its owner; empty: it does not say.
+/// What a token and Resource Manager say of the token's owner; empty: not known.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Principal {
     pub(super) id: String,
@@ -62,6 +67,9 @@ pub(crate) struct Principal {
     pub(super) resource_group: String,
     pub(super) machine: String,
     pub(super) scale_set: String,
+    /// Known only after a lookup.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) location: String,
 }
 
 /// The resource that the token was issued to.
@@ -74,10 +82,13 @@ pub(super) fn resource_id(claims: &Value) -> &str {
 
 impl Principal {
     /// A token of a flexible scale set names only the virtual machine, which Azure calls `SCALESET_` and eight hexadecimal digits.
+    /// After a lookup, its name does not count.
     pub(super) fn scale_set_name(&self) -> &str {
         match self.machine.rsplit_once('_') {
             Some((name, id))
-                if id.len() == 8 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
+                if self.location.is_empty()
+                    && id.len() == 8
+                    && id.bytes().all(|byte| byte.is_ascii_hexdigit()) =>
             {
                 name
             }
@@ -99,31 +110,17 @@ impl Principal {
                 .collect(),
             ..Self::default()
         };
-        let parts: Vec<_> = resource_id(claims).split('/').collect();
-        let [
-            "",
-            "subscriptions",
-            subscription,
-            "resourcegroups" | "resourceGroups",
-            group,
-            "providers",
-            _,
-            kind,
-            name,
-            ..,
-        ] = *parts
-        else {
+        // Where a user-assigned identity is defined does not say where it is used.
+        let Some(id) = ResourceId::parse(resource_id(claims)).filter(|id| !id.is(IDENTITY)) else {
             return principal;
         };
-        match kind.to_lowercase().as_str() {
-            // Where such an identity is defined does not say where it is used.
-            "userassignedidentities" => return principal,
-            "virtualmachines" => principal.machine = name.to_owned(),
-            "virtualmachinescalesets" => principal.scale_set = name.to_owned(),
-            _ => {}
+        if id.is(MACHINE) {
+            principal.machine = id.name.to_owned();
+        } else if id.is(SCALE_SET) {
+            principal.scale_set = id.name.to_owned();
         }
-        principal.subscription = subscription.to_owned();
-        principal.resource_group = group.to_owned();
+        principal.subscription = id.subscription.to_owned();
+        principal.resource_group = id.group.to_owned();
         principal
     }
 }
@@ -132,12 +129,20 @@ fn is_open(bound: &[String]) -> bool {
     bound.is_empty() || bound == ["*"]
 }
 
-impl Bounds for Role {
-    type Client = Principal;
+impl Role {
+    /// Whether it restricts where a principal runs.
+    pub(super) fn has_resource_bounds(&self) -> bool {
+        let bounds = [
+            &self.bound_locations,
+            &self.bound_resource_groups,
+            &self.bound_scale_sets,
+            &self.bound_subscription_ids,
+        ];
+        bounds.iter().any(|bound| !bound.is_empty())
+    }
 
-    fn admit(&self, who: &Principal) -> Result<(), Failure> {
+    pub(super) fn admit_identity(&self, who: &Principal) -> Result<(), Failure> {
         let (ids, groups) = (&self.bound_service_principal_ids, &self.bound_group_ids);
-        require(self.bound_locations.is_empty(), NO_LOCATIONS)?;
         require(
             is_open(ids) || within(ids, &who.id),
             "service principal not authorized",
@@ -145,14 +150,37 @@ impl Bounds for Role {
         require(
             is_open(groups) || who.groups.iter().any(|group| within(groups, group)),
             "groups not authorized",
-        )?;
+        )
+    }
+
+    pub(super) fn admit_place(
+        &self,
+        subscription: &str,
+        resource_group: &str,
+    ) -> Result<(), Failure> {
         require(
-            within(&self.bound_subscription_ids, &who.subscription),
+            within(&self.bound_subscription_ids, subscription),
             "subscription not authorized",
         )?;
         require(
-            within(&self.bound_resource_groups, &who.resource_group),
+            within(&self.bound_resource_groups, resource_group),
             "resource group not authorized",
+        )
+    }
+}
+
+impl Bounds for Role {
+    type Client = Principal;
+
+    fn admit(&self, who: &Principal) -> Result<(), Failure> {
+        self.admit_identity(who)?;
+        self.admit_place(&who.subscription, &who.resource_group)?;
+        // Some resource providers return display names, such as `West Europe`.
+        let compact = |location: &String| location.replace(' ', "");
+        let locations = Vec::from_iter(self.bound_locations.iter().map(compact));
+        require(
+            within(&locations, &compact(&who.location)),
+            "location not authorized",
         )?;
         require(
             within(&self.bound_scale_sets, who.scale_set_name()),
@@ -183,10 +211,14 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
         "must have at least one bound constraint when creating/updating a role",
     )?;
     cx.store.put(&change.name.to_lowercase(), &role)?;
-    let answer = Answer::default();
-    Ok(if role.bound_locations.is_empty() {
-        answer
+    let response = Answer::default();
+    if role.bound_locations.is_empty() || cx.store.contains::<StoredSecret>("").await? {
+        return Ok(response);
+    }
+    let settings: Settings = cx.store.get("").await?.unwrap_or_default();
+    Ok(if settings.use_server_credentials {
+        response
     } else {
-        answer.warn(NO_LOCATIONS)
+        response.warn(NO_LOCATIONS)
     })
 }

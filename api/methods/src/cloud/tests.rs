@@ -1,18 +1,61 @@
 //! The fields of the cloud methods and GitHub, and logins against servers on loopback. `aws` has its logins beside it.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::{
+    cell::RefCell,
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use serde_json::{Value, json};
 use strongroom_kit::{
     Answer, Failure,
     Operation::{Read, Write},
     Rows as _,
-    testing::{Said, StandIn, TestMount},
+    testing::{Asked, Said, StandIn, TestMount},
 };
 
 use crate::{jose::signer::Signer, table};
 
-const NOW: u64 = 1_700_000_000;
+pub(crate) const NOW: u64 = 1_700_000_000;
+
+thread_local! {
+    static ENVIRONMENT: RefCell<Option<BTreeMap<String, String>>> = const { RefCell::new(None) };
+}
+
+fn owned(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+    pairs
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+        .collect()
+}
+
+/// An environment with only these variables.
+pub(crate) fn variables(pairs: &[(&str, &str)]) -> impl Fn(&str) -> Option<String> + Sync + use<> {
+    let all = owned(pairs);
+    move |name| all.get(name).cloned()
+}
+
+/// What the handlers of this test see as the environment of the process.
+pub(crate) fn set_environment(pairs: &[(&str, &str)]) {
+    ENVIRONMENT.set(Some(owned(pairs)));
+}
+
+pub(crate) fn environment(name: &str) -> Option<String> {
+    let unset = "call set_environment first, or a metadata address would be dialed";
+    ENVIRONMENT.with_borrow(|all| all.as_ref().expect(unset).get(name).cloned())
+}
+
+/// From the query, or else from the form in the body.
+pub(crate) fn parameter(request: &Asked, name: &str) -> String {
+    let form = request
+        .line
+        .split_once('?')
+        .map_or(request.body.as_str(), |(_, query)| query);
+    let found = url::form_urlencoded::parse(form.as_bytes()).find(|(key, _)| key == name);
+    found
+        .map(|(_, value)| value.into_owned())
+        .unwrap_or_default()
+}
 
 pub(crate) fn mount(kind: &str) -> TestMount<'static> {
     TestMount::new(table(kind).unwrap())
@@ -144,7 +187,7 @@ async fn restrictions_that_are_not_enforced_are_refused() {
         ("aws", "role/r", "bound_misspelled"),
         ("aws", "config/client", "identity_token_audience"),
         ("azure", "config", "rotation_schedule"),
-        ("gcp", "role/r", "add_group_aliases"),
+        ("gcp", "role/r", "bound_misspelled"),
     ] {
         let error = mount(kind)
             .run(Write, path, json!({field: "1"}))

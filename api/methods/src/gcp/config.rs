@@ -1,4 +1,4 @@
-//! Where Google's keys are, and what entities are recognised by.
+//! The mount's credentials, Google's endpoints, and what entities are recognised by.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -8,13 +8,17 @@ use strongroom_kit::{
     fields::{self, Texts},
 };
 
+use super::credentials::Credentials;
 use crate::{
     cloud::{self, Metadata},
     require,
 };
 
 pub(super) const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::ignored("google_certs_endpoint", "use custom_endpoint"),
+    Unsupported::ignored(
+        "google_certs_endpoint",
+        "it has no effect in Vault either; use custom_endpoint",
+    ),
     Unsupported::ignored("service_account_email", cloud::NO_FEDERATION),
 ];
 
@@ -47,14 +51,15 @@ const GCE: Metadata = Metadata {
 #[serde(default)]
 pub(super) struct Settings {
     /// Email address of the service account, taken from `credentials`.
-    client_email: String,
+    pub(super) client_email: String,
     /// Client ID of the service account, taken from `credentials`.
     client_id: String,
-    /// JSON key file of a service account. Optional, because only public keys are fetched from Google. Its identifying fields are stored
-    /// and its private key is discarded.
+    /// JSON key file of a service account, for roles with `bound_labels`, `bound_instance_groups` or `add_group_aliases`. Never returned.
+    /// Empty uses the server's own Google credentials, in the root namespace only.
     #[serde(skip_serializing_if = "Option::is_none")]
     credentials: Option<Secret>,
-    /// Endpoint overrides. Only the key `api` is used: it replaces `https://www.googleapis.com`.
+    /// Endpoint overrides: `api` replaces `https://www.googleapis.com`, and `compute`, `crm` and `iam` replace the URLs of the Compute Engine,
+    /// Resource Manager and IAM APIs.
     custom_endpoint: Texts,
     /// Source of the entity alias name for roles of type `gce`.
     #[schemars(extend("enum" = ["role_id", "instance_id"]))]
@@ -93,16 +98,63 @@ impl Kept for Settings {
     const FOLDER: &str = "config";
 }
 
+/// `credentials`, apart from the settings so that it can be seal-wrapped.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredKey {
+    pub(super) json: Secret,
+}
+
+impl Kept for StoredKey {
+    const FOLDER: &str = "credentials";
+    const WRAPPED: bool = true;
+}
+
 impl Settings {
-    /// Without a slash at the end.
+    /// From `custom_endpoint`, without a slash at the end.
+    pub(super) fn endpoint(&self, key: &str) -> Option<&str> {
+        let url = self.custom_endpoint.get(key)?.trim_end_matches('/');
+        (!url.is_empty()).then_some(url)
+    }
+
     pub(super) fn api(&self) -> &str {
-        let custom = self
-            .custom_endpoint
-            .get("api")
-            .filter(|api| !api.is_empty());
-        custom.map_or("https://www.googleapis.com", |api| {
-            api.trim_end_matches('/')
-        })
+        self.endpoint("api").unwrap_or("https://www.googleapis.com")
+    }
+
+    /// Stores `json` and takes its identifying fields. An empty one removes them.
+    fn set_credentials(
+        &mut self,
+        cx: Cx<'_>,
+        json: Secret,
+        response: &mut Answer,
+    ) -> Result<(), Failure> {
+        let is_empty = json.reveal().is_empty();
+        let file = serde_json::from_str::<Map<_, _>>(if is_empty { "{}" } else { json.reveal() });
+        let file = file.map(Fields::from);
+        let file =
+            file.map_err(|_| Failure::bad("failed to read credentials: not a JSON key file"))?;
+        let text = |name| {
+            file.get(name)
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+                .to_owned()
+        };
+        self.client_email = text("client_email");
+        self.client_id = text("client_id");
+        self.private_key_id = text("private_key_id");
+        self.project_id = text("project_id");
+        if is_empty {
+            cx.store.remove::<StoredKey>("");
+            return Ok(());
+        }
+        // Not an error: most roles need no credentials, and version 0.1.0 accepted any JSON object.
+        if let Err(error) = Credentials::from_json(json.reveal()) {
+            response
+                .warnings
+                .push(format!("credentials cannot be used for lookups: {error}"));
+        }
+        let mut key = Some(StoredKey { json });
+        cloud::from_level_2(cx, "the private key in credentials", &mut key, response);
+        key.map_or(Ok(()), |key| cx.store.put("", &key))
     }
 }
 
@@ -116,26 +168,11 @@ pub(super) async fn read(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     cloud::settings_response(&data)
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
+pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
     let mut new = change.onto(cx.store.get("").await?)?;
-    if let Some(file) = new
-        .credentials
-        .take()
-        .filter(|file| !file.reveal().is_empty())
-    {
-        let file = serde_json::from_str::<Map<_, _>>(file.reveal()).map(Fields::from);
-        let file =
-            file.map_err(|_| Failure::bad("failed to read credentials: not a JSON key file"))?;
-        let text = |name| {
-            file.get(name)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .to_owned()
-        };
-        new.client_email = text("client_email");
-        new.client_id = text("client_id");
-        new.private_key_id = text("private_key_id");
-        new.project_id = text("project_id");
+    let mut response = Answer::default();
+    if let Some(json) = new.credentials.take() {
+        new.set_credentials(cx, json, &mut response)?;
     }
     require(
         matches!(&*new.iam_alias, "role_id" | "unique_id"),
@@ -147,5 +184,6 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), F
     )?;
     IAM.settle("iam_metadata", &mut new.iam_metadata)?;
     GCE.settle("gce_metadata", &mut new.gce_metadata)?;
-    cx.store.put("", &new)
+    cx.store.put("", &new)?;
+    Ok(response)
 }

@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
-    Alias, Cx, Failure, Grant,
+    Alias, Cx, Failure, Grant, elsewhere,
     fields::Texts,
     remote::{Call, Retry, Trust},
     table::is_name,
 };
 
-use super::{Role, Settings};
+use super::{Role, Settings, lookup::Google};
 use crate::{
     cloud::{self, Bounds as _, Login, claim},
     jose::{
@@ -32,13 +32,23 @@ pub(crate) struct Workload {
     pub(super) account_id: String,
     pub(super) instance_id: String,
     pub(super) zone: String,
-    instance_name: String,
+    pub(super) instance_name: String,
     instance_created: String,
-    instance_project: String,
+    pub(super) instance_project: String,
     project_number: String,
+    /// Those of the instance whose keys the role had at the login.
+    #[serde(default, skip_serializing_if = "Texts::is_empty")]
+    pub(super) labels: Texts,
+    /// A group of the role that contained the instance at the login.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) instance_group: String,
 }
 
 impl Workload {
+    pub(super) fn region(&self) -> &str {
+        self.zone.rsplit_once('-').unwrap_or_default().0
+    }
+
     /// The project that counts for `role`. The addresses of default service accounts do not say theirs.
     pub(super) fn project(&self, role: &Role) -> &str {
         if role.is_for_instances() {
@@ -85,7 +95,7 @@ pub(super) async fn login(cx: Cx<'_>, Login { role: name, jwt }: Login) -> Resul
         validity::audiences(&says).iter().any(is_for_role),
         "the audience (aud) must end in vault/ and the name of the role",
     )?;
-    let who = if GOOGLE.contains(&claim(&says, "/iss")) {
+    let mut who = if GOOGLE.contains(&claim(&says, "/iss")) {
         signed_by_google(&settings, &token).await?
     } else {
         let latest = role.max_jwt_exp.0.saturating_add(cx.now() + SKEW);
@@ -96,6 +106,7 @@ pub(super) async fn login(cx: Cx<'_>, Login { role: name, jwt }: Login) -> Resul
         )?;
         signed_by_account(&settings, &role, &token, claim(&says, "/sub")).await?
     };
+    let group_aliases = elsewhere(Box::pin(look_up(cx, &settings, &role, &mut who))).await?;
     let grant = cloud::grant(cx, &name, &role, &who)?;
     let (alias, wanted, display_name) = if role.is_for_instances() {
         (
@@ -122,9 +133,33 @@ pub(super) async fn login(cx: Cx<'_>, Login { role: name, jwt }: Login) -> Resul
             name: alias,
             metadata: metadata.clone(),
         }),
+        group_aliases,
         metadata,
         ..grant
     })
+}
+
+/// Adds to `who` what the role needs from Google's APIs, and returns the group aliases.
+async fn look_up(
+    cx: Cx<'_>,
+    settings: &Settings,
+    role: &Role,
+    who: &mut Workload,
+) -> Result<Vec<String>, Failure> {
+    if !role.needs_instance() && !role.add_group_aliases {
+        return Ok(Vec::new());
+    }
+    role.admit_token(who)?;
+    role.check_level(cx).map_err(Failure::bad)?;
+    let google = Google::of(cx, settings).await?;
+    if role.needs_instance() {
+        google.describe_instance(role, who).await?;
+        role.admit(who)?;
+    }
+    if !role.add_group_aliases {
+        return Ok(Vec::new());
+    }
+    google.group_aliases(role, who).await
 }
 
 /// The address of a service account; it can stand in a URL's path.
@@ -159,6 +194,7 @@ async fn signed_by_google(settings: &Settings, token: &Token<'_>) -> Result<Work
         instance_created: instance("instance_creation_timestamp"),
         instance_project: instance("project_id"),
         project_number: instance("project_number"),
+        ..Workload::default()
     })
 }
 
@@ -177,7 +213,7 @@ async fn signed_by_account(
         ..Workload::default()
     };
     // Before Google is asked on behalf of an unauthenticated client.
-    role.admit(&who)?;
+    role.admit_token(&who)?;
     let set = account_keys(settings, &who.email).await?;
     require(
         token.verified_by(&set).is_some(),

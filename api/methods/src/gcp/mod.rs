@@ -1,12 +1,12 @@
 //! Google Cloud: service accounts log in with a token that they have signed, instances with one that Google has.
 //!
-//! Stored: the [`Settings`] of the mount and its roles.
+//! Stored: the [`Settings`] of the mount, its key and its roles.
 //!
 //! Invariants
 //! - A token that a service account has signed proves that account's address and nothing else. What it says of an instance or a project
 //!   counts only if Google has signed it (CVE-2020-16251).
-//! - Google is asked for public keys only. So a role with labels or instance groups admits no login; nor does one that names neither projects
-//!   nor accounts, which would be open to all of Google's customers.
+//! - A role that names neither projects nor accounts admits no login, because it would be open to all of Google's customers.
+//! - Credentials are used only for roles with labels, instance groups or group aliases, and only after the token has met the other bounds.
 
 use strongroom_kit::{Endpoints, delete, list, names, read, write};
 
@@ -14,8 +14,12 @@ use self::{config::Settings, role::Role};
 use crate::{cloud, named};
 
 mod config;
+pub mod credentials;
 mod login;
+mod lookup;
 mod role;
+#[cfg(test)]
+mod tests;
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
@@ -26,7 +30,7 @@ pub(crate) fn endpoints() -> Endpoints {
         list  ("role",                         names::<Role>,               "Lists roles"),
         list  ("roles",                        names::<Role>,               "Lists roles"),
         read  ("role/{name}",                  cloud::read_role::<Role>,    "Reads a role").gives::<Role>(),
-        write ("role/{name}",                  role::change,                "Creates or updates a role").also(cloud::NUM_USES).unsupported(role::UNSUPPORTED).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
+        write ("role/{name}",                  role::change,                "Creates or updates a role").also(cloud::NUM_USES).unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
         delete("role/{name}",                  named::remove::<Role>,       "Deletes a role"),
         write ("role/{name}/labels",           role::edit_labels,           "Adds or removes bound labels of a role of type `gce`"),
         write ("role/{name}/service-accounts", role::edit_accounts,         "Adds or removes bound service accounts of a role of type `iam`"),

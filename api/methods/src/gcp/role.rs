@@ -4,8 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, Unsupported, made,
-    with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Kept, Seconds, TokenSettings, made, with_token_settings,
 };
 
 use super::login::Workload;
@@ -14,22 +13,21 @@ use crate::{
     named, require,
 };
 
-pub(super) const UNSUPPORTED: &[Unsupported] = &[Unsupported::refused(
-    "add_group_aliases",
-    "Google's Resource Manager is not called",
-)];
-
 with_token_settings! {
     /// Settings of a Google Cloud role. A login must satisfy every constraint that is set.
     #[derive(Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Role {
+        /// Adds the group aliases `project-ID`, `folder-ID` and `organization-ID` for the project of the client and its ancestors.
+        #[serde(skip_serializing_if = "cloud::is_default")]
+        pub(super) add_group_aliases: bool,
         /// Allows a role of type `iam` to also accept identity tokens signed by Google, such as those of Compute Engine instances.
         #[schemars(extend("default" = true))]
         allow_gce_inference: Option<bool>,
-        /// Not supported: instance groups cannot be checked, so a role that sets this rejects every login.
-        bound_instance_groups: Vec<String>,
-        /// Not supported: instance labels cannot be checked, so a role that sets this rejects every login.
+        /// Instance groups, at least one of which must contain the instance, for roles of type `gce`. With `bound_zones`, only zonal groups
+        /// count. Empty allows any.
+        pub(super) bound_instance_groups: Vec<String>,
+        /// Labels as `key:value`, all of which the instance must have, for roles of type `gce`. Returned as a map.
         #[serde(skip_serializing_if = "Option::is_none")]
         bound_labels: Option<Vec<String>>,
         /// Allowed projects of the service account (type `iam`) or the instance (type `gce`). Required unless `bound_service_accounts`
@@ -41,7 +39,7 @@ with_token_settings! {
         /// every account in `bound_projects`. Required for roles of type `iam`.
         bound_service_accounts: Vec<String>,
         /// Allowed zones of the instance, for roles of type `gce`. Empty allows any.
-        bound_zones: Vec<String>,
+        pub(super) bound_zones: Vec<String>,
         /// Maximum remaining lifetime of a JWT signed by a service account. 0 uses the default.
         #[schemars(extend("default" = 900))]
         pub(super) max_jwt_exp: Seconds,
@@ -84,6 +82,10 @@ impl Kept for Role {
     const FOLDER: &str = "role";
 }
 
+fn split_label(label: &str) -> (&str, &str) {
+    label.split_once(':').unwrap_or((label, ""))
+}
+
 impl Role {
     pub(super) fn is_for_instances(&self) -> bool {
         self.r#type == "gce"
@@ -93,11 +95,34 @@ impl Role {
         self.bound_service_accounts.is_empty() || self.bound_service_accounts == ["*"]
     }
 
+    /// The bound labels, as keys and values.
+    pub(super) fn labels(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.bound_labels
+            .iter()
+            .flatten()
+            .map(|label| split_label(label))
+    }
+
+    /// Whether it has a bound that only the Compute Engine API can confirm.
+    pub(super) fn needs_instance(&self) -> bool {
+        self.bound_labels.is_some() || !self.bound_instance_groups.is_empty()
+    }
+
+    /// The result of a lookup is stored with the token, which version 0.1.0 could not read.
+    pub(super) fn check_level(&self, cx: Cx<'_>) -> Result<(), &'static str> {
+        if self.needs_instance() && !cloud::is_level_2(cx) {
+            return Err(
+                "bound_labels and bound_instance_groups need feature level 2, so until then this role rejects every login",
+            );
+        }
+        Ok(())
+    }
+
     /// Why it admits nobody, if so.
     fn closed(&self) -> Option<&'static str> {
-        if self.bound_labels.is_some() || !self.bound_instance_groups.is_empty() {
+        if self.needs_instance() && !self.is_for_instances() {
             Some(
-                "bound_labels and bound_instance_groups cannot be checked, so this role rejects every login",
+                "bound_labels and bound_instance_groups apply only to roles of type gce, so this role rejects every login",
             )
         } else if self.takes_any_account() && self.bound_projects.is_empty() {
             Some(
@@ -110,6 +135,11 @@ impl Role {
 
     fn save(mut self, cx: Cx<'_>, name: &str) -> Result<Answer, Failure> {
         self.settle_at(cx.store.feature_level())?;
+        Feature::VaultSettings.require_for(
+            "add_group_aliases",
+            self.add_group_aliases,
+            cx.store.feature_level(),
+        )?;
         self.bound_service_accounts.sort();
         self.bound_service_accounts.dedup();
         self.bound_labels.take_if(|labels| labels.is_empty());
@@ -125,17 +155,12 @@ impl Role {
             )?;
         }
         cx.store.put(&name.to_lowercase(), &self)?;
-        Ok(self
-            .closed()
-            .into_iter()
-            .fold(Answer::default(), Answer::warn))
+        let warning = self.closed().or(self.check_level(cx).err());
+        Ok(warning.into_iter().fold(Answer::default(), Answer::warn))
     }
-}
 
-impl Bounds for Role {
-    type Client = Workload;
-
-    fn admit(&self, who: &Workload) -> Result<(), Failure> {
+    /// Checks the bounds that a token alone can meet.
+    pub(super) fn admit_token(&self, who: &Workload) -> Result<(), Failure> {
         if let Some(why) = self.closed() {
             return Err(Failure::bad(why));
         }
@@ -160,8 +185,28 @@ impl Bounds for Role {
             "project not authorized",
         )?;
         require(within(&self.bound_zones, &who.zone), "zone not authorized")?;
-        let (region, _) = who.zone.rsplit_once('-').unwrap_or_default();
-        require(within(&self.bound_regions, region), "region not authorized")
+        require(
+            within(&self.bound_regions, who.region()),
+            "region not authorized",
+        )
+    }
+}
+
+impl Bounds for Role {
+    type Client = Workload;
+
+    fn admit(&self, who: &Workload) -> Result<(), Failure> {
+        self.admit_token(who)?;
+        for (key, value) in self.labels() {
+            require(
+                who.labels.get(key).is_some_and(|actual| actual == value),
+                &format!("instance missing bound label \"{key}:{value}\""),
+            )?;
+        }
+        require(
+            within(&self.bound_instance_groups, &who.instance_group),
+            "instance is not part of the bound instance groups",
+        )
     }
 
     fn token(&self) -> TokenSettings {
@@ -171,11 +216,8 @@ impl Bounds for Role {
     fn response(&self) -> Result<Map<String, Value>, Failure> {
         let mut data = cloud::with_defaults(self, &json!({"add_group_aliases": false}))?;
         // Written as a list of `key:value`, returned as a map.
-        if let Some(labels) = &self.bound_labels {
-            let pairs = labels
-                .iter()
-                .map(|label| label.split_once(':').unwrap_or((label, "")));
-            data.insert("bound_labels".to_owned(), pairs.collect());
+        if self.bound_labels.is_some() {
+            data.insert("bound_labels".to_owned(), self.labels().collect());
         }
         Ok(data)
     }
@@ -269,6 +311,13 @@ pub(super) async fn edit_accounts(cx: Cx<'_>, edit: Edit) -> Result<Answer, Fail
 pub(super) async fn edit_labels(cx: Cx<'_>, edit: Edit) -> Result<Answer, Failure> {
     let mut role: Role = cloud::role(cx, &edit.name).await?;
     require(role.is_for_instances(), "the role is not of type gce")?;
-    edit.apply(role.bound_labels.get_or_insert_default())?;
+    let labels = role.bound_labels.get_or_insert_default();
+    // An instance has one value for a key, so a new value replaces the old one.
+    labels.retain(|old| {
+        edit.add
+            .iter()
+            .all(|new| split_label(new).0 != split_label(old).0)
+    });
+    edit.apply(labels)?;
     role.save(cx, &edit.name)
 }

@@ -1,61 +1,26 @@
-//! Google Workspace: tokens have no groups. They and the user's custom schemas come from the Directory API, which is called as a service
-//! account (RFC 7523).
+//! Google Workspace: tokens have no groups. They and the user's custom schemas come from the Directory API, which is called with a service
+//! account's key or with the server's own credentials.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, LazyLock},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
-use aws_lc_rs::{
-    rand::SystemRandom,
-    signature::{RSA_PKCS1_SHA256, RsaKeyPair},
-};
-use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use serde::{Deserialize, de::DeserializeOwned};
-use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
-use strongroom_kit::{
-    Cx, Failure, Secret, encoding,
-    memory::{Ages, Memory},
-    pem,
-    remote::{Call, Trust},
+use serde_json::{Map, Value};
+use strongroom_kit::{Cx, Failure, encoding, remote::Retry};
+
+use super::{Options, claims, parse_response, role};
+use crate::{
+    cloud::{
+        self,
+        api::{Api, TokenSource, credentials_failure, may_receive_server_token},
+    },
+    google_credentials::{AccessToken, Credentials, CredentialsError, DOMAIN, Impersonation},
 };
-use tokio::io::AsyncReadExt as _;
-use url::Url;
-use zeroize::Zeroizing;
 
-use super::{Options, claims, request, role};
-use crate::jwt::client::form;
-
+const API: &str = "the Google Workspace Directory API";
 const DIRECTORY: &str = "https://admin.googleapis.com";
-const TOKEN_URI: &str = "https://oauth2.googleapis.com/token";
 const SCOPES: &str = "https://www.googleapis.com/auth/admin.directory.group.readonly https://www.googleapis.com/auth/admin.directory.user.readonly";
-/// Bytes.
-const MAX_KEY_FILE: usize = 16 << 10;
 /// Pages of groups for one login, of up to 200 groups each.
 const MAX_PAGES: usize = 2_000;
-
-/// Google's access tokens are valid for an hour.
-const AGES: Ages = Ages {
-    fresh: Duration::from_secs(10 * 60),
-    usable: Duration::from_secs(50 * 60),
-};
-static TOKENS: LazyLock<Memory<AccessToken, Failure>> = LazyLock::new(|| Memory::new(1_000));
-
-/// The key file of a service account.
-#[derive(Deserialize)]
-struct ServiceAccount {
-    client_email: String,
-    private_key: Secret,
-    private_key_id: Option<String>,
-    token_uri: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct AccessToken {
-    access_token: Secret,
-}
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -76,14 +41,14 @@ struct User {
 }
 
 /// Finds what would fail every login, without calling Google.
-pub(super) async fn check(cx: Cx<'_>, options: &Options) -> Result<(), &'static str> {
+pub(super) async fn check(cx: Cx<'_>, options: &Options) -> Result<(), CredentialsError> {
     let has_key = !options.gsuite_service_account.reveal().is_empty();
     if has_key
         || options.fetch_groups
         || options.fetch_user_info
         || !options.impersonate_principal.is_empty()
     {
-        ServiceAccount::load(cx, options).await?.key_pair()?;
+        Directory::open(cx, options).await?;
     }
     Ok(())
 }
@@ -103,10 +68,8 @@ pub(super) async fn fetch(
     let user = claims::user(claims, role)
         .map_err(Failure::BadRequest)?
         .to_owned();
-    let directory = Directory {
-        options,
-        token: access_token(cx, options).await?,
-    };
+    let directory = Directory::open(cx, options).await;
+    let directory = directory.map_err(|error| credentials_failure(API, &error))?;
     if wants_schemas {
         let query = [
             ("projection", "custom"),
@@ -129,31 +92,78 @@ pub(super) async fn fetch(
 
 struct Directory<'a> {
     options: &'a Options,
-    token: Arc<AccessToken>,
+    credentials: Credentials,
+    impersonation: Option<Impersonation<'a>>,
+    now: u64,
 }
 
-impl Directory<'_> {
+impl TokenSource for Directory<'_> {
+    async fn token(&self) -> Result<Arc<AccessToken>, CredentialsError> {
+        let subject = &self.options.gsuite_admin_impersonate;
+        match &self.impersonation {
+            Some(impersonation) => {
+                impersonation
+                    .access_token(&self.credentials, SCOPES, self.now)
+                    .await
+            }
+            None if self.options.gsuite_service_account.reveal().is_empty() => {
+                // As in Vault, the server's own identity does not act for a user.
+                self.credentials.access_token(SCOPES, self.now).await
+            }
+            None => {
+                self.credentials
+                    .delegated_token(SCOPES, subject, self.now)
+                    .await
+            }
+        }
+    }
+}
+
+impl<'a> Directory<'a> {
+    /// As in Vault, `gsuite_service_account` takes precedence over `impersonate_principal`.
+    async fn open(cx: Cx<'_>, options: &'a Options) -> Result<Self, CredentialsError> {
+        let has_key = !options.gsuite_service_account.reveal().is_empty();
+        let impersonation =
+            (!has_key && !options.impersonate_principal.is_empty()).then(|| Impersonation {
+                principal: &options.impersonate_principal,
+                subject: &options.gsuite_admin_impersonate,
+                base_url: Some(options.api_url("")).filter(|url| !url.is_empty()),
+            });
+        if let Some(Err(error)) = impersonation.as_ref().map(Impersonation::validate) {
+            return misconfigured(&format!("impersonate_principal: {error}"));
+        }
+        let credentials = if has_key {
+            given_key(cx, options).await?
+        } else {
+            server_credentials(cx, options).await?
+        };
+        Ok(Self {
+            options,
+            credentials,
+            impersonation,
+            now: cx.now(),
+        })
+    }
+
     async fn get<T: DeserializeOwned>(
         &self,
         path: &[&str],
         query: &[(&str, &str)],
     ) -> Result<T, Failure> {
-        let invalid = || Failure::Internal("the stored api_url is not valid".to_owned());
-        let mut url: Url = self
-            .options
-            .api_url(DIRECTORY)
-            .parse()
-            .map_err(|_| invalid())?;
-        url.path_segments_mut()
-            .map_err(|()| invalid())?
-            .pop_if_empty()
-            .extend(["admin", "directory", "v1"])
-            .extend(path);
-        url.query_pairs_mut()
-            .extend_pairs(query.iter().filter(|(_, value)| !value.is_empty()));
-        let trust = Trust::default();
-        let call = Call::get(url.as_str(), &trust).bearer(self.token.access_token.reveal());
-        request("the Google Workspace Directory API", call).await
+        let api = Api {
+            name: API,
+            base: self.options.api_url(DIRECTORY),
+            source: self,
+            retry: Retry::DEFAULT,
+        };
+        let url = api.url(&[&["admin", "directory", "v1"], path].concat(), query)?;
+        let response = api.send(&url, None).await?;
+        if response.status == 401 {
+            return Err(Failure::Refused(format!(
+                "{API} rejected the server's access token"
+            )));
+        }
+        parse_response(API, &response)
     }
 
     /// The groups of `user`, and level by level the groups of those.
@@ -200,111 +210,50 @@ impl Directory<'_> {
     }
 }
 
-/// Every failure is the server's: no client has a part in it.
-async fn access_token(cx: Cx<'_>, options: &Options) -> Result<Arc<AccessToken>, Failure> {
-    let unusable = |why: &str| Failure::Internal(why.to_owned());
-    let account = ServiceAccount::load(cx, options).await.map_err(unusable)?;
-    let (url, subject) = (
-        account.token_uri.as_deref().unwrap_or(TOKEN_URI),
-        options.gsuite_admin_impersonate.as_str(),
-    );
-    let key = hex::encode(Sha256::digest(account.private_key.reveal()));
-    let name = json!([url, account.client_email, key, subject]).to_string();
-    let fetch = async {
-        let assertion = account
-            .assertion(url, subject, cx.now())
-            .map_err(unusable)?;
-        let body = form(&[
-            ("grant_type", "urn:ietf:params:oauth:grant-type:jwt-bearer"),
-            ("assertion", assertion.reveal()),
-        ]);
-        let trust = Trust::default();
-        let call = Call::post(
-            url,
-            &trust,
-            "application/x-www-form-urlencoded",
-            body.into_bytes().into(),
-        );
-        request("Google's token endpoint", call)
-            .await
-            .map_err(|failure| Failure::Refused(failure.to_string()))
-    };
-    TOKENS.get(&name, AGES, fetch).await
+fn misconfigured<T>(why: &str) -> Result<T, CredentialsError> {
+    Err(CredentialsError::Misconfigured(why.to_owned()))
 }
 
-impl ServiceAccount {
-    /// `gsuite_service_account` is the key file or its path. A file is read at every login, so that it can be replaced.
-    async fn load(cx: Cx<'_>, options: &Options) -> Result<Self, &'static str> {
-        let given = encoding::trimmed(options.gsuite_service_account.reveal());
-        let malformed = |_| "gsuite_service_account is not the JSON key of a service account";
-        if given.is_empty() {
-            return Err(
-                "gsuite_service_account is required: Application Default Credentials and impersonate_principal are not supported",
-            );
-        }
-        if given.starts_with('{') {
-            return serde_json::from_str(given).map_err(malformed);
-        }
+/// `gsuite_service_account` is the key file or its path. A file is read at every login, so that it can be replaced.
+async fn given_key(cx: Cx<'_>, options: &Options) -> Result<Credentials, CredentialsError> {
+    let given = encoding::trimmed(options.gsuite_service_account.reveal());
+    let credentials = if given.starts_with('{') {
+        Credentials::from_json(given)
+            .or_else(|error| misconfigured(&format!("gsuite_service_account: {error}")))?
+    } else if !options.api_url.is_empty() {
         // Whoever writes the settings would get access tokens for a key that they cannot read.
-        if !options.api_url.is_empty() {
-            return Err("with api_url, gsuite_service_account must be the JSON key and not a path");
-        }
-        if !cx.request.mounts.may_use_host() {
-            return Err(
-                "in a namespace, gsuite_service_account must be the JSON key and not a path",
-            );
-        }
-        let file = read_key_file(given)
+        return misconfigured(
+            "with api_url, gsuite_service_account must be the JSON key and not a path",
+        );
+    } else if !cx.request.mounts.may_use_host() {
+        return misconfigured(
+            "in a namespace, gsuite_service_account must be the JSON key and not a path",
+        );
+    } else {
+        // The cause would repeat the value, which may be a secret.
+        let why = "gsuite_service_account is neither a JSON key nor a readable file that holds one";
+        Credentials::from_file(given)
             .await
-            .ok_or("gsuite_service_account is neither a JSON key nor a readable file")?;
-        serde_json::from_str(encoding::trimmed(&file)).map_err(malformed)
+            .or_else(|_| misconfigured(why))?
+    };
+    if !credentials.is_service_account_key() {
+        return misconfigured("gsuite_service_account is not the JSON key of a service account");
     }
-
-    fn key_pair(&self) -> Result<RsaKeyPair, &'static str> {
-        let pair = pem::first(self.private_key.reveal()).and_then(|der| {
-            RsaKeyPair::from_pkcs8(&der)
-                .or_else(|_| RsaKeyPair::from_der(&der))
-                .ok()
-        });
-        pair.ok_or("private_key of gsuite_service_account is not an RSA key in PEM")
-    }
-
-    /// The signed request for an access token, on behalf of `subject` unless that is empty.
-    fn assertion(&self, audience: &str, subject: &str, now: u64) -> Result<Secret, &'static str> {
-        let object = |mut value: Value| {
-            if let Some(fields) = value.as_object_mut() {
-                fields.retain(|_, value| !value.is_null() && value != "");
-            }
-            BASE64_URL.encode(value.to_string())
-        };
-        let header = object(json!({"alg": "RS256", "typ": "JWT", "kid": self.private_key_id}));
-        let claims = object(
-            json!({"iss": self.client_email, "sub": subject, "scope": SCOPES, "aud": audience, "iat": now, "exp": now + 600}),
-        );
-        let signed = format!("{header}.{claims}");
-        let pair = self.key_pair()?;
-        let mut signature = vec![0; pair.public_modulus_len()];
-        let done = pair.sign(
-            &RSA_PKCS1_SHA256,
-            &SystemRandom::new(),
-            signed.as_bytes(),
-            &mut signature,
-        );
-        done.map_err(|_| "failed to sign with the key in gsuite_service_account")?;
-        Ok(format!("{signed}.{}", BASE64_URL.encode(signature)).into())
-    }
+    Ok(credentials)
 }
 
-async fn read_key_file(path: &str) -> Option<Zeroizing<String>> {
-    // Opening a pipe would block.
-    if !tokio::fs::metadata(path).await.ok()?.is_file() {
-        return None;
+/// Application Default Credentials.
+async fn server_credentials(
+    cx: Cx<'_>,
+    options: &Options,
+) -> Result<Credentials, CredentialsError> {
+    if !cx.request.mounts.may_use_host() {
+        return misconfigured("in a namespace, gsuite_service_account is required");
     }
-    let mut file = tokio::fs::File::open(path)
-        .await
-        .ok()?
-        .take(MAX_KEY_FILE.try_into().ok()?);
-    let mut text = Zeroizing::new(String::with_capacity(MAX_KEY_FILE));
-    file.read_to_string(&mut text).await.ok()?;
-    Some(text)
+    if !may_receive_server_token(options.api_url(DIRECTORY), DOMAIN) {
+        return misconfigured(&format!(
+            "with an api_url outside {DOMAIN}, gsuite_service_account is required"
+        ));
+    }
+    Credentials::of_host(&cloud::environment).await
 }

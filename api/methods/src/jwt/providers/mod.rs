@@ -8,7 +8,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Ask as _, Cx, Failure, Feature, Secret, elsewhere, fields::Sent, remote::Call,
+    Ask as _, Cx, Failure, Feature, Secret, elsewhere,
+    fields::Sent,
+    remote::{Call, Response},
 };
 use url::Url;
 
@@ -27,7 +29,7 @@ const MAX_RESPONSE: usize = 4 << 20;
 #[serde(default)]
 struct Options {
     provider: String,
-    /// Replaces the URL of Microsoft Graph or of Google's Directory API.
+    /// Replaces the URL of Microsoft Graph or of Google's APIs.
     api_url: String,
     fetch_groups: bool,
     // The rest is for `gsuite`.
@@ -128,7 +130,7 @@ pub(super) async fn fetch(
         )
     };
     match options.provider.as_str() {
-        "gsuite" => elsewhere(gsuite::fetch(cx, &options, role, claims)).await,
+        "gsuite" => elsewhere(Box::pin(gsuite::fetch(cx, &options, role, claims))).await,
         _ if role.groups_claim.is_empty() => Ok(None),
         "azure" => {
             azure::groups(settings, &options, &role.groups_claim, claims, access_token).await
@@ -139,17 +141,25 @@ pub(super) async fn fetch(
     }
 }
 
-/// The JSON response of `api`, which errors name. An outage is a 5xx, and a refusal a 400.
+fn unavailable(api: &str, error: &str) -> Failure {
+    tracing::warn!(api, error, "the API of an identity provider is unavailable");
+    Failure::Away(format!("{api} is unavailable"))
+}
+
+/// The JSON response of `api`, which errors name.
 async fn request<T: DeserializeOwned>(api: &str, call: Call<'_>) -> Result<T, Failure> {
-    let unavailable = |error: String| {
-        tracing::warn!(api, error, "the API of an identity provider is unavailable");
-        Failure::Away(format!("{api} is unavailable"))
-    };
     let response = call.at_most(MAX_RESPONSE).send().await;
-    let response = response.map_err(|error| unavailable(error.to_string()))?;
+    parse_response(
+        api,
+        &response.map_err(|error| unavailable(api, &error.to_string()))?,
+    )
+}
+
+/// An outage is a 5xx, and a refusal a 400.
+fn parse_response<T: DeserializeOwned>(api: &str, response: &Response) -> Result<T, Failure> {
     match response.status {
         200 => serde_json::from_slice(&response.body)
-            .map_err(|_| unavailable("malformed response".to_owned())),
+            .map_err(|_| unavailable(api, "malformed response")),
         status @ 400..=404 => {
             tracing::warn!(
                 api,
@@ -160,6 +170,6 @@ async fn request<T: DeserializeOwned>(api: &str, call: Call<'_>) -> Result<T, Fa
                 "{api} rejected the request with status {status}"
             )))
         }
-        status => Err(unavailable(format!("status {status}"))),
+        status => Err(unavailable(api, &format!("status {status}"))),
     }
 }

@@ -10,6 +10,8 @@ use strongroom_kit::{
 };
 
 use crate::{
+    cloud::tests::set_environment,
+    google_credentials::tests::token_services,
     jose::{Token, key_of_pem, signer::Signer},
     table,
 };
@@ -55,12 +57,12 @@ async fn a_provider_config_is_validated() {
         ),
         (json!({"provider": "azure", "api_url": "x"}), "api_url"),
         (
-            json!({"provider": "gsuite", "fetch_groups": true}),
+            json!({"provider": "gsuite", "fetch_groups": true, "api_url": "https://elsewhere.invalid"}),
             "gsuite_service_account is required",
         ),
         (
-            json!({"provider": "gsuite", "impersonate_principal": "a"}),
-            "are not supported",
+            json!({"provider": "gsuite", "impersonate_principal": "a/b"}),
+            "not the email address",
         ),
         (
             json!({"provider": "gsuite", "gsuite_service_account": "{}"}),
@@ -231,4 +233,31 @@ async fn google_workspace_groups_and_schemas_come_from_the_directory_api() {
         fixture.mount.data(Read, "config", "{}").unwrap()["provider_config"],
         config
     );
+}
+
+#[tokio::test]
+async fn google_workspace_is_called_with_the_servers_credentials_without_a_key() {
+    let server = StandIn::start(|request| {
+        let groups = json!({"groups": [{"email": request.header("authorization")}]});
+        token_services(request).unwrap_or_else(|| Said::new(200, groups))
+    });
+    let (server, fixture) = (server.await.unwrap(), Fixture::new());
+    set_environment(&[(
+        "GCE_METADATA_HOST",
+        server.url.trim_start_matches("http://"),
+    )]);
+    for (principal, admin, token) in [
+        ("", "", "Bearer machine"),
+        ("", "admin@x", "Bearer machine"),
+        ("other@x", "", "Bearer other-by-machine"),
+        ("other@x", "admin@x", "Bearer other@x:admin@x"),
+    ] {
+        let config = json!({"provider": "gsuite", "api_url": server.url, "fetch_groups": true, "impersonate_principal": principal, "gsuite_admin_impersonate": admin});
+        fixture.configure(config).await.unwrap();
+        let grant = fixture
+            .log_in(json!({"Job": {"team": "ops"}}), "")
+            .await
+            .unwrap();
+        assert_eq!(grant.group_aliases, [token]);
+    }
 }

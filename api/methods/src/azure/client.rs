@@ -1,0 +1,138 @@
+//! The mount's credentials, and the APIs that it calls with them.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Cx, Failure, Kept, Secret, remote::Retry};
+
+use super::{
+    Settings,
+    credentials::{AccessToken, Client, Cloud, Credentials, CredentialsError},
+};
+use crate::cloud::{
+    self,
+    api::{Api, TokenSource, credentials_failure},
+};
+
+/// `client_secret`, and the state of its rotation.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredSecret {
+    pub(super) current: Secret,
+    /// Replaces `current` as soon as Entra ID accepts it.
+    pub(super) next: Option<NextSecret>,
+    /// Key IDs of the secrets to remove from the application once there is no `next`.
+    pub(super) obsolete: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct NextSecret {
+    pub(super) secret: Secret,
+    /// Unix time in seconds.
+    pub(super) created: u64,
+}
+
+impl Kept for StoredSecret {
+    const FOLDER: &str = "client-secret";
+    const WRAPPED: bool = true;
+}
+
+impl StoredSecret {
+    pub(super) fn new(current: Secret) -> Self {
+        Self {
+            current,
+            next: None,
+            obsolete: Vec::new(),
+        }
+    }
+}
+
+/// One API of Azure, with credentials for it.
+pub(super) struct Service {
+    name: &'static str,
+    url: String,
+    credentials: Credentials,
+    retry: Retry,
+    now: u64,
+}
+
+impl TokenSource for Service {
+    async fn token(&self) -> Result<Arc<AccessToken>, CredentialsError> {
+        self.credentials.access_token(&self.url, self.now).await
+    }
+}
+
+impl Service {
+    /// `None`: the mount has no credentials.
+    pub(super) async fn resource_manager(
+        cx: Cx<'_>,
+        settings: &Settings,
+    ) -> Result<Option<Self>, Failure> {
+        let stored = cx.store.get::<StoredSecret>("").await?;
+        if stored.is_none() && !settings.use_server_credentials {
+            return Ok(None);
+        }
+        let url = endpoint(settings, &settings.resource_manager_url, |cloud| {
+            cloud.resource_manager
+        })?;
+        let secret = stored.map(|stored| stored.current);
+        Self::new(cx, settings, "Azure Resource Manager", url, secret).map(Some)
+    }
+
+    pub(super) fn graph(cx: Cx<'_>, settings: &Settings, secret: &Secret) -> Result<Self, Failure> {
+        let url = endpoint(settings, &settings.graph_url, |cloud| cloud.graph)?;
+        Self::new(cx, settings, "Microsoft Graph", url, Some(secret.clone()))
+    }
+
+    fn new(
+        cx: Cx<'_>,
+        settings: &Settings,
+        name: &'static str,
+        url: &str,
+        secret: Option<Secret>,
+    ) -> Result<Self, Failure> {
+        let client = Client {
+            authority: endpoint(settings, &settings.authority_url, |cloud| cloud.authority)?,
+            tenant_id: &settings.tenant_id,
+            client_id: &settings.client_id,
+        };
+        let credentials = match secret {
+            Some(secret) => Credentials::with_secret(client, secret),
+            None => {
+                settings
+                    .check_server_credentials(cx)
+                    .map_err(|failure| Failure::Refused(failure.to_string()))?;
+                Credentials::of_host(client, &cloud::environment)
+            }
+        };
+        Ok(Self {
+            name,
+            url: url.to_owned(),
+            credentials: credentials.map_err(|error| credentials_failure(name, &error))?,
+            retry: settings.retry(),
+            now: cx.now(),
+        })
+    }
+
+    pub(super) fn api(&self) -> Api<'_, Self> {
+        Api {
+            name: self.name,
+            base: &self.url,
+            source: self,
+            retry: self.retry,
+        }
+    }
+}
+
+/// `custom`, or else the endpoint of the mount's cloud.
+fn endpoint<'a>(
+    settings: &Settings,
+    custom: &'a str,
+    default: fn(Cloud) -> &'static str,
+) -> Result<&'a str, Failure> {
+    if !custom.is_empty() {
+        return Ok(custom.trim_end_matches('/'));
+    }
+    let unknown = "unknown environment; set authority_url, graph_url and resource_manager_url";
+    let url = Cloud::named(&settings.environment).map(default);
+    url.ok_or_else(|| Failure::Refused(unknown.to_owned()))
+}

@@ -1,0 +1,153 @@
+//! Calls a JSON API of Google or Azure with the mount's credentials.
+//!
+//! Invariant: an outage, and a rejection of the mount's credentials, is a 5xx. Only "no such resource" can fail a client's login.
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use strongroom_kit::{
+    Failure,
+    remote::{Call, Response, Retry, Trust, is_loopback},
+};
+use url::Url;
+
+use super::access_token::{AccessToken, error_codes};
+use crate::aws_credentials::CredentialsError;
+
+/// Bytes.
+const MAX_RESPONSE: usize = 4 << 20;
+
+/// Credentials, and what their tokens are for.
+pub(crate) trait TokenSource: Sync {
+    fn token(&self) -> impl Future<Output = Result<Arc<AccessToken>, CredentialsError>> + Send;
+}
+
+pub(crate) struct Api<'a, S> {
+    /// For errors.
+    pub(crate) name: &'static str,
+    pub(crate) base: &'a str,
+    pub(crate) source: &'a S,
+    pub(crate) retry: Retry,
+}
+
+/// Logs why there is no token. The client is not told, because the cause can name files of the server.
+pub(crate) fn credentials_failure(api: &str, error: &CredentialsError) -> Failure {
+    tracing::warn!(api, %error, "failed to get an access token");
+    let why = format!("failed to get an access token for {api}; see the server's log");
+    match error {
+        CredentialsError::Misconfigured(_) => Failure::Refused(why),
+        CredentialsError::Unavailable(_) => Failure::Away(why),
+    }
+}
+
+/// Whether the server's own tokens may go to `url`, which a mount's administrator has chosen: HTTPS within `domain`, or loopback.
+pub(crate) fn may_receive_server_token(url: &str, domain: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| {
+        let rest = url.domain().and_then(|host| host.strip_suffix(domain));
+        let is_within = rest.is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));
+        is_loopback(&url) || (url.scheme() == "https" && is_within)
+    })
+}
+
+impl<S: TokenSource> Api<'_, S> {
+    /// Each of `path` stays one segment. Empty query parameters are omitted.
+    pub(crate) fn url(&self, path: &[&str], query: &[(&str, &str)]) -> Result<Url, Failure> {
+        if path.iter().any(|part| matches!(*part, "" | "." | "..")) {
+            return Err(Failure::bad("a resource name is empty or not valid"));
+        }
+        let invalid =
+            || Failure::Refused(format!("the configured URL of {} is not valid", self.name));
+        let mut url = Url::parse(self.base).map_err(|_| invalid())?;
+        url.path_segments_mut()
+            .map_err(|()| invalid())?
+            .pop_if_empty()
+            .extend(path);
+        for (name, value) in query.iter().filter(|(_, value)| !value.is_empty()) {
+            url.query_pairs_mut().append_pair(name, value);
+        }
+        Ok(url)
+    }
+
+    /// GET, or POST with a `body`. After a 401 it is repeated once with a new token.
+    pub(crate) async fn send(&self, url: &Url, body: Option<&Value>) -> Result<Response, Failure> {
+        let response = Box::pin(self.attempt(url, body)).await?;
+        if response.status != 401 {
+            return Ok(response);
+        }
+        Box::pin(self.attempt(url, body)).await
+    }
+
+    async fn attempt(&self, url: &Url, body: Option<&Value>) -> Result<Response, Failure> {
+        let token = self.source.token().await;
+        let token = token.map_err(|error| credentials_failure(self.name, &error))?;
+        let trust = Trust::default();
+        let call = match body.map(|body| body.to_string().into_bytes()) {
+            Some(body) => Call::post(url.as_str(), &trust, "application/json", body.into()),
+            None => Call::get(url.as_str(), &trust),
+        };
+        let call = call.bearer(token.reveal()).retrying(self.retry);
+        let response = call.at_most(MAX_RESPONSE).send().await;
+        let response = response.map_err(|error| self.unavailable(&error.to_string()))?;
+        if response.status == 401 {
+            token.invalidate();
+        }
+        Ok(response)
+    }
+
+    /// The decoded response, or `None` for a 404. An empty body is `null`.
+    pub(crate) async fn find<T: DeserializeOwned>(
+        &self,
+        url: &Url,
+        body: Option<&Value>,
+    ) -> Result<Option<T>, Failure> {
+        let response = self.send(url, body).await?;
+        if response.is_success() {
+            let json = match response.body.as_slice() {
+                [] => b"null".as_slice(),
+                json => json,
+            };
+            let decoded = serde_json::from_slice(json).map(Some);
+            return decoded.map_err(|_| self.unavailable("malformed response"));
+        }
+        let error = format!("status {}{}", response.status, error_codes(&response.body));
+        if response.status == 404 {
+            Ok(None)
+        } else if response.is_transient() {
+            Err(self.unavailable(&error))
+        } else {
+            let (api, path) = (self.name, url.path());
+            tracing::warn!(api, path, error, "a cloud API rejected a request");
+            Err(Failure::Refused(format!(
+                "{api} rejected the server's request: {error}"
+            )))
+        }
+    }
+
+    pub(crate) fn unavailable(&self, error: &str) -> Failure {
+        tracing::warn!(api = self.name, error, "a cloud API is unavailable");
+        Failure::Away(format!("{} is unavailable", self.name))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_receive_server_token;
+
+    #[test]
+    fn the_servers_tokens_stay_within_the_cloud() {
+        for (url, expected) in [
+            ("https://compute-a.p.googleapis.com/compute/v1", true),
+            ("http://127.0.0.1:8080", true),
+            ("http://compute.googleapis.com", false),
+            ("https://notgoogleapis.com", false),
+            ("https://googleapis.com@other.test", false),
+        ] {
+            assert_eq!(
+                may_receive_server_token(url, "googleapis.com"),
+                expected,
+                "{url}"
+            );
+        }
+    }
+}

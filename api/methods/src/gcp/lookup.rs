@@ -1,0 +1,249 @@
+//! Looks up what a token does not say: the labels and group of an instance, and the folders and organization of a project.
+
+use std::sync::Arc;
+
+use serde::Deserialize;
+use serde_json::json;
+use strongroom_kit::{Cx, Failure, fields::Texts, remote::Retry};
+
+use super::{
+    Role, Settings,
+    config::StoredKey,
+    credentials::{AccessToken, CLOUD_PLATFORM, Credentials, CredentialsError, DOMAIN},
+    login::Workload,
+};
+use crate::{
+    cloud::{
+        self,
+        api::{Api, TokenSource, credentials_failure, may_receive_server_token},
+    },
+    require,
+};
+
+/// Of the members of one instance group, with up to 500 each.
+const MAX_PAGES: usize = 20;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Instance {
+    id: String,
+    status: String,
+    self_link: String,
+    #[serde(default)]
+    labels: Texts,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct MemberPage {
+    items: Vec<Member>,
+    next_page_token: String,
+}
+
+#[derive(Deserialize)]
+struct Member {
+    instance: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Account {
+    project_id: String,
+    #[serde(default)]
+    disabled: bool,
+}
+
+#[derive(Deserialize)]
+struct Ancestry {
+    ancestor: Vec<Ancestor>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Ancestor {
+    resource_id: ResourceId,
+}
+
+#[derive(Deserialize)]
+struct ResourceId {
+    r#type: String,
+    id: String,
+}
+
+/// Google's APIs, with the mount's key or else the server's credentials.
+pub(super) struct Google<'a> {
+    settings: &'a Settings,
+    credentials: Credentials,
+    is_servers: bool,
+    now: u64,
+}
+
+impl TokenSource for Google<'_> {
+    async fn token(&self) -> Result<Arc<AccessToken>, CredentialsError> {
+        self.credentials
+            .access_token(CLOUD_PLATFORM, self.now)
+            .await
+    }
+}
+
+impl<'a> Google<'a> {
+    pub(super) async fn of(cx: Cx<'_>, settings: &'a Settings) -> Result<Self, Failure> {
+        let refused = |why: &str| Err(Failure::Refused(why.to_owned()));
+        let key = cx.store.get::<StoredKey>("").await?;
+        let credentials = match &key {
+            Some(key) => Credentials::from_json(key.json.reveal()),
+            // The server's identity is not the one that the operator has chosen.
+            None if !settings.client_email.is_empty() => {
+                return refused(
+                    "the private key of the mount's credentials is not stored; write credentials again",
+                );
+            }
+            None if !cx.request.mounts.may_use_host() => {
+                return refused(
+                    "the mount has no credentials, and only the root namespace may use the server's",
+                );
+            }
+            None => Credentials::of_host(&cloud::environment).await,
+        };
+        Ok(Self {
+            settings,
+            credentials: credentials
+                .map_err(|error| credentials_failure("Google Cloud", &error))?,
+            is_servers: key.is_none(),
+            now: cx.now(),
+        })
+    }
+
+    fn api(
+        &self,
+        name: &'static str,
+        key: &str,
+        default: &'static str,
+    ) -> Result<Api<'_, Self>, Failure> {
+        let base = self.settings.endpoint(key).unwrap_or(default);
+        if self.is_servers && !may_receive_server_token(base, DOMAIN) {
+            return Err(Failure::Refused(format!(
+                "custom_endpoint {key} is not an HTTPS URL within {DOMAIN}, so the mount needs its own credentials"
+            )));
+        }
+        Ok(Api {
+            name,
+            base,
+            source: self,
+            retry: Retry::DEFAULT,
+        })
+    }
+
+    /// Adds to `who` the bound labels that its instance has, and a bound group that contains it.
+    pub(super) async fn describe_instance(
+        &self,
+        role: &Role,
+        who: &mut Workload,
+    ) -> Result<(), Failure> {
+        let api = self.api(
+            "the Compute Engine API",
+            "compute",
+            "https://compute.googleapis.com",
+        )?;
+        // Vault's `custom_endpoint` has to include this path.
+        let base = format!("{}/compute/v1", api.base.trim_end_matches("/compute/v1"));
+        let api = Api { base: &base, ..api };
+        let project = who.instance_project.as_str();
+        let path = [
+            "projects",
+            project,
+            "zones",
+            &who.zone,
+            "instances",
+            &who.instance_name,
+        ];
+        let url = api.url(&path, &[("fields", "id,status,selfLink,labels")])?;
+        let instance: Option<Instance> = api.find(&url, None).await?;
+        // A name can be reused by a new instance.
+        let instance = instance.filter(|instance| instance.id == who.instance_id);
+        let mut instance = instance.ok_or_else(|| Failure::bad("the instance does not exist"))?;
+        require(
+            matches!(&*instance.status, "PROVISIONING" | "STAGING" | "RUNNING"),
+            "the instance is not running",
+        )?;
+        instance
+            .labels
+            .retain(|key, _| role.labels().any(|(bound, _)| bound == key));
+        who.labels = instance.labels;
+        let mut places = vec![("zones", who.zone.as_str())];
+        // As in Vault, a role with zones means zonal groups.
+        if role.bound_zones.is_empty() {
+            places.push(("regions", who.region()));
+        }
+        for group in &role.bound_instance_groups {
+            for &(kind, place) in &places {
+                let path = [
+                    "projects",
+                    project,
+                    kind,
+                    place,
+                    "instanceGroups",
+                    group,
+                    "listInstances",
+                ];
+                if is_member(&api, &path, &instance.self_link).await? {
+                    who.instance_group.clone_from(group);
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// `project-ID`, `folder-ID` for each folder above it, and `organization-ID`.
+    pub(super) async fn group_aliases(
+        &self,
+        role: &Role,
+        who: &Workload,
+    ) -> Result<Vec<String>, Failure> {
+        let project = if role.is_for_instances() {
+            who.instance_project.clone()
+        } else {
+            self.project_of_account(&who.email).await?
+        };
+        let api = self.api(
+            "Google's Resource Manager API",
+            "crm",
+            "https://cloudresourcemanager.googleapis.com",
+        )?;
+        let url = api.url(&["v1", "projects", &format!("{project}:getAncestry")], &[])?;
+        let ancestry: Option<Ancestry> = api.find(&url, Some(&json!({}))).await?;
+        let ancestry = ancestry.ok_or_else(|| Failure::bad("the project does not exist"))?;
+        let ids = ancestry.ancestor.into_iter().map(|one| one.resource_id);
+        Ok(ids.map(|id| format!("{}-{}", id.r#type, id.id)).collect())
+    }
+
+    async fn project_of_account(&self, email: &str) -> Result<String, Failure> {
+        let api = self.api("Google's IAM API", "iam", "https://iam.googleapis.com")?;
+        let url = api.url(&["v1", "projects", "-", "serviceAccounts", email], &[])?;
+        let account: Option<Account> = api.find(&url, None).await?;
+        let account = account.ok_or_else(|| Failure::bad("the service account does not exist"))?;
+        require(!account.disabled, "the service account is disabled")?;
+        Ok(account.project_id)
+    }
+}
+
+/// Whether the group whose members are listed at `path` exists and contains `instance`.
+async fn is_member(
+    api: &Api<'_, Google<'_>>,
+    path: &[&str],
+    instance: &str,
+) -> Result<bool, Failure> {
+    let (filter, mut page_token) = (format!("instance eq {instance}"), String::new());
+    for _ in 0..MAX_PAGES {
+        let url = api.url(path, &[("filter", &filter), ("pageToken", &page_token)])?;
+        let page: MemberPage = api.find(&url, Some(&json!({}))).await?.unwrap_or_default();
+        // The filter is a regular expression, so it does not decide.
+        let is_member = page.items.iter().any(|member| member.instance == instance);
+        if is_member || page.next_page_token.is_empty() {
+            return Ok(is_member);
+        }
+        page_token = page.next_page_token;
+    }
+    Err(api.unavailable("too many pages of instances"))
+}
