@@ -21,9 +21,10 @@ use crate::{
     require,
 };
 
-const COMPUTE_VERSION: &str = "2023-03-01";
-const IDENTITY_VERSION: &str = "2023-01-31";
-const PROVIDERS_VERSION: &str = "2021-04-01";
+/// Values of `api-version`.
+const COMPUTE_API: &str = "2023-03-01";
+const IDENTITY_API: &str = "2023-01-31";
+const PROVIDERS_API: &str = "2021-04-01";
 /// Of the identities in one resource group.
 const MAX_PAGES: usize = 50;
 
@@ -169,9 +170,9 @@ async fn resource_of(
 
 async fn get(api: &Api<'_, Service>, id: &ResourceId<'_>) -> Result<Option<Resource>, Failure> {
     let version = if id.is_compute() {
-        COMPUTE_VERSION.to_owned()
+        COMPUTE_API.to_owned()
     } else if id.is(IDENTITY) {
-        IDENTITY_VERSION.to_owned()
+        IDENTITY_API.to_owned()
     } else {
         api_version(api, id).await?
     };
@@ -182,7 +183,7 @@ async fn get(api: &Api<'_, Service>, id: &ResourceId<'_>) -> Result<Option<Resou
 /// The newest version of the API for this type of resource. A preview counts only if there is no other.
 async fn api_version(api: &Api<'_, Service>, id: &ResourceId<'_>) -> Result<String, Failure> {
     let path = ["subscriptions", id.subscription, "providers", id.namespace];
-    let url = api.url(&path, &[("api-version", PROVIDERS_VERSION)])?;
+    let url = api.url(&path, &[("api-version", PROVIDERS_API)])?;
     let provider: Provider = api.find(&url, None).await?.unwrap_or_default();
     let wanted = id.full_type();
     let types = provider.resource_types.into_iter();
@@ -224,7 +225,7 @@ async fn group_of_identity<'a>(
             "Microsoft.ManagedIdentity",
             IDENTITY,
         ];
-        let url = api.url(&path, &[("api-version", IDENTITY_VERSION)])?;
+        let url = api.url(&path, &[("api-version", IDENTITY_API)])?;
         if lists_identity(api, url, principal).await? {
             return Ok(group);
         }
