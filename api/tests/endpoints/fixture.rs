@@ -354,7 +354,7 @@ impl Fixture {
         self.post("auth/oidc/role/browser", json!({ "user_claim": "sub", "allowed_redirect_uris": [url] })).await;
         self.values("auth/oidc/oidc/", json!({ "role": "browser" }));
 
-        self.create_with("auth/azure/config", json!({ "tenant_id": "x", "resource": "vault/x" })).await;
+        self.create_with("auth/azure/config", json!({ "tenant_id": "x", "resource": "vault/x", "client_id": "x", "client_secret": SECRET })).await;
         self.create_with("auth/azure/role/{name}", json!({ "bound_service_principal_ids": ["x"] })).await;
 
         self.create_with("auth/kubernetes/config", json!({ "disable_local_ca_jwt": true, "token_reviewer_jwt": SECRET })).await;

@@ -34,7 +34,7 @@ impl Mocks {
         }
     }
 
-    /// Of the HTTP server: an OIDC provider, GitHub, Kubernetes, AWS STS and RabbitMQ in one.
+    /// Of the HTTP server: an OIDC provider, GitHub, Kubernetes, AWS STS, Azure and RabbitMQ in one.
     pub(crate) fn url(&self) -> &str {
         &self.http.url
     }
@@ -60,6 +60,9 @@ fn http(request: &Asked, jwks: Option<&Value>) -> Said {
             "id_token_signing_alg_values_supported": ["ES256"],
         }),
         path if path.ends_with("/certs") => json!(jwks),
+        "/x/oauth2/v2.0/token" => json!({ "access_token": "x" }),
+        "/v1.0/applications(appId='x')" => json!({ "id": "x", "passwordCredentials": [] }),
+        "/v1.0/applications/x/addPassword" => json!({ "secretText": crate::call::SECRET }),
         "/user" | "/orgs/x" => json!({ "id": 1, "login": "x" }),
         "/user/orgs" => json!([{ "id": 1, "login": "x" }]),
         "/user/teams" => json!([]),

@@ -38,8 +38,6 @@ NOT_WRITTEN = [
     ("auth/aws/role/*", "bound_account_id bound_ami_id bound_ec2_instance_id bound_iam_instance_profile_arn bound_iam_role_arn", "no EC2 API"),
     ("auth/aws/role/*", "bound_region bound_subnet_id bound_vpc_id inferred_aws_region inferred_entity_type role_tag", "no EC2 API"),
     ("auth/aws/role/*", "allow_instance_migration disallow_reauthentication", "no EC2 API"),
-    ("auth/azure/config", "client_secret root_password_ttl", "no Azure Resource Manager API"),
-    ("auth/gcp/role/*", "add_group_aliases", "no Google Resource Manager API"),
     ("auth/gcp/role/*", "bound_instance_group bound_region bound_zone project_id service_accounts", "former names of other fields"),
     ("auth/jwt/config", "unsupported_critical_cert_extensions", "the TLS verifier has no such setting"),
 ]
@@ -117,7 +115,7 @@ CASES = {
     "azure-config": Case(
         "auth/azure/config",
         {"tenant_id": "11111111-2222-3333-4444-555555555555", "resource": "$mock", "client_id": "Client", "environment": "AzureUSGovernmentCloud"}
-        | {"max_retries": 2},
+        | {"client_secret": "secret", "max_retries": 2},
     ),
     "azure-role": Case(
         "auth/azure/role/shop",

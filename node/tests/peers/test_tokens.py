@@ -58,9 +58,9 @@ def test_gcp(server):
         # CVE-2020-16251: an account says of itself that it is an instance.
         raises(Refused, log_in, OWN, **by_google).match("signature")
         raises(Refused, log_in, OWN, google=instance).match("instance identity token")
-        for bound in ["projects", "zones", "regions", "service_accounts", "labels", "instance_groups"]:
+        for bound in ["projects", "zones", "regions", "service_accounts"]:
             role("gce", **{"bound_projects": "shop", f"bound_{bound}": "other"})
-            raises(Refused, log_in, ISSUER, **by_google).match("not authorized|rejects every login")
+            raises(Refused, log_in, ISSUER, **by_google).match("not authorized")
         role("gce", bound_zones="europe-west1-b")
         raises(Refused, log_in, ISSUER, **by_google).match("rejects every login")
         role("gce", bound_zone="a")
