@@ -33,6 +33,18 @@ pub fn direct_issuer<'t>(
     usage: Usage,
     now: UnixTime,
 ) -> Option<&'t CertificateDer<'t>> {
+    let algorithms = PROVIDER.signature_verification_algorithms.all;
+    direct_issuer_by(algorithms, certificate, trusted, usage, now)
+}
+
+/// As [`direct_issuer`], with these signature algorithms.
+pub(super) fn direct_issuer_by<'t>(
+    algorithms: &[&dyn SignatureVerificationAlgorithm],
+    certificate: &CertificateDer<'_>,
+    trusted: &'t [CertificateDer<'t>],
+    usage: Usage,
+    now: UnixTime,
+) -> Option<&'t CertificateDer<'t>> {
     let leaf = parse(certificate)?;
     // webpki refuses a critical extension that it does not know.
     let is_legacy =
@@ -41,7 +53,6 @@ pub fn direct_issuer<'t>(
         return None;
     }
     let (message, signature) = (leaf.tbs_certificate.as_ref(), &leaf.signature_value.data);
-    let algorithms = PROVIDER.signature_verification_algorithms.all;
     trusted.iter().find(|issuer| {
         parse(issuer).is_some_and(|issuer| {
             issuer.subject().as_raw() == leaf.issuer().as_raw()
@@ -131,7 +142,7 @@ pub(super) fn verify_tls13_signature(
     }
 }
 
-fn parse<'c>(certificate: &'c CertificateDer<'_>) -> Option<X509Certificate<'c>> {
+pub(super) fn parse<'c>(certificate: &'c CertificateDer<'_>) -> Option<X509Certificate<'c>> {
     let (rest, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
     rest.is_empty().then_some(parsed)
 }

@@ -4,6 +4,7 @@
 //! listed as trusted, an X.509 version 1 certificate, and an end-entity certificate with `CA:TRUE`.
 
 mod clients;
+mod extensions;
 mod legacy;
 mod servers;
 #[cfg(test)]

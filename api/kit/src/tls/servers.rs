@@ -8,9 +8,9 @@ use rustls::{
     },
     server::ParsedCertificate,
 };
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls_pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 
-use super::{PROVIDER, TlsError, Usage, legacy};
+use super::{PROVIDER, TlsError, Usage, extensions::Originals, legacy};
 
 /// How much of a server's certificate is verified. That the server has its key always is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +30,7 @@ pub struct ServerVerifier {
     trusted: Vec<CertificateDer<'static>>,
     roots: RootCertStore,
     names: Vec<ServerName<'static>>,
+    ignored_extensions: Vec<String>,
 }
 
 impl ServerVerifier {
@@ -54,6 +55,7 @@ impl ServerVerifier {
             trusted,
             roots,
             names: Vec::new(),
+            ignored_extensions: Vec::new(),
         })
     }
 
@@ -63,6 +65,13 @@ impl ServerVerifier {
         let names = names.iter().map(|name| Self::server_name(name));
         self.names = names.collect::<Result<_, _>>()?;
         Ok(self)
+    }
+
+    /// Accepts certificates with these unknown critical extensions, given as OIDs in dotted decimal notation.
+    #[must_use]
+    pub fn ignoring_extensions(mut self, oids: &[String]) -> Self {
+        self.ignored_extensions = oids.to_vec();
+        self
     }
 
     /// Parses a configured server name. The star of a wildcard becomes a label that only a wildcard certificate covers.
@@ -75,19 +84,19 @@ impl ServerVerifier {
 
     fn verify_chain(
         &self,
+        algorithms: &[&dyn SignatureVerificationAlgorithm],
         end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        if legacy::is_listed(end_entity, &self.trusted, now)
-            || legacy::direct_issuer(end_entity, &self.trusted, Usage::Server, now).is_some()
+        if legacy::direct_issuer_by(algorithms, end_entity, &self.trusted, Usage::Server, now)
+            .is_some()
         {
             return Ok(());
         }
         if legacy::version_1_key(end_entity).is_some() {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        let algorithms = PROVIDER.signature_verification_algorithms.all;
         let parsed = ParsedCertificate::try_from(end_entity)?;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
@@ -131,11 +140,21 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.verification != Verification::None {
-            self.verify_chain(end_entity, intermediates, now)?;
+        let mut originals = Originals::default();
+        let leaf = originals.relax(end_entity, &self.ignored_extensions);
+        if self.verification != Verification::None
+            && !legacy::is_listed(end_entity, &self.trusted, now)
+        {
+            let intermediates = intermediates.iter();
+            let intermediates: Vec<_> = intermediates
+                .map(|one| originals.relax(one, &self.ignored_extensions))
+                .collect();
+            originals.with_algorithms(|algorithms| {
+                self.verify_chain(algorithms, &leaf, &intermediates, now)
+            })?;
         }
         if self.verification == Verification::Full {
-            self.verify_name(end_entity, server_name)?;
+            self.verify_name(&leaf, server_name)?;
         }
         Ok(ServerCertVerified::assertion())
     }

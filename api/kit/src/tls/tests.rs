@@ -1,6 +1,6 @@
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, GeneralSubtree,
-    IsCa, KeyPair, NameConstraints, PublicKeyData as _, SigningKey as _,
+    BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, KeyPair, NameConstraints, PublicKeyData as _, SigningKey as _,
 };
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
@@ -19,6 +19,13 @@ struct Party {
 }
 
 impl Party {
+    /// For a certificate that rustls does not parse.
+    fn identity_unchecked(&self) -> CertifiedKey {
+        let key = self.key.serialize_der().try_into().unwrap();
+        let key = PROVIDER.key_provider.load_private_key(key).unwrap();
+        CertifiedKey::new(vec![self.certificate.clone()], key)
+    }
+
     fn identity(&self) -> Result<CertifiedKey, TlsError> {
         identity(
             vec![self.certificate.clone()],
@@ -208,4 +215,78 @@ async fn a_trusted_end_entity_certificate_signs_for_nobody() {
         &pinned,
     );
     assert!(!is_trusted_server(&server, Verification::Full, pinned.der()).await);
+}
+
+fn with_critical(mut params: CertificateParams, oid: &[u64]) -> CertificateParams {
+    let mut extension = CustomExtension::from_oid_content(oid, vec![5, 0]);
+    extension.set_criticality(true);
+    params.custom_extensions.push(extension);
+    params
+}
+
+/// Ignores the extension 1.2.3.4, and tries to ignore name constraints.
+async fn is_trusted_ignoring(
+    server: &Party,
+    intermediates: &[&Ca],
+    trusted: &CertificateDer<'static>,
+) -> bool {
+    let mut identity = server.identity_unchecked();
+    identity
+        .cert
+        .extend(intermediates.iter().map(|ca| ca.der().clone()));
+    let verifier = ServerVerifier::new(Verification::Full, vec![trusted.clone()]).unwrap();
+    let verifier = verifier.ignoring_extensions(&["1.2.3.4".to_owned(), "2.5.29.30".to_owned()]);
+    connects(&TLS13, (identity, ClientVerifier::any()), (None, verifier)).await
+}
+
+#[tokio::test]
+async fn an_ignored_critical_extension_weakens_no_other_check() {
+    let listed = |params| with_critical(params, &[1, 2, 3, 4]);
+    let leaf = |name: &str| listed(CertificateParams::new([name.to_owned()]).unwrap());
+    let (root, other) = (ca(ca_params("root")), ca(ca_params("root")));
+    let intermediate = |mut params: CertificateParams| {
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, "intermediate");
+        CertifiedIssuer::signed_by(params, KeyPair::generate().unwrap(), &root).unwrap()
+    };
+
+    for params in [leaf("host.test"), listed(ca_params("host.test"))] {
+        let server = issue(&params, &root);
+        assert!(is_trusted_ignoring(&server, &[], root.der()).await);
+        assert!(is_trusted_ignoring(&server, &[], &server.certificate).await);
+        assert!(!is_trusted_ignoring(&server, &[], other.der()).await);
+        let strict = ServerVerifier::new(Verification::Full, vec![root.der().clone()]).unwrap();
+        let server = (server.identity_unchecked(), ClientVerifier::any());
+        assert!(!connects(&TLS13, server, (None, strict)).await);
+    }
+
+    let mut expired = leaf("host.test");
+    expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+    let mut for_clients = leaf("host.test");
+    for_clients.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    let unlisted = with_critical(leaf("host.test"), &[1, 2, 3, 5]);
+    for params in [expired, for_clients, unlisted, leaf("other.test")] {
+        assert!(!is_trusted_ignoring(&issue(&params, &root), &[], root.der()).await);
+    }
+
+    let mut constrained = listed(ca_params("ca"));
+    constrained.name_constraints = Some(NameConstraints {
+        permitted_subtrees: vec![GeneralSubtree::DnsName("other.test".to_owned())],
+        excluded_subtrees: Vec::new(),
+    });
+    for (params, want) in [
+        (listed(ca_params("ca")), true),
+        (with_critical(ca_params("ca"), &[1, 2, 3, 5]), false),
+        (leaf("ca"), false),
+        (constrained, false),
+    ] {
+        let issuer = intermediate(params);
+        let server = issue(&leaf("host.test"), &issuer);
+        assert_eq!(
+            is_trusted_ignoring(&server, &[&issuer], root.der()).await,
+            want
+        );
+        assert!(!is_trusted_ignoring(&server, &[&issuer], other.der()).await);
+    }
 }

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Cx, Failure, Kept, Secret, fields, remote::Trust};
+use strongroom_kit::{Answer, Cx, Failure, Feature, Kept, Secret, fields, remote::Trust};
 
 use super::{
     keys::{self, Source},
@@ -50,10 +50,11 @@ pub(crate) struct Settings {
     /// Issuer URL of the OIDC provider, without `/.well-known/openid-configuration`. Required for OIDC logins. Cannot be combined with
     /// another key source.
     pub(crate) oidc_discovery_url: String,
-    /// OAuth response mode. Stored for compatibility and has no effect: logins always use `query`.
+    /// OAuth response mode. `form_post` lets the provider post its response, and is required for the response type `id_token`. Empty means
+    /// `query`.
     #[schemars(extend("enum" = ["query", "form_post"]))]
     pub(crate) oidc_response_mode: String,
-    /// OAuth response types. Stored for compatibility and has no effect: logins always use `code`.
+    /// OAuth response types. With `id_token`, logins use the implicit flow instead of the authorization code flow. Empty means `code`.
     #[schemars(extend("items" = {"type": "string", "enum": ["code", "id_token"]}))]
     pub(crate) oidc_response_types: Vec<String>,
     /// Host names to accept in the TLS certificates of the OIDC provider and JWKS endpoints, instead of the host names in their URLs.
@@ -63,6 +64,9 @@ pub(crate) struct Settings {
     /// Stores the configuration with a warning even if the signing keys cannot be fetched.
     #[serde(skip_serializing)]
     skip_jwks_validation: bool,
+    /// OIDs of unknown critical extensions to ignore in the TLS certificates of the OIDC provider and JWKS endpoints, such as `2.5.29.54`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unsupported_critical_cert_extensions: Vec<String>,
 }
 
 /// A JWKS endpoint.
@@ -99,6 +103,7 @@ impl Default for Settings {
             override_allowed_server_names: Vec::new(),
             provider_config: Map::new(),
             skip_jwks_validation: false,
+            unsupported_critical_cert_extensions: Vec::new(),
         }
     }
 }
@@ -120,6 +125,7 @@ impl Settings {
         Trust {
             ca_pem: ca_pem.to_owned(),
             server_names: self.override_allowed_server_names.clone(),
+            ignored_extensions: self.unsupported_critical_cert_extensions.clone(),
         }
     }
 
@@ -153,6 +159,45 @@ impl Settings {
     /// Whether people can log in through a browser.
     pub(super) fn is_for_people(&self) -> bool {
         !self.oidc_discovery_url.is_empty() && !self.oidc_client_id.is_empty()
+    }
+
+    pub(super) fn is_form_post(&self) -> bool {
+        self.oidc_response_mode == "form_post"
+    }
+
+    fn wants_id_token(&self) -> bool {
+        self.oidc_response_types
+            .iter()
+            .any(|kind| kind == "id_token")
+    }
+
+    /// Whether logins use the implicit flow. Not while a node of version 0.1.0 may be the leader, which could not complete them.
+    pub(super) fn is_implicit(&self, cx: Cx<'_>) -> bool {
+        self.wants_id_token() && cx.store.feature_level() >= Feature::VaultSettings.level()
+    }
+
+    /// Clears what the feature level cannot store, and returns warnings about settings that have no effect.
+    fn fit(&mut self, level: u32) -> Vec<String> {
+        let mut warnings = Vec::new();
+        let needed = Feature::VaultSettings.level();
+        if level < needed {
+            if !std::mem::take(&mut self.unsupported_critical_cert_extensions).is_empty() {
+                warnings.push(format!("unsupported_critical_cert_extensions is ignored: it needs feature level {needed}"));
+            }
+            if self.wants_id_token() {
+                warnings.push(format!("the response type id_token needs feature level {needed}; until then, logins use the authorization code flow"));
+            }
+        }
+        let is_arc = |arc: &str| {
+            arc.parse::<u128>()
+                .is_ok_and(|number| number.to_string() == arc)
+        };
+        for oid in &self.unsupported_critical_cert_extensions {
+            if !oid.contains('.') || !oid.split('.').all(is_arc) {
+                warnings.push(format!("{oid:?} in unsupported_critical_cert_extensions is ignored: it is not an OID in dotted decimal notation"));
+            }
+        }
+        warnings
     }
 
     /// Finds what cannot be, in Vault's words.
@@ -202,7 +247,7 @@ impl Settings {
             ));
         }
         match self.oidc_response_mode.as_str() {
-            "" | "query" if types.iter().any(|kind| kind == "id_token") => {
+            "" | "query" if self.wants_id_token() => {
                 return refuse(
                     "query response_mode may not be used with an id_token response_type".to_owned(),
                 );
@@ -255,9 +300,7 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
     answer
         .warnings
         .extend(providers::check(cx, &new.provider_config).await?);
-    if new.oidc_response_mode == "form_post" {
-        answer = answer.warn("oidc_response_mode and oidc_response_types are ignored: logins use the authorization code in the query");
-    }
+    answer.warnings.extend(new.fit(cx.store.feature_level()));
     let what = match &new.source() {
         Source::Provider(..) => "oidc discovery URL",
         Source::Fixed(_) | Source::Sets(_) => "jwks URL",

@@ -1,5 +1,5 @@
-//! Logins of people at an identity provider: OpenID Connect Core 1.0 with the authorization code and PKCE (RFC 7636), and the device flow
-//! (RFC 8628).
+//! Logins of people at an identity provider: OpenID Connect Core 1.0 with the authorization code and PKCE (RFC 7636) or the implicit
+//! flow (`form_post.rs`), and the device flow (RFC 8628).
 //!
 //! A login begins with `oidc/auth_url`, which anybody may call. Nothing is stored then: what has to be known at its end travels in the
 //! `state`, which only this mount can make and open (`state.rs`), so that any node can end it, also after another one leads.
@@ -30,9 +30,10 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use super::{
     client::{self, form},
     config::{self, Settings},
+    form_post::{self, Response},
     keys::{self, Provider},
     login, role,
-    state::{Begun, StateKey},
+    state::{self, Begun, StateKey},
 };
 use crate::jose::{
     Token,
@@ -130,16 +131,26 @@ pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>
     let challenge = BASE64_URL_SAFE_NO_PAD.encode(Sha256::digest(key.verifier(&begun)?));
     let (nonce, state, scopes) = (key.nonce(&begun)?, key.seal(&begun)?, scopes(&role));
     let max_age = role.max_age.0.to_string();
-    let mut query = vec![
-        ("client_id", settings.oidc_client_id.as_str()),
-        ("code_challenge", &challenge),
-        ("code_challenge_method", "S256"),
-        ("nonce", &nonce),
-        ("redirect_uri", &begun.redirect_uri),
-        ("response_type", "code"),
-        ("scope", &scopes),
-        ("state", &state),
-    ];
+    let post_uri = form_post::redirect_uri(cx, &begun.redirect_uri);
+    let mut query = vec![("client_id", settings.oidc_client_id.as_str())];
+    if settings.is_implicit(cx) {
+        query.extend([
+            ("nonce", nonce.as_str()),
+            ("redirect_uri", &post_uri),
+            ("response_mode", "form_post"),
+            ("response_type", "id_token"),
+        ]);
+    } else {
+        // As in Vault, without `response_mode`: its CLI posts without the configured CA and namespace.
+        query.extend([
+            ("code_challenge", challenge.as_str()),
+            ("code_challenge_method", "S256"),
+            ("nonce", &nonce),
+            ("redirect_uri", &begun.redirect_uri),
+            ("response_type", "code"),
+        ]);
+    }
+    query.extend([("scope", scopes.as_str()), ("state", &state)]);
     if role.max_age.0 > 0 {
         query.push(("max_age", &max_age));
     }
@@ -185,7 +196,7 @@ async fn provider(settings: &Settings) -> Result<Arc<Provider>, Failure> {
 pub(super) struct Returned {
     /// The `state` parameter of the provider's redirect.
     state: String,
-    /// The authorization code from the provider's redirect.
+    /// The authorization code from the provider's redirect. Empty or `no_code` uses the response sent to `POST oidc/callback`.
     code: Secret,
     /// The `client_nonce` that was sent to `oidc/auth_url`, if any.
     client_nonce: Secret,
@@ -195,8 +206,17 @@ pub(super) struct Returned {
 
 pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Failure> {
     let settings = config::need(cx).await?;
-    let (key, begun) = begun(cx, &returned.state).await?;
-    if !returned.error.is_empty() {
+    let (key, begun) = state::pending(cx, &returned.state).await?;
+    let posted = (settings.is_form_post() && returned.error.is_empty())
+        .then(|| form_post::posted(&begun, returned.code.reveal()));
+    let response = posted.flatten().unwrap_or_else(|| {
+        Arc::new(Response {
+            code: returned.code,
+            error: returned.error,
+            ..Response::default()
+        })
+    });
+    if !response.error.is_empty() {
         let known = [
             "access_denied",
             "invalid_request",
@@ -209,46 +229,45 @@ pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Fa
             "interaction_required",
             "consent_required",
         ];
-        let error = returned.error.to_lowercase();
+        let error = response.error.to_lowercase();
         let error = known.iter().find(|known| **known == error);
         return Err(failed(
             error.unwrap_or(&"The identity provider rejected the login."),
         ));
     }
-    if !begun.client.is_empty() && key.client(returned.client_nonce.reveal())? != begun.client {
-        return Err(Failure::bad("invalid client_nonce"));
-    }
+    key.check_client(&begun, returned.client_nonce.reveal())?;
     if !begun.device.is_empty() {
         return Err(failed("Expired or missing OAuth state."));
     }
-    if returned.code.reveal().is_empty() {
+    // Only what the configured flow returns counts, so a client cannot avoid the code exchange.
+    let is_implicit = settings.is_implicit(cx);
+    let credential = if is_implicit {
+        &response.id_token
+    } else {
+        &response.code
+    };
+    if credential.reveal().is_empty() {
         return Err(failed("No code or id_token received."));
     }
-    let verifier = key.verifier(&begun)?;
-    let query = [
-        ("grant_type", "authorization_code"),
-        ("code", returned.code.reveal()),
-        ("redirect_uri", &begun.redirect_uri),
-        ("code_verifier", &verifier),
-    ];
     let provider = provider(&settings).await?;
-    let tokens = exchange(&settings, &provider, &begun, &query).await;
-    let tokens = tokens.map_err(unavailable)?;
+    let tokens = if is_implicit {
+        Arc::new(Tokens {
+            id_token: credential.clone(),
+            ..Tokens::default()
+        })
+    } else {
+        let verifier = key.verifier(&begun)?;
+        let query = [
+            ("grant_type", "authorization_code"),
+            ("code", credential.reveal()),
+            ("redirect_uri", &begun.redirect_uri),
+            ("code_verifier", &verifier),
+        ];
+        let tokens = exchange(&settings, &provider, &begun, &query).await;
+        tokens.map_err(unavailable)?
+    };
     let nonce = key.nonce(&begun)?;
     end(cx, &settings, &provider, begun, &tokens, Some(&nonce)).await
-}
-
-/// The login that `state` is from.
-async fn begun(cx: Cx<'_>, state: &str) -> Result<(StateKey, Begun), Failure> {
-    let expired = || failed("Expired or missing OAuth state.");
-    let key = cx.store.get::<StateKey>("").await?.ok_or_else(expired)?;
-    // Vault's clients append the namespace.
-    let state = state.split(',').next().unwrap_or_default();
-    let begun = key.open(state, cx.now()).ok_or_else(expired)?;
-    if begun.is_used(cx.store).await? {
-        return Err(expired());
-    }
-    Ok((key, begun))
 }
 
 /// What the provider answers to a code.
@@ -500,7 +519,7 @@ pub(super) struct Waiting {
 }
 
 pub(super) async fn poll(cx: Cx<'_>, waiting: Waiting) -> Result<Answer, Failure> {
-    let (key, begun) = begun(cx, &waiting.state).await?;
+    let (key, begun) = state::pending(cx, &waiting.state).await?;
     if key.client(waiting.client_nonce.reveal())? != begun.client {
         return Err(Failure::bad("invalid client_nonce"));
     }

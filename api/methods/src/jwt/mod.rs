@@ -17,6 +17,7 @@ mod claims;
 mod client;
 mod config;
 mod flow;
+mod form_post;
 mod login;
 mod providers;
 mod role;
@@ -25,16 +26,15 @@ mod state;
 mod tests;
 
 #[rustfmt::skip]
-const CONFIG: &[Unsupported] = &[
-    Unsupported::ignored("unsupported_critical_cert_extensions", "a server certificate with an unknown critical extension is always rejected"),
-];
-#[rustfmt::skip]
 const CALLBACK: &[Unsupported] = &[
     Unsupported::ignored("confirmation",      "callback_mode direct is not implemented"),
     Unsupported::ignored("error_description", "only the error code is reported"),
     Unsupported::ignored("error_uri",         "only the error code is reported"),
-    Unsupported::ignored("id_token",          "the ID token is always obtained with the code"),
 ];
+const ID_TOKEN_IN_URL: &[Unsupported] = &[Unsupported::ignored(
+    "id_token",
+    "send it to POST oidc/callback first",
+)];
 #[rustfmt::skip]
 const ROLE: &[Unsupported] = &[
     Unsupported::refused("cel_program",                    "use bound_claims"),
@@ -49,10 +49,11 @@ const ROLE: &[Unsupported] = &[
 pub(crate) fn endpoints(name: &'static str, about: &'static str) -> Endpoints {
     Endpoints::new(name, about, [
         read  ("config",          config::show,        "Reads the auth method's configuration"),
-        write ("config",          config::change,      "Configures the signing keys or the OIDC provider").unsupported(CONFIG).stores_pem(),
+        write ("config",          config::change,      "Configures the signing keys or the OIDC provider").stores_pem(),
         write ("login",           login::login,        "Logs in with a signed JWT").for_anybody(),
         write ("oidc/auth_url",   flow::auth_url,      "Starts an OIDC login and returns the provider's authorization URL").for_anybody().only_reads(),
-        read  ("oidc/callback",   flow::callback,      "Completes an OIDC login with the provider's authorization code").for_anybody().runs(Where::Leader).once().unsupported(CALLBACK),
+        read  ("oidc/callback",   flow::callback,      "Completes an OIDC login with the provider's authorization code, or with the response that it posted").for_anybody().runs(Where::Leader).once().unsupported(CALLBACK).unsupported(ID_TOKEN_IN_URL),
+        write ("oidc/callback",   form_post::receive,  "Receives the provider's response if `oidc_response_mode` is `form_post`").for_anybody().runs(Where::Leader).atomic().unsupported(CALLBACK),
         write ("oidc/poll",       flow::poll,          "Polls for the completion of an OIDC device login").for_anybody().runs(Where::Leader).once(),
         list  ("role",            names::<role::Role>, "Lists roles"),
         read  ("role/{name}",     role::show,          "Reads a role"),

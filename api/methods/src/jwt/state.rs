@@ -3,7 +3,7 @@
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Secret, Transaction, made, store::nothing};
+use strongroom_kit::{Cx, Failure, Kept, Secret, Transaction, made, store::nothing};
 
 /// Seconds that people have for a login. Vault's.
 const LASTS: u64 = 10 * 60;
@@ -38,6 +38,19 @@ impl Kept for StateKey {
 
 fn failed<E>(_: E) -> Failure {
     Failure::Internal("failed to encrypt the OIDC state".to_owned())
+}
+
+/// The pending login that `state` belongs to.
+pub(super) async fn pending(cx: Cx<'_>, state: &str) -> Result<(StateKey, Begun), Failure> {
+    let expired = || Failure::bad("Vault login failed. Expired or missing OAuth state.");
+    let key = cx.store.get::<StateKey>("").await?.ok_or_else(expired)?;
+    // Vault's clients append the namespace.
+    let state = state.split(',').next().unwrap_or_default();
+    let begun = key.open(state, cx.now()).ok_or_else(expired)?;
+    if begun.is_used(cx.store).await? {
+        return Err(expired());
+    }
+    Ok((key, begun))
 }
 
 impl StateKey {
@@ -77,6 +90,14 @@ impl StateKey {
             return Ok(String::new());
         }
         self.derived("client", nonce)
+    }
+
+    /// Rejects a client that does not have the `client_nonce` with which the login was started.
+    pub(super) fn check_client(&self, begun: &Begun, nonce: &str) -> Result<(), Failure> {
+        if !begun.client.is_empty() && self.client(nonce)? != begun.client {
+            return Err(Failure::bad("invalid client_nonce"));
+        }
+        Ok(())
     }
 
     /// What the ID token must repeat.

@@ -505,7 +505,13 @@ fn only_logins_are_open() {
             .collect();
         assert_eq!(
             open,
-            ["login", "oidc/auth_url", "oidc/callback", "oidc/poll"]
+            [
+                "login",
+                "oidc/auth_url",
+                "oidc/callback",
+                "oidc/callback",
+                "oidc/poll"
+            ]
         );
     }
 }

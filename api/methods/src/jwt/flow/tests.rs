@@ -390,3 +390,187 @@ async fn a_providers_refusal_is_named_and_its_outage_is_a_server_error() {
         ));
     }
 }
+
+const CONSOLE: &str = "https://ui.example.com/ui/vault/auth/oidc/oidc/callback";
+
+impl Setting {
+    async fn with_form_post(types: &str) -> Self {
+        let role = json!({"groups_claim": "", "allowed_redirect_uris": [BACK, CONSOLE]});
+        let setting = setting(role).await;
+        let config = json!({
+            "oidc_discovery_url": setting.provider.url, "oidc_client_id": "client", "oidc_client_secret": "s&cret", "default_role": "people",
+            "oidc_response_mode": "form_post", "oidc_response_types": types,
+        });
+        setting.mount.run(Write, "config", config).await.unwrap();
+        setting
+    }
+
+    /// The query of a new login's authorization URL.
+    async fn request(&self, redirect_uri: &str) -> BTreeMap<String, String> {
+        let begun = self.begin(redirect_uri).await.unwrap();
+        pairs(
+            begun["auth_url"]
+                .as_str()
+                .unwrap()
+                .split_once('?')
+                .unwrap()
+                .1,
+        )
+    }
+
+    fn id_token(&self, nonce: &str) -> String {
+        let login = self.login.lock().unwrap();
+        let mut claims = login.claims.clone();
+        claims["iss"] = self.provider.url.as_str().into();
+        claims["nonce"] = nonce.into();
+        login.signer.sign(&claims)
+    }
+
+    async fn post(&self, form: Value) -> Result<Answer, Failure> {
+        self.mount.run(Write, "oidc/callback", form).await
+    }
+
+    async fn complete(&self, state: &str, code: &str) -> Result<Grant, Failure> {
+        self.come_back(&json!({"state": state, "code": code, "client_nonce": "n"}))
+            .await
+    }
+}
+
+#[tokio::test]
+async fn a_posted_id_token_completes_its_own_login_once() {
+    let setting = Setting::with_form_post("code,id_token").await;
+    let query = setting.request(BACK).await;
+    assert_eq!(
+        ["response_type", "response_mode", "redirect_uri"].map(|name| query[name].as_str()),
+        ["id_token", "form_post", BACK]
+    );
+    assert!(!query.contains_key("code_challenge"));
+    let (state, token) = (&query["state"], setting.id_token(&query["nonce"]));
+    let unsigned = Signer::new("a").sign(&json!({"nonce": query["nonce"]}));
+    for (mut form, want) in [
+        (
+            json!({}),
+            "Vault login failed. No code or id_token received.",
+        ),
+        (
+            json!({"code": "code"}),
+            "Vault login failed. No code or id_token received.",
+        ),
+        (
+            json!({"error": "access_denied"}),
+            "Vault login failed. access_denied",
+        ),
+        (
+            json!({"id_token": setting.id_token("x")}),
+            "Token verification failed. invalid ID token nonce.",
+        ),
+        (json!({"id_token": unsigned}), "Token verification failed."),
+    ] {
+        form["state"] = state.as_str().into();
+        setting.post(form).await.unwrap();
+        let error = setting.complete(state, "").await.unwrap_err().to_string();
+        assert!(error.starts_with(want), "{error}");
+    }
+    for form in [
+        json!({"state": "x", "id_token": token}),
+        json!({"state": state, "id_token": token, "client_nonce": "x"}),
+        json!({"state": state, "id_token": "x".repeat(40_000)}),
+    ] {
+        assert!(matches!(
+            setting.post(form).await,
+            Err(Failure::BadRequest(_))
+        ));
+    }
+    let stored = setting.mount.data.all();
+    let answer = setting
+        .post(json!({"state": state, "id_token": token}))
+        .await;
+    assert!(answer.unwrap().grant.is_none());
+    assert_eq!(setting.mount.data.all(), stored);
+    let without_nonce = setting.come_back(&json!({"state": state})).await;
+    assert_eq!(
+        without_nonce.unwrap_err().to_string(),
+        "invalid client_nonce"
+    );
+    assert_eq!(
+        setting.complete(state, "").await.unwrap().display_name,
+        "bob@example.com"
+    );
+    assert_eq!(
+        setting.complete(state, "").await.unwrap_err(),
+        failed("Expired or missing OAuth state.")
+    );
+}
+
+#[tokio::test]
+async fn only_the_browser_that_posted_completes_a_console_login() {
+    let setting = Setting::with_form_post("id_token").await;
+    let query = setting.request(CONSOLE).await;
+    let (state, uri) = (&query["state"], &query["redirect_uri"]);
+    assert!(
+        uri.starts_with("https://ui.example.com/v1/") && uri.ends_with("/oidc/callback"),
+        "{uri}"
+    );
+    let form = json!({"state": state, "id_token": setting.id_token(&query["nonce"])});
+    let answer = setting.post(form).await.unwrap();
+    let (page, back) = answer.headers[0].1.split_once('?').unwrap();
+    assert_eq!((answer.status, page), (Some(303), CONSOLE));
+    for code in ["", "no_code", "x"] {
+        assert_eq!(
+            setting.complete(state, code).await.unwrap_err(),
+            failed("No code or id_token received.")
+        );
+    }
+    let back = pairs(back);
+    setting
+        .complete(&back["state"], &back["code"])
+        .await
+        .unwrap();
+}
+
+#[tokio::test]
+async fn the_code_flow_takes_a_posted_code_and_no_id_token() {
+    let refused = setting(json!({})).await.post(json!({})).await;
+    assert_eq!(refused.unwrap_err(), Failure::UnsupportedOperation);
+
+    let setting = Setting::with_form_post("code").await;
+    let query = setting.request(BACK).await;
+    let form = json!({"state": query["state"], "id_token": setting.id_token(&query["nonce"])});
+    setting.post(form).await.unwrap();
+    assert_eq!(
+        setting.complete(&query["state"], "").await.unwrap_err(),
+        failed("No code or id_token received.")
+    );
+    for code in ["code", "no_code"] {
+        let form = setting.at_provider().await;
+        setting.post(form.clone()).await.unwrap();
+        setting
+            .complete(form["state"].as_str().unwrap(), code)
+            .await
+            .unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_implicit_flow_and_ignored_extensions_wait_for_feature_level_2() {
+    let setting = Setting::with_form_post("id_token").await;
+    setting.mount.data.set_feature_level(1);
+    assert_eq!(setting.request(BACK).await["response_type"], "code");
+    setting
+        .come_back(&setting.at_provider().await)
+        .await
+        .unwrap();
+
+    let config = json!({"oidc_discovery_url": setting.provider.url, "unsupported_critical_cert_extensions": "2.5.29.54,x"});
+    for (level, warning, want) in [
+        (1, "feature level 2", json!([])),
+        (2, "not an OID", json!(["2.5.29.54", "x"])),
+    ] {
+        setting.mount.data.set_feature_level(level);
+        let answer = setting.mount.run(Write, "config", &config).await.unwrap();
+        assert!(matches!(answer.warnings.as_slice(), [one] if one.contains(warning)));
+        let answer = setting.mount.run(Read, "config", json!({})).await.unwrap();
+        let data: Value = serde_json::from_slice(&answer.data.unwrap()).unwrap();
+        assert_eq!(data["unsupported_critical_cert_extensions"], want);
+    }
+}
