@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Name, Transaction, fields::Texts};
+use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Name, Transaction, fields::Texts};
 
 use super::{
     check,
-    records::{Entity, by_id, by_name, groups_of, save},
+    records::{Entity, by_external_id, by_id, by_name, groups_of, save},
     views::{AliasName, AliasView, Listed, MOST_DETAILS, filled},
 };
 use crate::time;
@@ -24,7 +24,7 @@ pub(crate) struct Id {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Wanted {
-    /// ID of the entity to update. If omitted, `name` selects the entity, which is created if it does not exist.
+    /// ID of the entity to update. If omitted, `external_id` or else `name` selects the entity, which is created if it does not exist.
     id: String,
     /// Name of the entity. With `id`, renames the entity. Generated if omitted for a new entity.
     name: String,
@@ -34,6 +34,9 @@ pub(crate) struct Wanted {
     policies: Option<Vec<String>>,
     /// Disables the entity. Its tokens are rejected, but not revoked, until it is enabled again.
     disabled: Option<bool>,
+    /// Unique ID of the entity in another system, up to 512 bytes. Unless the path or `id` selects the entity, a later write with the same
+    /// value updates it. Not returned by reads.
+    external_id: String,
 }
 
 /// The created entity.
@@ -47,10 +50,26 @@ pub(crate) struct Made {
     aliases: Option<Vec<String>>,
 }
 
+const MAX_EXTERNAL_ID: usize = 512;
+
 /// Makes or changes one.
-pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
+pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Answer, Failure> {
     let store = cx.store;
-    if cx.request.path.starts_with("entity/name/") {
+    let mut warnings = Vec::new();
+    let level = Feature::VaultSettings.level();
+    if !ask.external_id.is_empty() && store.feature_level() < level {
+        ask.external_id.clear();
+        warnings.push(format!(
+            "external_id is ignored: it needs feature level {level}"
+        ));
+    }
+    if ask.external_id.len() > MAX_EXTERNAL_ID {
+        return Err(Failure::BadRequest(format!(
+            "external_id is longer than {MAX_EXTERNAL_ID} bytes"
+        )));
+    }
+    let is_by_name = cx.request.path.starts_with("entity/name/");
+    if is_by_name {
         // Who may change what has this name may not change whatever they like.
         ask.id.clear();
     }
@@ -61,6 +80,13 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Ma
             Some(found.ok_or_else(|| Failure::bad("entity not found from id"))?)
         }
     };
+    let with_external_id = match ask.external_id.as_str() {
+        "" => None,
+        external_id => by_external_id(store, external_id).await?,
+    };
+    let owner = with_external_id.as_ref().map(|entity| entity.id.clone());
+    // A policy for one entity's path must not reach another entity.
+    let with_id = with_id.or(with_external_id.filter(|_| !is_by_name));
     let with_name = match ask.name.as_str() {
         "" => None,
         name => by_name::<Entity>(store, name).await?,
@@ -76,6 +102,12 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Ma
         Some(old) => old.clone(),
         None => Entity::new(store, &ask.name, now).await?,
     };
+    if owner.is_some_and(|owner| owner != new.id) {
+        return Err(Failure::bad("external_id is already in use"));
+    }
+    if !ask.external_id.is_empty() {
+        new.external_id = ask.external_id;
+    }
     if !ask.name.is_empty() {
         new.name = ask.name;
     }
@@ -89,11 +121,15 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Option<Data<Ma
     new.disabled = ask.disabled.unwrap_or(new.disabled);
     new.changed = now;
     save(store, old.as_slice(), std::slice::from_ref(&new))?;
-    Ok(old.is_none().then_some(Data(Made {
-        id: new.id,
-        name: new.name,
-        aliases: None,
-    })))
+    let answer = match old {
+        Some(_) => Answer::default(),
+        None => Answer::of(&Made {
+            id: new.id,
+            name: new.name,
+            aliases: None,
+        })?,
+    };
+    Ok(Answer { warnings, ..answer })
 }
 
 /// An entity.

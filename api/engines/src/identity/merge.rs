@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Cx, Failure};
+use strongroom_kit::{Answer, Cx, Failure};
 
-use super::records::{Entity, by_id, save};
+use super::{
+    mfa,
+    records::{Entity, by_id, save},
+};
 
 /// Entities to merge.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -14,18 +17,18 @@ use super::records::{Entity, by_id, save};
 pub(crate) struct Wanted {
     /// ID of the entity to merge into. Its name, metadata and policies do not change.
     to_entity_id: String,
-    /// IDs of the entities to merge and delete. Their aliases, group memberships and tokens move to the target entity. Their policies and
-    /// metadata are discarded.
+    /// IDs of the entities to merge and delete. Their aliases, group memberships, MFA secrets and tokens move to the target entity. Their
+    /// policies and metadata are discarded.
     from_entity_ids: Vec<String>,
     /// IDs of the aliases to keep where both entities have an alias on the same auth mount. With conflicts, merge one entity at a time.
     conflicting_alias_ids_to_keep: Vec<String>,
-    /// Accepted for compatibility with Vault. Has no effect.
+    /// Replaces the target entity's MFA secret where a merged entity has one for the same MFA method. Otherwise the target keeps its own,
+    /// and the response has a warning.
     force: bool,
 }
 
 /// Merges.
-pub(crate) async fn merge(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
-    let _ = ask.force;
+pub(crate) async fn merge(cx: Cx<'_>, ask: Wanted) -> Result<Answer, Failure> {
     if ask.to_entity_id.is_empty() {
         return Err(Failure::bad("missing entity id to merge to"));
     }
@@ -57,9 +60,14 @@ pub(crate) async fn merge(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
     for entity in &from {
         take(&mut new, entity, &keep)?;
     }
+    let warnings = mfa::merge_secrets(cx.store, &from, &new.id, ask.force).await?;
     new.changed = cx.request.now_ms;
     from.push(old);
-    save(cx.store, &from, &[new])
+    save(cx.store, &from, &[new])?;
+    Ok(Answer {
+        warnings,
+        ..Answer::default()
+    })
 }
 
 /// No two of them have an alias for the same mount.

@@ -59,13 +59,6 @@ pub fn endpoints() -> Endpoints {
 
 const SCIM: Unsupported =
     Unsupported::refused("scim_client_id", "SCIM is a Vault Enterprise feature");
-const ENTITY: &[Unsupported] = &[
-    SCIM,
-    Unsupported::ignored(
-        "external_id",
-        "only SCIM, a Vault Enterprise feature, uses it",
-    ),
-];
 const PERSONA: &[Unsupported] = &[Unsupported::refused(
     "metadata",
     "the auth method sets an alias's metadata; use custom_metadata",
@@ -74,17 +67,17 @@ const PERSONA: &[Unsupported] = &[Unsupported::refused(
 #[rustfmt::skip]
 fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
     [
-        write ("entity",                 entities::change,       "Creates or updates an entity").changes_rights().unsupported(ENTITY),
+        write ("entity",                 entities::change,       "Creates or updates an entity").changes_rights().unsupported(&[SCIM]).gives::<entities::Made>(),
         list  ("entity/id",              entities::ids,          "Lists entities by ID"),
         read  ("entity/id/{id}",         entities::show,         "Reads an entity by ID"),
-        write ("entity/id/{id}",         entities::change,       "Updates an entity by ID").changes_rights().unsupported(ENTITY),
+        write ("entity/id/{id}",         entities::change,       "Updates an entity by ID").changes_rights().unsupported(&[SCIM]).gives::<entities::Made>(),
         delete("entity/id/{id}",         entities::remove,       "Deletes an entity and its aliases by ID").changes_rights(),
         list  ("entity/name/{*name}",    entities::names,        "Lists entities by name"),
         read  ("entity/name/{*name}",    entities::show_named,   "Reads an entity by name"),
-        write ("entity/name/{*name}",    entities::change,       "Creates or updates an entity by name").changes_rights().unsupported(ENTITY),
+        write ("entity/name/{*name}",    entities::change,       "Creates or updates an entity by name").changes_rights().unsupported(&[SCIM]).gives::<entities::Made>(),
         delete("entity/name/{*name}",    entities::remove_named, "Deletes an entity and its aliases by name").changes_rights(),
         write ("entity/batch-delete",    entities::remove_many,  "Deletes several entities by ID").changes_rights().with_effects(),
-        write ("entity/merge",           merge::merge,           "Merges entities into another entity").changes_rights(),
+        write ("entity/merge",           merge::merge,           "Merges entities into another entity").changes_rights().gives::<()>(),
         write ("lookup/entity",          lookup::entity,         "Looks up an entity by ID, name or alias"),
     ]
 }

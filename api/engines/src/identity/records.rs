@@ -24,6 +24,9 @@ pub(crate) struct Entity {
     pub(crate) metadata: Texts,
     pub(crate) policies: Vec<String>,
     pub(crate) disabled: bool,
+    /// Its ID in another system, unique among entities. Empty: none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(crate) external_id: String,
     /// At most one for each mount.
     pub(crate) aliases: Vec<Alias>,
     /// Groups that it is in itself.
@@ -122,8 +125,10 @@ impl Record for Entity {
     fn pointers(&self) -> Vec<String> {
         let groups = self.groups.iter();
         let groups = groups.map(|group| [MEMBERS, group, "/", &self.id].concat());
+        let external = (!self.external_id.is_empty()).then(|| of_external_id(&self.external_id));
         groups
             .chain(self.merged.iter().map(|id| [MERGED, id].concat()))
+            .chain(external)
             .collect()
     }
 }
@@ -150,6 +155,13 @@ impl Record for Group {
 const MEMBERS: &str = "member/";
 /// Entities that are part of others.
 const MERGED: &str = "merged/";
+
+/// Entities by `external_id`, in which case matters.
+const EXTERNAL_IDS: &str = "entity-external-id/";
+
+fn of_external_id(external_id: &str) -> String {
+    [EXTERNAL_IDS, &hex::encode(Sha256::digest(external_id))].concat()
+}
 
 fn of_name<R: Record>(name: &str) -> String {
     [R::FOLDER, "-name/", &hash(name)].concat()
@@ -243,6 +255,14 @@ pub(crate) async fn by_name<R: Record>(
     name: &str,
 ) -> Result<Option<R>, Failure> {
     follow(store, &of_name::<R>(name)).await
+}
+
+/// The entity with this `external_id`.
+pub(crate) async fn by_external_id(
+    store: &Transaction<'_>,
+    external_id: &str,
+) -> Result<Option<Entity>, Failure> {
+    follow(store, &of_external_id(external_id)).await
 }
 
 /// The one with the alias of this id.

@@ -441,3 +441,39 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn an_external_id_selects_one_entity_from_feature_level_2() {
+    let mount = TestMount::new(&crate::IDENTITY);
+    let write = |path: &str, body: Value| now(mount.run(Operation::Write, path, body));
+    let names = || {
+        mount
+            .data(Operation::List, "entity/name/", json!({}))
+            .unwrap()["keys"]
+            .clone()
+    };
+    mount.data.set_feature_level(1);
+    let answer = write("entity", json!({"name": "old", "external_id": "x"})).unwrap();
+    assert_eq!(
+        answer.warnings,
+        ["external_id is ignored: it needs feature level 2"]
+    );
+
+    mount.data.set_feature_level(2);
+    for (name, external_id) in [("a", "x"), ("b", "x"), ("c", "X")] {
+        write("entity", json!({"name": name, "external_id": external_id})).unwrap();
+    }
+    assert_eq!(names(), json!(["b", "c", "old"]));
+    let old = mount
+        .data(Operation::Read, "entity/name/old", json!({}))
+        .unwrap();
+    let by_id = format!("entity/id/{}", old["id"].as_str().unwrap());
+    for path in ["entity/name/old", "entity/name/new", &by_id] {
+        let refused = write(path, json!({"external_id": "x"})).unwrap_err();
+        assert_eq!(refused.to_string(), "external_id is already in use");
+    }
+    now(mount.run(Operation::Delete, "entity/name/b", json!({}))).unwrap();
+    write("entity/name/old", json!({"external_id": "x"})).unwrap();
+    write("entity", json!({"name": "new", "external_id": "x"})).unwrap();
+    assert_eq!(names(), json!(["c", "new"]));
+}

@@ -3,6 +3,7 @@
 //! | file | |
 //! |---|---|
 //! | `methods.rs` | how codes are, and the keys of people's apps |
+//! | `merge.rs` | the secrets of merged entities |
 //! | `enforcements.rs` | which logins need one |
 //! | `logins.rs` | what the rest of the server asks: does this login need one, is it right |
 //!
@@ -12,6 +13,7 @@
 
 mod enforcements;
 mod logins;
+mod merge;
 mod methods;
 #[cfg(test)]
 mod tests;
@@ -21,6 +23,7 @@ use strongroom_kit::{Endpoint, Unsupported, delete, list, read, write};
 pub use logins::{
     AnyOf, Constraint, Constraints, Shown, Verdict, Waiting, check, demands, take, wait,
 };
+pub(super) use merge::merge_secrets;
 
 const TOTP: &[Unsupported] = &[Unsupported::refused(
     "enable_self_enrollment",

@@ -297,3 +297,49 @@ fn methods_and_enforcements_answer_as_the_real_server() {
             .any(|(path, _)| path.starts_with("mfa-"))
     );
 }
+
+#[tokio::test]
+async fn a_merge_moves_a_secret_and_replaces_one_only_with_force() {
+    for (has_secret, force, is_moved) in [
+        (false, false, true),
+        (true, false, false),
+        (true, true, true),
+    ] {
+        let mut lab = Lab::new();
+        assert_eq!(lab.check("app", &lab.code(0)).await, Verdict::Right);
+        let target = lab
+            .mount
+            .data(Operation::Write, "entity", json!({}))
+            .unwrap()["id"]
+            .clone();
+        if has_secret {
+            let body = json!({"method_id": lab.method, "entity_id": target});
+            lab.mount
+                .data(Operation::Write, "mfa/method/totp/admin-generate", body)
+                .unwrap();
+        }
+        let body = json!({"to_entity_id": target, "from_entity_ids": lab.entity, "force": force});
+        let answer = lab
+            .mount
+            .run(Operation::Write, "entity/merge", body)
+            .await
+            .unwrap();
+        assert_eq!(answer.warnings.is_empty(), is_moved);
+        let source = std::mem::replace(&mut lab.entity, target.as_str().unwrap().to_owned());
+        let stored = lab.mount.data.all();
+        assert!(
+            !stored
+                .iter()
+                .any(|(path, _)| path.starts_with("mfa-") && path.contains(&source))
+        );
+        assert_ne!(
+            lab.check("app", &lab.code(0)).await,
+            Verdict::Right,
+            "the code was used"
+        );
+        assert_eq!(
+            lab.check("app", &lab.code(1)).await == Verdict::Right,
+            is_moved
+        );
+    }
+}
