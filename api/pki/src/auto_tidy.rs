@@ -28,8 +28,8 @@ pub(crate) struct Auto {
     enabled: bool,
     /// Interval between automatic tidy operations.
     interval_duration: Seconds,
-    /// Accepted for compatibility with Vault. Has no effect.
-    maintain_stored_certificate_counts: bool,
+    /// Makes `tidy-status` report the numbers of stored and revoked certificates, which it counts on each read.
+    pub(crate) maintain_stored_certificate_counts: bool,
     /// Accepted for compatibility with Vault. Has no effect.
     publish_stored_certificate_count_metrics: bool,
     /// Deletes expired certificates that are not revoked from storage.

@@ -10,6 +10,7 @@ use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Seconds};
 
 use crate::{
     authorities::{Issuer, Register, connect},
+    auto_tidy::Auto,
     certs, expiry,
     revocation::{self, Revocation},
     time, x509,
@@ -113,9 +114,9 @@ pub(crate) struct Status {
     revoked_cert_deleted_count: Option<u64>,
     /// Always 0 after a tidy operation. Returned for compatibility with Vault.
     missing_issuer_cert_count: Option<u64>,
-    /// Always null. Returned for compatibility with Vault.
+    /// Number of stored certificates. Null unless `maintain_stored_certificate_counts` is set in `config/auto-tidy`.
     current_cert_store_count: Option<u64>,
-    /// Always null. Returned for compatibility with Vault.
+    /// Number of revocation entries. Null unless `maintain_stored_certificate_counts` is set in `config/auto-tidy`.
     current_revoked_cert_count: Option<u64>,
     /// Number of ACME orders deleted.
     acme_orders_deleted_count: Option<u64>,
@@ -154,10 +155,17 @@ impl Kept for Status {
 /// `tidy-status`.
 pub(crate) async fn status(cx: Cx<'_>, (): ()) -> Result<Data<Status>, Failure> {
     let known = cx.store.get::<Status>("").await?;
-    Ok(Data(known.unwrap_or_else(|| Status {
+    let mut status = known.unwrap_or_else(|| Status {
         state: "Inactive".to_owned(),
         ..Status::default()
-    })))
+    });
+    let auto = cx.store.get::<Auto>("").await?;
+    if auto.is_some_and(|auto| auto.maintain_stored_certificate_counts) {
+        let count = |names: Vec<String>| u64::try_from(names.len()).ok();
+        status.current_cert_store_count = count(certs::serials(cx).await?);
+        status.current_revoked_cert_count = count(cx.store.names::<Revocation>("").await?);
+    }
+    Ok(Data(status))
 }
 
 /// `tidy`: done when it is answered.

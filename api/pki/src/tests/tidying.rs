@@ -148,3 +148,22 @@ fn the_startup_backoff_reads_back_and_delays_tidy() {
         assert_eq!(read(&mount, "tidy-status")["state"], state);
     }
 }
+
+#[test]
+fn the_status_counts_certificates_on_request() {
+    let table = endpoints();
+    let mount = issuing_mount(&table);
+    issue(&mount, "1h");
+    revoke_new(&mount);
+    let counts = || {
+        let status = read(&mount, "tidy-status");
+        ["current_cert_store_count", "current_revoked_cert_count"].map(|name| status[name].as_u64())
+    };
+    assert_eq!(counts(), [None, None]);
+    write(
+        &mount,
+        "config/auto-tidy",
+        json!({ "maintain_stored_certificate_counts": true }),
+    );
+    assert_eq!(counts(), [Some(3), Some(1)]);
+}
