@@ -72,6 +72,8 @@ pub struct Trust {
     pub ca_pem: String,
     /// Names that the certificate may have, any of them, instead of the one in the URL.
     pub server_names: Vec<String>,
+    /// OIDs of unknown critical extensions that the server's certificates may have.
+    pub ignored_extensions: Vec<String>,
 }
 
 /// When a call is repeated: after a connection error, a timeout or a transient response. Only for calls that are safe to repeat.
@@ -351,7 +353,7 @@ impl Trust {
     pub fn in_ca(ca_pem: &str) -> Self {
         Self {
             ca_pem: ca_pem.to_owned(),
-            server_names: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -371,6 +373,7 @@ impl Trust {
         };
         let verifier = ServerVerifier::new(Verification::Full, trusted);
         let verifier = verifier.map_err(|_| CallError::Authorities)?;
+        let verifier = verifier.ignoring_extensions(&self.ignored_extensions);
         let verifier = verifier.with_names(&self.server_names);
         Ok(Arc::new(verifier.map_err(|_| CallError::ServerName)?))
     }

@@ -18,7 +18,7 @@ use super::{Context, Failure, api::Api};
 /// Time for people to log in.
 const LONGEST: Duration = Duration::from_secs(120);
 /// Longest request that the browser can send here, bytes.
-const MAX_REQUEST: u64 = 16 << 10;
+const MAX_REQUEST: u64 = 64 << 10;
 
 const DONE: &str = "Signed in. You can close this page and return to the command line.";
 
@@ -86,7 +86,7 @@ pub(super) fn log_in(
     let state = parameter(url, "state");
     let until = Instant::now() + LONGEST;
     while let Some(mut stream) = accept(&listener, until) {
-        let Some(mut query) = returned(&mut stream, &state) else {
+        let Some((method, mut query)) = returned(&mut stream, &state) else {
             answer_browser(
                 stream,
                 404,
@@ -95,7 +95,16 @@ pub(super) fn log_in(
             continue;
         };
         query.push(("client_nonce".to_owned(), nonce));
-        let answer = api.ask(Method::GET, &format!("{mount}/oidc/callback"), &query);
+        let path = format!("{mount}/oidc/callback");
+        let posted = if method == Method::POST {
+            let form: Value = query.iter().cloned().collect();
+            // An ID token belongs in no URL.
+            query.retain(|(name, _)| name != "id_token");
+            api.call(Method::PUT, &path, Some(&form)).map(drop)
+        } else {
+            Ok(())
+        };
+        let answer = posted.and_then(|()| api.ask(Method::GET, &path, &query));
         return match answer {
             Ok(answer) => {
                 answer_browser(stream, 200, DONE);
@@ -153,24 +162,38 @@ fn accept(listener: &TcpListener, until: Instant) -> Option<TcpStream> {
 }
 
 /// What the browser brings back for the login with `state`. Any page can have it call here: what is not for this login is passed over.
-fn returned(stream: &mut TcpStream, state: &str) -> Option<Vec<(String, String)>> {
+fn returned(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(String, String)>)> {
     let mut reader = BufReader::new(stream.take(MAX_REQUEST));
     let mut line = String::new();
     reader.read_line(&mut line).ok()?;
     // All of the head: some browsers take an answer that comes before it for an error.
-    let mut rest = String::new();
-    while reader.read_line(&mut rest).ok()? > 2 {
-        rest.clear();
+    let (mut header, mut length) = (String::new(), 0);
+    while reader.read_line(&mut header).ok()? > 2 {
+        if let Some(value) = header.to_lowercase().strip_prefix("content-length:") {
+            length = value.trim().parse().ok()?;
+        }
+        header.clear();
     }
-    let target = line.strip_prefix("GET ")?.split(' ').next()?;
-    target.strip_prefix("/oidc/callback?")?;
-    let names = ["state", "code", "error"];
+    let (method, target) = if line.starts_with("POST /oidc/callback ") {
+        // The response mode `form_post`. A form is encoded like a query.
+        let mut form = "?".to_owned();
+        reader.take(length).read_to_string(&mut form).ok()?;
+        (Method::POST, form)
+    } else {
+        let query = line
+            .strip_prefix("GET /oidc/callback?")?
+            .split(' ')
+            .next()?;
+        (Method::GET, format!("?{query}"))
+    };
+    let names = ["state", "code", "error", "id_token"];
     let query: Vec<_> = names
         .iter()
-        .map(|name| ((*name).to_owned(), parameter(target, name)))
+        .filter(|name| method == Method::POST || **name != "id_token")
+        .map(|name| ((*name).to_owned(), parameter(&target, name)))
         .filter(|(_, value)| !value.is_empty())
         .collect();
-    (parameter(target, "state") == state && query.len() > 1).then_some(query)
+    (parameter(&target, "state") == state && query.len() > 1).then_some((method, query))
 }
 
 /// A parameter of a URL's query, or nothing.
@@ -215,6 +238,11 @@ mod tests {
             ("GET /oidc/callback?state=x&code=c HTTP/1.1", None),
             ("GET /oidc/callback?state=a%2Fb HTTP/1.1", None),
             ("POST /oidc/callback?state=a%2Fb&code=c HTTP/1.1", None),
+            (
+                "POST /oidc/callback HTTP/1.1\r\nContent-Length: 22\r\n\r\nid_token=t&state=a%2Fb",
+                Some(vec![("state", "a/b"), ("id_token", "t")]),
+            ),
+            ("GET /oidc/callback?state=a%2Fb&id_token=t HTTP/1.1", None),
             ("GET /favicon.ico HTTP/1.1", None),
             ("", None),
         ] {
@@ -228,7 +256,11 @@ mod tests {
                 let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
                 pairs.collect::<Vec<_>>()
             });
-            assert_eq!(returned(&mut stream, "a/b"), want, "{line}");
+            assert_eq!(
+                returned(&mut stream, "a/b").map(|(_, query)| query),
+                want,
+                "{line}"
+            );
         }
         assert!(accept(&listener, Instant::now()).is_none());
     }

@@ -41,7 +41,6 @@ NOT_WRITTEN = [
     ("auth/azure/config", "client_secret root_password_ttl", "no Azure Resource Manager API"),
     ("auth/gcp/role/*", "add_group_aliases", "no Google Resource Manager API"),
     ("auth/gcp/role/*", "bound_instance_group bound_region bound_zone project_id service_accounts", "former names of other fields"),
-    ("auth/jwt/config", "unsupported_critical_cert_extensions", "the TLS verifier has no such setting"),
 ]
 
 # Fields that are written and read back differently, in the same form.
@@ -83,7 +82,7 @@ STATIC_ROLE: dict[str, object] = {
 }
 JWT_SOURCES = omit("jwks_ca_pem jwks_pairs jwks_url jwt_validation_pubkeys oidc_client_id oidc_client_secret oidc_discovery_ca_pem oidc_discovery_url")
 JWT = JWT_SOURCES | omit("oidc_response_mode oidc_response_types provider_config")
-JWT |= {"bound_issuer": "Issuer", "default_role": "ci", "jwt_supported_algs": ["ES256"]}
+JWT |= {"bound_issuer": "Issuer", "default_role": "ci", "jwt_supported_algs": ["ES256"], "unsupported_critical_cert_extensions": ["2.5.29.54"]}
 OIDC = {"oidc_discovery_url": "$mock", "oidc_discovery_ca_pem": "$certificate", "oidc_client_id": "Client", "oidc_client_secret": "secret"}
 SSH_CA_FIELDS: dict[str, object] = {
     "algorithm_signer": "rsa-sha2-512",

@@ -102,6 +102,7 @@ async fn asks(url: &str, ca_pem: &str, server_names: &[&str]) -> bool {
     let trust = Trust {
         ca_pem: ca_pem.to_owned(),
         server_names: server_names.iter().map(|&name| name.to_owned()).collect(),
+        ..Trust::default()
     };
     match Call::get(url, &trust).send().await {
         Ok(answer) => answer.body.as_slice() == b"hello",

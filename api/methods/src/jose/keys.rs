@@ -60,7 +60,14 @@ pub(crate) struct Provider {
 
 /// Names what was fetched: whoever trusts others gets another answer.
 fn name(url: &str, trust: &Trust) -> String {
-    [url, &trust.server_names.join(" "), &trust.ca_pem].join("\n")
+    let extensions = trust.ignored_extensions.join(" ");
+    [
+        url,
+        &trust.server_names.join(" "),
+        &extensions,
+        &trust.ca_pem,
+    ]
+    .join("\n")
 }
 
 /// What is at `url` now; nothing is remembered.
