@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use strongroom_kit::{Answer, Change, Cx, Failure, Kept, Secret, remote::Retry};
+use strongroom_kit::{Answer, Change, Cx, Failure, Kept, Secret, remote::Retry, store::warning};
 use url::Url;
 
 use super::sigv4::RETRY;
@@ -32,20 +32,20 @@ const EC2: Metadata = Metadata {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Client {
-    /// AWS access key ID with the permissions `iam:GetUser` and `iam:GetRole`. Needed for `resolve_aws_unique_ids` and for wildcards in IAM
-    /// role paths or names. Empty uses the server's own AWS credentials, in the root namespace only.
+    /// AWS access key ID for calls to IAM, EC2 and `sts:AssumeRole`. Needed for `resolve_aws_unique_ids`, for wildcards in IAM role paths or
+    /// names, and to verify instances. Empty uses the server's own AWS credentials, in the root namespace only.
     pub(super) access_key: String,
     /// Additional headers of a login request that are forwarded to STS.
     pub(super) allowed_sts_header_values: Vec<String>,
-    /// URL of the EC2 API. Stored for compatibility and has no effect: EC2 is never called.
+    /// URL of the EC2 API. Empty uses the endpoint of the instance's region.
     #[serde(skip_serializing_if = "Option::is_none")]
-    endpoint: Option<String>,
+    pub(super) endpoint: Option<String>,
     /// URL of the IAM API. Empty uses the endpoint of the ARN's partition.
     pub(super) iam_endpoint: String,
     /// Value that clients must sign in the `X-Vault-AWS-IAM-Server-ID` header, which prevents replay of a request signed for another
     /// server. Empty does not require the header.
     pub(super) iam_server_id_header_value: String,
-    /// Maximum number of retries of an STS or IAM call after an outage or throttling. -1 means 3 retries.
+    /// Maximum number of retries of a call to AWS after an outage or throttling. -1 means 3 retries.
     #[schemars(extend("default" = -1))]
     #[serde(skip_serializing_if = "Option::is_none")]
     max_retries: Option<i64>,
@@ -54,8 +54,9 @@ pub(super) struct Client {
     pub(super) secret_key: Option<Secret>,
     /// URL of the STS API. Empty uses `https://sts.amazonaws.com`.
     pub(super) sts_endpoint: String,
-    /// Region of `sts_endpoint`. Stored for compatibility and has no effect: the client's signature determines the region.
-    sts_region: String,
+    /// Region in which the server calls `sts:AssumeRole` for `config/sts`. Empty uses the main region of the role's partition, such as
+    /// `us-east-1`. For a login, the client's signature determines the region.
+    pub(super) sts_region: String,
     /// Sends each login request to the regional STS endpoint for which the client signed it.
     pub(super) use_sts_region_from_client: bool,
 }
@@ -112,12 +113,18 @@ pub(super) async fn change_client(cx: Cx<'_>, change: Change<Client>) -> Result<
     let mut response = Answer::default();
     cloud::from_level_2(cx, "endpoint", &mut client.endpoint, &mut response);
     cloud::from_level_2(cx, "max_retries", &mut client.max_retries, &mut response);
+    let is_url =
+        |text: &str| Url::parse(text).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
     for endpoint in [&client.iam_endpoint, &client.sts_endpoint] {
-        let is_url = Url::parse(endpoint).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
         require(
-            endpoint.is_empty() || is_url,
+            endpoint.is_empty() || is_url(endpoint),
             "iam_endpoint and sts_endpoint must be http:// or https:// URLs",
         )?;
+    }
+    // Not an error: version 0.1.0 accepts any value.
+    if !client.endpoint.as_deref().is_none_or(is_url) {
+        response =
+            response.warn("endpoint is not an http:// or https:// URL, so calls to EC2 will fail");
     }
     cx.store.put("", &client)?;
     Ok(response)
@@ -127,15 +134,17 @@ pub(super) async fn change_client(cx: Cx<'_>, change: Change<Client>) -> Result<
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Identity {
-    /// Alias source for `ec2` logins. Stored for compatibility and has no effect: `ec2` logins are not supported.
-    ec2_alias: String,
-    /// Metadata fields for `ec2` logins. Stored for compatibility and has no effect: `ec2` logins are not supported.
-    ec2_metadata: Vec<String>,
+    /// Source of the entity alias name for `ec2` logins.
+    #[schemars(extend("enum" = ["role_id", "instance_id", "image_id"]))]
+    pub(super) ec2_alias: String,
+    /// Metadata fields that `ec2` logins add to tokens and entity aliases: any of `account_id`, `auth_type`, `ami_id`, `instance_id` and
+    /// `region`. `default` selects the first two.
+    pub(super) ec2_metadata: Vec<String>,
     /// Source of the entity alias name for `iam` logins.
     #[schemars(extend("enum" = ["role_id", "unique_id", "canonical_arn", "full_arn"]))]
     pub(super) iam_alias: String,
-    /// Metadata fields to add to tokens and entity aliases: any of `account_id`, `auth_type`, `canonical_arn`, `client_arn` and
-    /// `client_user_id`. `default` selects the first two.
+    /// Metadata fields that `iam` logins add to tokens and entity aliases: any of `account_id`, `auth_type`, `canonical_arn`, `client_arn`,
+    /// `client_user_id`, `inferred_aws_region`, `inferred_entity_id` and `inferred_entity_type`. `default` selects the first two.
     pub(super) iam_metadata: Vec<String>,
 }
 
@@ -154,7 +163,10 @@ impl Kept for Identity {
     const FOLDER: &str = "identity";
 }
 
-pub(super) async fn change_identity(cx: Cx<'_>, change: Change<Identity>) -> Result<(), Failure> {
+pub(super) async fn change_identity(
+    cx: Cx<'_>,
+    change: Change<Identity>,
+) -> Result<Answer, Failure> {
     let mut new = change.onto(cx.store.get("").await?)?;
     require(
         matches!(
@@ -165,5 +177,10 @@ pub(super) async fn change_identity(cx: Cx<'_>, change: Change<Identity>) -> Res
     )?;
     IAM.settle("iam_metadata", &mut new.iam_metadata)?;
     EC2.settle("ec2_metadata", &mut new.ec2_metadata)?;
-    cx.store.put("", &new)
+    cx.store.put("", &new)?;
+    // Not an error: version 0.1.0 accepts any value.
+    if !matches!(&*new.ec2_alias, "" | "role_id" | "instance_id" | "image_id") {
+        return warning("ec2_alias is not role_id, instance_id or image_id, so role_id is used");
+    }
+    Ok(Answer::default())
 }

@@ -1,57 +1,88 @@
-//! Roles: which IAM principals they are for, and what those get.
+//! Roles: which IAM principals or EC2 instances they are for, and what those get.
+
+use std::mem;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Change, Cx, Failure, Kept, Seconds, TokenSettings, Unsupported, made, with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Kept, Seconds, TokenSettings, made, with_token_settings,
 };
 
 use super::{
-    Arn, Client, NO_EC2,
-    iam::{self, LookupError},
+    Arn,
+    account::{Account, LookupError},
+    iam, partition,
 };
 use crate::{
     cloud::{self, Bounds},
     named, require,
 };
 
-/// The fields about EC2 instances.
-pub(super) const UNSUPPORTED: &[Unsupported] = &[
-    Unsupported::ignored("allow_instance_migration", NO_EC2),
-    Unsupported::refused("bound_account_id", NO_EC2),
-    Unsupported::refused("bound_ami_id", NO_EC2),
-    Unsupported::refused("bound_ec2_instance_id", NO_EC2),
-    Unsupported::refused("bound_iam_instance_profile_arn", NO_EC2),
-    Unsupported::refused("bound_iam_role_arn", NO_EC2),
-    Unsupported::refused("bound_region", NO_EC2),
-    Unsupported::refused("bound_subnet_id", NO_EC2),
-    Unsupported::refused("bound_vpc_id", NO_EC2),
-    Unsupported::refused("disallow_reauthentication", NO_EC2),
-    Unsupported::ignored("inferred_aws_region", NO_EC2),
-    Unsupported::refused("inferred_entity_type", NO_EC2),
-    Unsupported::refused("role_tag", NO_EC2),
-];
+/// EC2's limit, in characters.
+const MAX_TAG_KEY: usize = 127;
 
 with_token_settings! {
     /// Settings of an AWS role.
     #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
     #[serde(default)]
     pub(crate) struct Role {
-        /// Type of login that the role accepts. Only `iam` is supported.
-        #[schemars(extend("enum" = ["iam"], "default" = "iam"))]
+        /// Lets an instance that was stopped and started log in with a new nonce. Requires `auth_type=ec2`.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub(super) allow_instance_migration: bool,
+        /// Type of login that the role accepts. Cannot be changed.
+        #[schemars(extend("enum" = ["iam", "ec2"], "default" = "iam"))]
         auth_type: String,
-        /// ARNs of the IAM users and roles that can log in. An ARN can end with the wildcard `*` after the account ID. At least one is
-        /// required.
+        /// IDs of the AWS accounts whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_account_id: Vec<String>,
+        /// IDs of the AMIs whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_ami_id: Vec<String>,
+        /// IDs of the instances that can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_ec2_instance_id: Vec<String>,
+        /// ARNs of the instance profiles whose instances can log in. An ARN can end with the wildcard `*`.
+        /// Requires `auth_type=ec2` or `inferred_entity_type`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_iam_instance_profile_arn: Vec<String>,
+        /// ARNs of the IAM users and roles that can log in. An ARN can end with the wildcard `*` after the account ID. Requires
+        /// `auth_type=iam`.
         bound_iam_principal_arn: Vec<String>,
         /// Unique IDs that the server resolved from `bound_iam_principal_arn`. Read-only.
         bound_iam_principal_id: Vec<String>,
+        /// ARNs of IAM roles, one of which must be in the instance's profile. An ARN can end with the wildcard `*`.
+        /// Requires `auth_type=ec2` or `inferred_entity_type`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_iam_role_arn: Vec<String>,
+        /// Regions whose instances can log in. Requires `auth_type=ec2`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_region: Vec<String>,
+        /// IDs of the subnets whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_subnet_id: Vec<String>,
+        /// IDs of the VPCs whose instances can log in. Requires `auth_type=ec2` or `inferred_entity_type`.
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        pub(super) bound_vpc_id: Vec<String>,
+        /// Allows each instance only one login, until its entry in the identity access list is deleted. Requires `auth_type=ec2`.
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        pub(super) disallow_reauthentication: bool,
+        /// Region in which the inferred instance is looked up. Required with `inferred_entity_type`.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub(super) inferred_aws_region: String,
+        /// `ec2_instance` takes the session name of an `iam` login as an instance ID, and requires that instance to be running and within the
+        /// role's bounds. Empty infers nothing.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub(super) inferred_entity_type: String,
         /// Binds the role to the unique IDs of the principals, so that a principal recreated under the same name cannot log in. Cannot be
         /// changed from true to false.
         #[schemars(extend("default" = true))]
         resolve_aws_unique_ids: Option<bool>,
         /// ID of the role, generated by the server. Read-only.
         pub(super) role_id: String,
+        /// Key of the EC2 tag in which instances must have a role tag. Empty disables role tags. Requires `auth_type=ec2`.
+        #[serde(skip_serializing_if = "String::is_empty")]
+        pub(super) role_tag: String,
         /// Older name of `token_max_ttl`.
         #[serde(skip_serializing_if = "Option::is_none")]
         max_ttl: Option<Seconds>,
@@ -94,6 +125,87 @@ impl Role {
         self.resolve_aws_unique_ids != Some(false)
     }
 
+    pub(super) fn is_ec2(&self) -> bool {
+        self.auth_type == "ec2"
+    }
+
+    pub(super) fn infers_instance(&self) -> bool {
+        !self.inferred_entity_type.is_empty()
+    }
+
+    /// Rejects settings that logins of the role's type would not enforce.
+    fn check(&self) -> Result<(), Failure> {
+        let (is_ec2, infers) = (self.is_ec2(), self.infers_instance());
+        let iam = (!is_ec2, "auth_type=iam");
+        let ec2 = (is_ec2, "auth_type=ec2");
+        let instance = (
+            is_ec2 || infers,
+            "auth_type=ec2 or inferred_entity_type=ec2_instance",
+        );
+        #[rustfmt::skip]
+        let bounds = [
+            ("bound_account_id",               &self.bound_account_id,               instance),
+            ("bound_ami_id",                   &self.bound_ami_id,                   instance),
+            ("bound_ec2_instance_id",          &self.bound_ec2_instance_id,          instance),
+            ("bound_iam_instance_profile_arn", &self.bound_iam_instance_profile_arn, instance),
+            ("bound_iam_principal_arn",        &self.bound_iam_principal_arn,        iam),
+            ("bound_iam_role_arn",             &self.bound_iam_role_arn,             instance),
+            ("bound_region",                   &self.bound_region,                   ec2),
+            ("bound_subnet_id",                &self.bound_subnet_id,                instance),
+            ("bound_vpc_id",                   &self.bound_vpc_id,                   instance),
+        ];
+        let bounds = bounds.map(|(name, values, needs)| (name, !values.is_empty(), needs));
+        let others = [
+            (
+                "disallow_reauthentication",
+                self.disallow_reauthentication,
+                ec2,
+            ),
+            ("inferred_entity_type", infers, iam),
+            ("role_tag", !self.role_tag.is_empty(), ec2),
+        ];
+        for (name, is_set, (is_enforced, condition)) in bounds.into_iter().chain(others) {
+            require(
+                !is_set || is_enforced,
+                &format!("{name} is supported only with {condition}"),
+            )?;
+        }
+        require(
+            bounds.iter().any(|(_, is_set, _)| *is_set),
+            "at least one bound parameter should be specified on the role",
+        )?;
+        if infers {
+            require(
+                self.inferred_entity_type == "ec2_instance",
+                "the only supported inferred_entity_type is ec2_instance",
+            )?;
+            require(
+                partition::endpoint("ec2", &self.inferred_aws_region).is_ok(),
+                "inferred_entity_type is supported only with an inferred_aws_region, such as eu-central-1",
+            )?;
+        }
+        require(
+            !(self.allow_instance_migration && self.disallow_reauthentication),
+            "cannot specify both disallow_reauthentication=true and allow_instance_migration=true",
+        )?;
+        require(
+            self.role_tag.chars().count() <= MAX_TAG_KEY,
+            &format!("role_tag exceeds EC2's limit of {MAX_TAG_KEY} characters for a key"),
+        )
+    }
+
+    /// Vault rejects these two where they have no effect. Version 0.1.0 accepts them, and they restrict nothing.
+    fn drop_unused(&mut self) -> Answer {
+        let mut response = Answer::default();
+        if !self.is_ec2() && mem::take(&mut self.allow_instance_migration) {
+            response = response.warn("allow_instance_migration is ignored without auth_type=ec2");
+        }
+        if !self.infers_instance() && !mem::take(&mut self.inferred_aws_region).is_empty() {
+            response = response.warn("inferred_aws_region is ignored without inferred_entity_type");
+        }
+        response
+    }
+
     /// Whether the path would decide.
     pub(super) fn needs_path(&self, who: &Principal) -> bool {
         let may_fit = |bound: &String| bound.ends_with('*') && bound.starts_with(who.known());
@@ -107,6 +219,10 @@ impl Bounds for Role {
     type Client = Principal;
 
     fn admit(&self, who: &Principal) -> Result<(), Failure> {
+        require(!self.is_ec2(), "auth method iam not allowed for the role")?;
+        if self.infers_instance() && self.bound_iam_principal_arn.is_empty() {
+            return Ok(());
+        }
         let fits = |bound: &String| match bound.strip_suffix('*') {
             Some(start) => who.known().starts_with(start),
             None => {
@@ -148,26 +264,35 @@ impl Bounds for Role {
     }
 }
 
-pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failure> {
+pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, Failure> {
     cloud::refuse_unknown_bounds(cx, &change)?;
     let old = named::find::<Role>(cx, &change.name).await?;
     let mut role = change.onto(old.clone())?;
     cloud::older_names!(cx, change, role: max_ttl token_max_ttl, period token_period, policies token_policies, ttl token_ttl);
     role.settle_at(cx.store.feature_level())?;
+    let old_type = old.as_ref().map(|old| old.auth_type.as_str());
+    if role.auth_type.is_empty() {
+        old_type.unwrap_or("iam").clone_into(&mut role.auth_type);
+    }
     require(
-        matches!(&*role.auth_type, "" | "iam"),
-        "only auth_type iam is supported",
+        matches!(&*role.auth_type, "iam" | "ec2"),
+        "auth_type must be iam or ec2",
     )?;
     require(
-        !role.bound_iam_principal_arn.is_empty(),
-        "at least one bound parameter should be specified on the role",
+        old_type.is_none_or(|old| old == role.auth_type),
+        "changing auth_type on a role is not allowed",
     )?;
+    let response = role.drop_unused();
+    role.check()?;
+    // All other settings about instances need one of these.
+    let level = cx.store.feature_level();
+    Feature::VaultSettings.require_for("auth_type=ec2", role.is_ec2(), level)?;
+    Feature::VaultSettings.require_for("inferred_entity_type", role.infers_instance(), level)?;
     let resolved = old.as_ref().is_some_and(Role::resolves);
     require(
         role.resolves() || !resolved,
         "changing resolve_aws_unique_ids from true to false is not allowed",
     )?;
-    role.auth_type = "iam".to_owned();
     role.resolve_aws_unique_ids = Some(role.resolves());
     (role.role_id, role.bound_iam_principal_id) = match old {
         Some(old) => (old.role_id, old.bound_iam_principal_id),
@@ -177,12 +302,12 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<(), Failu
     if !resolved || change.names("bound_iam_principal_arn") {
         role.bound_iam_principal_id = unique_ids(cx, &role).await?;
     }
-    cx.store.put(&change.name.to_lowercase(), &role)
+    cx.store.put(&change.name.to_lowercase(), &role)?;
+    Ok(response)
 }
 
 /// Checks the role's ARNs, and looks up those that it wants resolved.
 async fn unique_ids(cx: Cx<'_>, role: &Role) -> Result<Vec<String>, Failure> {
-    let client: Client = cx.store.get("").await?.unwrap_or_default();
     let mut ids = Vec::new();
     for bound in &role.bound_iam_principal_arn {
         if let Some((start, rest)) = bound.split_once('*') {
@@ -206,7 +331,8 @@ async fn unique_ids(cx: Cx<'_>, role: &Role) -> Result<Vec<String>, Failure> {
                     ))
                 }
             };
-            let (_, id) = Box::pin(iam::look_up(cx, &client, &arn))
+            let account = Account::load(cx, arn.account).await?;
+            let (_, id) = Box::pin(iam::look_up(cx, &account, &arn))
                 .await
                 .map_err(unresolved)?;
             ids.push(id);

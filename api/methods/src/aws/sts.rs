@@ -6,8 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Failure, Fields, Text, encoding,
@@ -15,7 +13,7 @@ use strongroom_kit::{
 };
 use url::Url;
 
-use super::{Client, partition::is_sts, sigv4::is_transient, xml};
+use super::{Client, login::Login, partition::is_sts, sigv4::is_transient, xml};
 use crate::require;
 
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
@@ -40,28 +38,11 @@ const SENT_ON: &[&str] = &[
     SERVER_ID,
 ];
 
-/// A signed `sts:GetCallerIdentity` request.
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-pub(super) struct Login {
-    /// Name of the role to log in with. Defaults to the name of the IAM user or role.
-    pub(super) role: String,
-    /// HTTP method of the signed request.
-    #[schemars(extend("enum" = ["POST"]))]
-    iam_http_request_method: String,
-    /// URL of the signed request, base64-encoded.
-    iam_request_url: String,
-    /// Body of the signed request, base64-encoded.
-    iam_request_body: String,
-    /// Headers of the signed request: a JSON object, which can be base64-encoded.
-    iam_request_headers: Value,
-}
-
 /// The ARN and the user id of who has signed the request.
 pub(super) async fn caller(client: &Client, login: &Login) -> Result<(String, String), Failure> {
     require(
         login.iam_http_request_method == "POST",
-        "iam_http_request_method must be POST; logins of type ec2 are not supported",
+        "iam_http_request_method must be POST",
     )?;
     let body = decoded(&login.iam_request_body).filter(|body| BODIES.contains(&body.as_slice()));
     let body = body.ok_or_else(|| {

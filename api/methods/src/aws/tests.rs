@@ -14,7 +14,7 @@ use strongroom_kit::{
     testing::{Said, StandIn, TestMount},
 };
 
-use super::{Arn, Client, iam};
+use super::{Arn, account::Account, iam};
 use crate::cloud::tests::{mount, read, write};
 
 const ROLE: &str = "arn:aws:iam::1:role/team/shop";
@@ -180,8 +180,8 @@ async fn only_the_root_namespace_uses_the_credentials_of_the_host() {
             mounts: &Tenant,
             ..*cx.request
         };
-        let client: Client = cx.store.need("").await?;
-        Ok(iam::look_up(Cx { request, ..cx }, &client, &Arn::parse(ROLE).unwrap()).await)
+        let account = Account::load(cx, "1").await?;
+        Ok(iam::look_up(Cx { request, ..cx }, &account, &Arn::parse(ROLE).unwrap()).await)
     });
     let error = in_namespace.await.unwrap().unwrap_err();
     assert!(error.to_string().contains("root namespace"), "{error}");

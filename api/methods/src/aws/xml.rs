@@ -1,27 +1,58 @@
 //! Answers of AWS's query APIs. The whole answer must be the expected document: one that only contains it is refused (CVE-2020-16250).
 
-use roxmltree::Document;
+use roxmltree::{Document, Node};
 use strongroom_kit::{remote::Response, table::is_name};
 
 /// Largest answer, bytes.
 pub(super) const MAX_ANSWER: usize = 64 << 10;
-/// The parser descends by recursion; a role with all the tags it can have takes about 350.
+/// The parser descends by recursion. A document with more tags than this must be [shallow](is_shallow).
 const MAX_TAGS: usize = 500;
+const MAX_DEPTH: usize = 32;
 
-/// The text of the only element at `path`, which begins with the root's name.
-pub(super) fn text(answer: &[u8], path: &[&str]) -> Option<String> {
+/// Never underestimates the depth: it refuses comments and the like, which could hide end tags, and counts an empty tag with
+/// attributes as open.
+fn is_shallow(text: &str) -> bool {
+    let mut depth = 0_usize;
+    for (index, rest) in text.split('<').skip(1).enumerate() {
+        let tag = rest.split_once('>').map_or(rest, |(tag, _)| tag);
+        match tag.bytes().next() {
+            Some(b'?') if index == 0 => {}
+            Some(b'?' | b'!') => return false,
+            Some(b'/') => depth = depth.saturating_sub(1),
+            _ if tag.ends_with('/') && !tag.contains('=') => {}
+            _ if depth == MAX_DEPTH => return false,
+            _ => depth += 1,
+        }
+    }
+    true
+}
+
+pub(super) fn parse(answer: &[u8]) -> Option<Document<'_>> {
     let answer = str::from_utf8(answer)
         .ok()
-        .filter(|answer| answer.matches('<').count() <= MAX_TAGS)?;
-    let document = Document::parse(answer).ok()?;
-    let mut node = document.root();
+        .filter(|answer| answer.matches('<').count() <= MAX_TAGS || is_shallow(answer))?;
+    Document::parse(answer).ok()
+}
+
+/// The only element at `path` below `node`.
+pub(super) fn element<'a, 'i>(mut node: Node<'a, 'i>, path: &[&str]) -> Option<Node<'a, 'i>> {
     for name in path {
         let mut found = node
             .children()
             .filter(|child| child.tag_name().name() == *name);
         node = found.next().filter(|_| found.next().is_none())?;
     }
-    node.text().map(str::to_owned)
+    Some(node)
+}
+
+/// The text of the only element at `path` below `node`.
+pub(super) fn text_at(node: Node<'_, '_>, path: &[&str]) -> Option<String> {
+    element(node, path)?.text().map(str::to_owned)
+}
+
+/// The text of the only element at `path`, which begins with the root's name.
+pub(super) fn text(answer: &[u8], path: &[&str]) -> Option<String> {
+    text_at(parse(answer)?.root(), path)
 }
 
 /// The code of an error response, such as `Throttling`; empty if it has none.
@@ -36,4 +67,28 @@ pub(super) fn error_code(response: &Response) -> String {
 pub(super) fn describe_error(response: &Response) -> String {
     let text = format!("status {} {}", response.status, error_code(response));
     text.trim_end().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_document_is_parsed_unless_it_is_deep() {
+        let wide = format!(
+            "<?xml version='1.0'?><a>{}<c>x</c></a>",
+            "<b><d/></b>".repeat(5000)
+        );
+        assert_eq!(text(wide.as_bytes(), &["a", "c"]).unwrap(), "x");
+        for open in [
+            "<a>",
+            "<a b='/>'>",
+            "<a><!--</a>-->",
+            "<a><?b </a>?>",
+            "<a><![CDATA[</a>]]>",
+        ] {
+            let deep = open.repeat(50_000) + &"</a>".repeat(50_000);
+            assert!(parse(deep.as_bytes()).is_none(), "{open}");
+        }
+    }
 }

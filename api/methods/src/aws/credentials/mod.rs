@@ -6,7 +6,7 @@
 //! Invariants
 //! - Only the environment of the process names files and endpoints. Nothing that a mount stores does.
 //! - A source that is configured and fails is an error: the next one would be another identity.
-//! - Nothing is cached. Calls to AWS are rare, and token files are replaced while the server runs.
+//! - Nothing is cached: token files are replaced while the server runs.
 //! - No error holds a key or a token.
 
 mod metadata;
@@ -23,7 +23,7 @@ use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
 
 pub use self::metadata::instance_region;
-use super::sigv4::Signer;
+use super::{sigv4::Signer, xml};
 
 /// Of a profile or token file, in bytes.
 const MAX_FILE: u64 = 1 << 20;
@@ -84,6 +84,20 @@ impl Credentials {
                 .to_owned(),
             secret_access_key: secret(either("AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY")?),
             token: environment("AWS_SESSION_TOKEN").map(secret),
+        })
+    }
+
+    /// The temporary key in STS's response to `action`.
+    pub(super) fn from_sts(response: &[u8], action: &str) -> Result<Self, String> {
+        let (root, result) = (format!("{action}Response"), format!("{action}Result"));
+        let field = |name: &str| {
+            xml::text(response, &[&root, &result, "Credentials", name])
+                .ok_or_else(|| format!("the response has no {name}"))
+        };
+        Ok(Self {
+            access_key_id: field("AccessKeyId")?,
+            secret_access_key: field("SecretAccessKey")?.into(),
+            token: Some(field("SessionToken")?.into()),
         })
     }
 

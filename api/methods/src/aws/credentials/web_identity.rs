@@ -90,21 +90,7 @@ impl Role {
                 CredentialsError::Misconfigured(why)
             });
         }
-        let field = |name: &str| {
-            let path = [
-                "AssumeRoleWithWebIdentityResponse",
-                "AssumeRoleWithWebIdentityResult",
-                "Credentials",
-                name,
-            ];
-            xml::text(&response.body, &path).ok_or_else(|| {
-                CredentialsError::Unavailable(failed(format!("the response has no {name}")))
-            })
-        };
-        Ok(Credentials {
-            access_key_id: field("AccessKeyId")?,
-            secret_access_key: field("SecretAccessKey")?.into(),
-            token: Some(field("SessionToken")?.into()),
-        })
+        Credentials::from_sts(&response.body, "AssumeRoleWithWebIdentity")
+            .map_err(|why| CredentialsError::Unavailable(failed(why)))
     }
 }

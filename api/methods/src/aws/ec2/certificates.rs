@@ -1,0 +1,145 @@
+//! The certificates that verify instance identity documents: AWS's own, and those of `config/certificate`.
+//!
+//! A certificate only carries a key. Its validity period is not checked: AWS renews certificates without changing their keys.
+
+use std::sync::LazyLock;
+
+use aws_lc_rs::{
+    digest,
+    signature::{RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY, UnparsedPublicKey},
+};
+use dsa::{pkcs8::DecodePublicKey as _, signature::hazmat::PrehashVerifier as _};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Change, Cx, Failure, Kept, encoding, pem};
+use x509_parser::public_key::PublicKey;
+
+use crate::require;
+
+pub(super) const BUILT_IN_PEM: &str = include_str!("certificates.pem");
+pub(super) static BUILT_IN: LazyLock<Vec<Verifier>> = LazyLock::new(|| {
+    let all = pem::certificates(BUILT_IN_PEM).unwrap_or_default();
+    all.iter().filter_map(|der| Verifier::of(der)).collect()
+});
+
+enum Key {
+    Dsa(Box<dsa::VerifyingKey>),
+    /// PKCS #1.
+    Rsa(Vec<u8>),
+}
+
+/// The key of a certificate.
+pub(super) struct Verifier {
+    pub(super) serial_number: Vec<u8>,
+    key: Key,
+}
+
+impl Verifier {
+    pub(super) fn of(der: &[u8]) -> Option<Self> {
+        let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+        let info = certificate.public_key();
+        let key = match info.parsed() {
+            Ok(PublicKey::RSA(_)) => Key::Rsa(info.subject_public_key.data.to_vec()),
+            _ => Key::Dsa(
+                dsa::VerifyingKey::from_public_key_der(info.raw)
+                    .ok()?
+                    .into(),
+            ),
+        };
+        Some(Self {
+            serial_number: certificate.raw_serial().to_vec(),
+            key,
+        })
+    }
+
+    /// RSA is accepted with SHA-256 only.
+    pub(super) fn verifies(
+        &self,
+        algorithm: &'static digest::Algorithm,
+        message: &[u8],
+        signature: &[u8],
+    ) -> bool {
+        match &self.key {
+            Key::Dsa(key) => dsa::Signature::try_from(signature).is_ok_and(|signature| {
+                let hash = digest::digest(algorithm, message);
+                key.verify_prehash(hash.as_ref(), &signature).is_ok()
+            }),
+            Key::Rsa(key) => {
+                let key =
+                    UnparsedPublicKey::new(&RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY, key);
+                *algorithm == digest::SHA256 && key.verify(message, signature).is_ok()
+            }
+        }
+    }
+}
+
+/// A further certificate with which AWS signs instance identity documents.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(in crate::aws) struct Certificate {
+    /// One certificate with a DSA or RSA key in PEM format, which can be base64-encoded. Required.
+    aws_public_cert: String,
+    /// What the certificate verifies: the `pkcs7` of a login, or its `identity` and `signature`.
+    #[schemars(extend("enum" = ["pkcs7", "identity"], "default" = "pkcs7"))]
+    r#type: String,
+}
+
+impl Kept for Certificate {
+    const FOLDER: &str = "certificate";
+    const VERSIONED: bool = true;
+}
+
+impl Certificate {
+    fn verifier(&self) -> Option<Verifier> {
+        match pem::certificates(&self.aws_public_cert).ok()?.as_slice() {
+            [der] => Verifier::of(der),
+            _ => None,
+        }
+    }
+}
+
+pub(in crate::aws) async fn change(cx: Cx<'_>, change: Change<Certificate>) -> Result<(), Failure> {
+    let mut new = change.onto(cx.store.get(&change.name).await?)?;
+    match new.r#type.as_str() {
+        "" => "pkcs7".clone_into(&mut new.r#type),
+        "pkcs7" | "identity" => {}
+        _ => {
+            return Err(Failure::bad(
+                "invalid certificate type: must be pkcs7 or identity",
+            ));
+        }
+    }
+    require(!new.aws_public_cert.is_empty(), "missing aws_public_cert")?;
+    if let Ok(decoded) = encoding::base64(&new.aws_public_cert) {
+        new.aws_public_cert = String::from_utf8_lossy(&decoded).into_owned();
+    }
+    let verifier = new.verifier().ok_or_else(|| {
+        Failure::bad("aws_public_cert must be one PEM certificate with a DSA or RSA key")
+    })?;
+    require(
+        new.r#type == "pkcs7" || matches!(verifier.key, Key::Rsa(_)),
+        "a certificate of type identity must have an RSA key",
+    )?;
+    cx.store.put(&change.name, &new)
+}
+
+/// Whether a built-in certificate, or a configured one of this type, passes `test`.
+pub(super) async fn any(
+    cx: Cx<'_>,
+    kind: &str,
+    test: impl Fn(&Verifier) -> bool,
+) -> Result<bool, Failure> {
+    if BUILT_IN.iter().any(&test) {
+        return Ok(true);
+    }
+    for name in cx.store.names::<Certificate>("").await? {
+        let stored = cx.store.get::<Certificate>(&name).await?;
+        let verifier = stored
+            .filter(|it| it.r#type == kind)
+            .and_then(|it| it.verifier());
+        if verifier.is_some_and(|verifier| test(&verifier)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

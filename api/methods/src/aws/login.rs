@@ -1,0 +1,183 @@
+//! Logins of both types, and the renewal of their tokens.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+use strongroom_kit::{Alias, Cx, Failure, Grant, Secret, TokenSettings, record};
+
+use super::{
+    Arn, Client, Identity,
+    account::Account,
+    ec2::{self, InstanceRef},
+    iam,
+    role::{Principal, Role},
+    sts,
+};
+use crate::{
+    cloud::{self, Bounds as _},
+    policies_as_text, require, texts,
+};
+
+/// A signed `sts:GetCallerIdentity` request, or the signed identity document of an EC2 instance.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct Login {
+    /// Name of the role to log in with. Defaults to the name of the IAM user or role, or to the instance's AMI ID.
+    pub(super) role: String,
+    /// HTTP method of the signed request.
+    #[schemars(extend("enum" = ["POST"]))]
+    pub(super) iam_http_request_method: String,
+    /// URL of the signed request, base64-encoded.
+    pub(super) iam_request_url: String,
+    /// Body of the signed request, base64-encoded.
+    pub(super) iam_request_body: String,
+    /// Headers of the signed request: a JSON object, which can be base64-encoded.
+    pub(super) iam_request_headers: Value,
+    /// The instance identity document, base64-encoded. Requires `signature`.
+    pub(super) identity: String,
+    /// Secret of up to 128 bytes that later `ec2` logins of the instance must repeat. If omitted, the server generates one and returns it
+    /// in the token's metadata. An empty nonce disables later logins.
+    pub(super) nonce: Option<Secret>,
+    /// The instance's `pkcs7` or `rsa2048` signature from the metadata service, which contains its identity document.
+    pub(super) pkcs7: Secret,
+    /// The instance's `signature` from the metadata service. Requires `identity`.
+    pub(super) signature: Secret,
+}
+
+pub(super) async fn login(cx: Cx<'_>, login: Login) -> Result<Grant, Failure> {
+    let any = |values: [&str; 3]| values.iter().any(|value| !value.is_empty());
+    let is_ec2 = any([
+        &login.identity,
+        login.pkcs7.reveal(),
+        login.signature.reveal(),
+    ]);
+    let is_iam = any([
+        &login.iam_http_request_method,
+        &login.iam_request_body,
+        &login.iam_request_url,
+    ]);
+    match (is_ec2, is_iam) {
+        (false, false) => Err(Failure::bad("didn't supply required authentication values")),
+        (false, true) => Box::pin(iam_login(cx, &login)).await,
+        // Some clients always send the method.
+        (true, _) if login.iam_request_body.is_empty() && login.iam_request_url.is_empty() => {
+            Box::pin(ec2::login(cx, &login)).await
+        }
+        (true, _) => Err(Failure::bad(
+            "supplied auth values for both ec2 and iam auth types",
+        )),
+    }
+}
+
+async fn iam_login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
+    let client: Client = cx.store.get("").await?.unwrap_or_default();
+    let (said, user_id) = sts::caller(&client, login).await?;
+    let arn =
+        Arn::parse(&said).ok_or_else(|| Failure::bad("only IAM users and roles can log in"))?;
+    // What follows the colon is the name of a session, which the client has chosen.
+    let (id, session) = user_id.split_once(':').unwrap_or((&user_id, ""));
+    let name = if login.role.is_empty() {
+        arn.name
+    } else {
+        &login.role
+    };
+    let role: Role = cloud::role(cx, name).await?;
+    let mut who = Principal {
+        id: id.to_owned(),
+        canonical: arn.canonical(),
+        full: (!arn.is_role).then(|| said.clone()),
+    };
+    if role.needs_path(&who) {
+        let account = Account::load(cx, arn.account).await?;
+        let full = iam::full_arn(cx, &account, &arn, id).await;
+        let why = "the path of the IAM role cannot be looked up";
+        who.full = Some(full.map_err(|error| error.for_login(why))?);
+    }
+    let mut grant = cloud::grant(cx, name, &role, &who)?;
+    let mut known = texts([
+        ("account_id", arn.account),
+        ("auth_type", "iam"),
+        ("canonical_arn", &who.canonical),
+        ("client_arn", &said),
+        ("client_user_id", id),
+    ]);
+    if role.infers_instance() {
+        let instance = InstanceRef {
+            account_id: arn.account,
+            region: &role.inferred_aws_region,
+            id: session,
+        };
+        ec2::verify(cx, &role, &instance).await?;
+        grant.internal.extend(instance.for_renewal());
+        known.extend(texts([
+            ("inferred_aws_region", instance.region),
+            ("inferred_entity_id", instance.id),
+            ("inferred_entity_type", &role.inferred_entity_type),
+        ]));
+    }
+    let identity: Identity = cx.store.get("").await?.unwrap_or_default();
+    let alias = match identity.iam_alias.as_str() {
+        "unique_id" => &who.id,
+        "canonical_arn" => &who.canonical,
+        "full_arn" => &said,
+        _ => &role.role_id,
+    };
+    let mut metadata = cloud::chosen(known, &identity.iam_metadata);
+    let alias = Alias {
+        name: alias.clone(),
+        metadata: metadata.clone(),
+    };
+    metadata.insert("role_id".to_owned(), role.role_id);
+    Ok(Grant {
+        display_name: arn.name.to_owned(),
+        alias: Some(alias),
+        metadata,
+        ..grant
+    })
+}
+
+/// What a login has stored with its token.
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct AwsRenewal {
+    role: String,
+    policies: String,
+    /// The `Principal` as JSON. Empty after an `ec2` login.
+    #[serde(default)]
+    client: String,
+    /// Empty, as are the next two, unless the login has verified an instance.
+    #[serde(default)]
+    instance_id: String,
+    #[serde(default)]
+    account_id: String,
+    #[serde(default)]
+    region: String,
+}
+
+pub(super) async fn renew(cx: Cx<'_>, kept: AwsRenewal) -> Result<TokenSettings, Failure> {
+    let role: Role = cloud::role(cx, &kept.role).await?;
+    let instance = InstanceRef {
+        account_id: &kept.account_id,
+        region: &kept.region,
+        id: &kept.instance_id,
+    };
+    let token = if kept.client.is_empty() {
+        Box::pin(ec2::renew(cx, &role, &instance)).await?
+    } else {
+        let unreadable =
+            |_| Failure::Internal("the login data stored with the token cannot be read".to_owned());
+        role.admit(&record::decode(kept.client.as_bytes()).map_err(unreadable)?)?;
+        if role.infers_instance() {
+            require(
+                instance.region == role.inferred_aws_region,
+                "the token was not issued to an instance in the role's inferred_aws_region, not renewing",
+            )?;
+            Box::pin(ec2::verify(cx, &role, &instance)).await?;
+        }
+        role.token()
+    };
+    require(
+        policies_as_text(&token.policies) == kept.policies,
+        "policies have changed, not renewing",
+    )?;
+    Ok(token)
+}
