@@ -9,10 +9,12 @@ pub const JOSE: &[Parser] = crate::jose::fuzz::PARSERS;
 pub const DER: &[Parser] = crate::cert::fuzz::PARSERS;
 /// LDAP responses, filters and DNs.
 pub const LDAP: &[Parser] = crate::ldap::fuzz::PARSERS;
+/// PKCS #7 messages, role tags and responses of EC2.
+pub const AWS: &[Parser] = crate::aws::ec2::fuzz::PARSERS;
 
 #[test]
 fn every_parser_accepts_its_seeds() {
-    for (parser, (seeds, check)) in [JOSE, DER, LDAP].concat().into_iter().enumerate() {
+    for (parser, (seeds, check)) in [JOSE, DER, LDAP, AWS].concat().into_iter().enumerate() {
         for (at, seed) in seeds().iter().enumerate() {
             assert!(check(seed), "parser {parser}, seed {at}");
         }

@@ -35,9 +35,6 @@ NOT_WRITTEN = [
     ("pki/config/auto-tidy", "tidy_cert_metadata tidy_cmpv2_nonce_store tidy_cross_cluster_revoked_certs", "Vault Enterprise"),
     ("pki/config/auto-tidy", "tidy_revocation_queue revocation_queue_safety_buffer", "Vault Enterprise"),
     ("transit/keys/*", "hybrid_key_type_ec hybrid_key_type_pqc managed_key_id managed_key_name parameter_set", "Vault Enterprise"),
-    ("auth/aws/role/*", "bound_account_id bound_ami_id bound_ec2_instance_id bound_iam_instance_profile_arn bound_iam_role_arn", "no EC2 API"),
-    ("auth/aws/role/*", "bound_region bound_subnet_id bound_vpc_id inferred_aws_region inferred_entity_type role_tag", "no EC2 API"),
-    ("auth/aws/role/*", "allow_instance_migration disallow_reauthentication", "no EC2 API"),
     ("auth/azure/config", "client_secret root_password_ttl", "no Azure Resource Manager API"),
     ("auth/gcp/role/*", "add_group_aliases", "no Google Resource Manager API"),
     ("auth/gcp/role/*", "bound_instance_group bound_region bound_zone project_id service_accounts", "former names of other fields"),
@@ -98,6 +95,8 @@ SSH_CA_FIELDS: dict[str, object] = {
 SSH_OTP_FIELDS: dict[str, object] = {"cidr_list": "10.0.0.0/8,192.168.0.0/16", "exclude_cidr_list": "10.9.0.0/16", "port": 2222}
 SSH_USERS: dict[str, object] = {"allowed_users": "alice,Bob", "default_user": "alice"}
 GCP_ROLE = lists("bound_projects", "shop") | lists("bound_service_accounts", "shop@shop.iam.gserviceaccount.com")
+EC2_BOUNDS = lists("bound_account_id bound_ami_id bound_ec2_instance_id bound_subnet_id bound_vpc_id", "B", "a")
+EC2_BOUNDS |= lists("bound_iam_instance_profile_arn bound_iam_role_arn", "arn:aws:iam::123456789012:*")
 GCE_BOUNDS = lists("bound_instance_groups", "web") | lists("bound_labels", "team:shop") | lists("bound_zones", "europe-west1-b")
 
 CASES = {
@@ -112,8 +111,20 @@ CASES = {
     ),
     # Without `resolve_aws_unique_ids=false`, the write would call IAM.
     "aws-role": Case(
-        "auth/aws/role/shop", {"auth_type": "iam", "bound_iam_principal_arn": ["arn:aws:iam::123456789012:role/Shop"], "resolve_aws_unique_ids": False}
+        "auth/aws/role/shop",
+        {"auth_type": "iam", "bound_iam_principal_arn": ["arn:aws:iam::123456789012:role/Shop"], "resolve_aws_unique_ids": False}
+        | {"inferred_entity_type": "ec2_instance", "inferred_aws_region": "eu-west-1"}
+        | EC2_BOUNDS
+        | omit("allow_instance_migration bound_region disallow_reauthentication role_tag"),
     ),
+    "aws-role-ec2": Case(
+        "auth/aws/role/web",
+        {"auth_type": "ec2", "bound_region": ["eu-west-1"], "role_tag": "Role"}
+        | EC2_BOUNDS
+        | omit("bound_iam_principal_arn disallow_reauthentication inferred_aws_region inferred_entity_type"),
+    ),
+    "aws-sts": Case("auth/aws/config/sts/210987654321", {"sts_role": "arn:aws:iam::210987654321:role/Vault", "external_id": "Bank"}),
+    "aws-tidy": Case("auth/aws/config/tidy/identity-accesslist"),
     "azure-config": Case(
         "auth/azure/config",
         {"tenant_id": "11111111-2222-3333-4444-555555555555", "resource": "$mock", "client_id": "Client", "environment": "AzureUSGovernmentCloud"}

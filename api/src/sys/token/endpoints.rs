@@ -359,7 +359,10 @@ impl Sys {
             wanted.period = role.token_period.0;
             entry.period = role.token_period.0;
         }
-        if let Some((settings, lifetime)) = core.method_renews(&entry, cx.request).await? {
+        if let Some((settings, lifetime, writes)) = core.method_renews(&entry, cx.request).await? {
+            if let Some(batch) = writes {
+                cx.engine.commits(batch);
+            }
             wanted = Lifetime {
                 ttl: settings.ttl.0,
                 max_ttl: settings.max_ttl.0,

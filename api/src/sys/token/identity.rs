@@ -22,13 +22,13 @@ use crate::{
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Core {
-    /// What the auth method says today about a token that it has granted, and how long its mount lets tokens live. `None`: the token was
-    /// made by a token.
+    /// What the auth method says today about a token that it has granted, and how long its mount lets tokens live, and what it
+    /// wants written with the renewal. `None`: the token was made by a token.
     pub(crate) async fn method_renews(
         &self,
         entry: &TokenEntry,
         request: &Request<'_>,
-    ) -> Result<Option<(TokenSettings, Lifetime)>, ApiError> {
+    ) -> Result<Option<(TokenSettings, Lifetime, Option<Batch>)>, ApiError> {
         let mounts = self.mounts().current(self.storage()).await?;
         let found = mounts
             .route(&entry.path)
@@ -49,6 +49,8 @@ impl Core {
         let internal = Fields::from(serde_json::Map::from_iter(internal));
         let request = Request {
             mount: mount.facts(),
+            // Not the request's namespace: only a mount of the root namespace may use the machine's credentials.
+            mounts: &mounts.of(&mount.namespace),
             fields: &internal,
             ..*request
         };
@@ -69,7 +71,9 @@ impl Core {
             period: strongroom_kit::Seconds(entry.period),
             ..TokenSettings::default()
         });
-        Ok(Some((settings, mount.lifetime())))
+        let gathered = store.finish();
+        let writes = (!gathered.writes.is_empty()).then(|| gather(&rows, gathered));
+        Ok(Some((settings, mount.lifetime(), writes)))
     }
 
     /// Updates the external groups of the token's entity. Committed by itself, because it holds also if the renewal is refused.

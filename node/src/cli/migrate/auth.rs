@@ -13,7 +13,7 @@ use super::{
 #[rustfmt::skip]
 const METHODS: [(&str, &[&str], &[&str]); 12] = [
     ("approle",    &[],                                   &["role/"]),
-    ("aws",        &["config/client", "config/identity"], &["role/"]),
+    ("aws",        &["config/client", "config/identity"], &["config/sts/", "role/"]),
     ("azure",      &["config"],                           &["role/"]),
     ("cert",       &["config"],                           &["certs/"]),
     ("gcp",        &["config"],                           &["role/"]),
@@ -64,6 +64,10 @@ impl Migration {
                 match kind.as_str() {
                     "approle" => this.app_role(path, role),
                     "userpass" => this.user(path, role),
+                    "aws" if role.get("auth_type").is_some_and(|kind| kind == "ec2") => {
+                        this.note(path, "certificates, the identity access list and role tags are not copied: see docs/auth/aws.md");
+                        this.put_whole(path, role)
+                    }
                     _ => this.put_whole(path, role),
                 }
             })?;
