@@ -67,6 +67,10 @@ pub(crate) struct Settings {
     /// OIDs of unknown critical extensions to ignore in the TLS certificates of the OIDC provider and JWKS endpoints, such as `2.5.29.54`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unsupported_critical_cert_extensions: Vec<String>,
+    /// Set by a write at feature level 2. Version 0.1.0 ignored `id_token`, and its configurations keep the authorization code flow.
+    #[schemars(skip)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    uses_implicit_flow: bool,
 }
 
 /// A JWKS endpoint.
@@ -104,6 +108,7 @@ impl Default for Settings {
             provider_config: Map::new(),
             skip_jwks_validation: false,
             unsupported_critical_cert_extensions: Vec::new(),
+            uses_implicit_flow: false,
         }
     }
 }
@@ -171,21 +176,22 @@ impl Settings {
             .any(|kind| kind == "id_token")
     }
 
-    /// Whether logins use the implicit flow. Not while a node of version 0.1.0 may be the leader, which could not complete them.
-    pub(super) fn is_implicit(&self, cx: Cx<'_>) -> bool {
-        self.wants_id_token() && cx.store.feature_level() >= Feature::VaultSettings.level()
+    /// Whether logins use the implicit flow.
+    pub(super) fn is_implicit(&self) -> bool {
+        self.uses_implicit_flow
     }
 
     /// Clears what the feature level cannot store, and returns warnings about settings that have no effect.
     fn fit(&mut self, level: u32) -> Vec<String> {
         let mut warnings = Vec::new();
         let needed = Feature::VaultSettings.level();
+        self.uses_implicit_flow = level >= needed && self.wants_id_token();
         if level < needed {
             if !std::mem::take(&mut self.unsupported_critical_cert_extensions).is_empty() {
                 warnings.push(format!("unsupported_critical_cert_extensions is ignored: it needs feature level {needed}"));
             }
             if self.wants_id_token() {
-                warnings.push(format!("the response type id_token needs feature level {needed}; until then, logins use the authorization code flow"));
+                warnings.push(format!("the response type id_token needs feature level {needed}; until it is written at that level, logins use the authorization code flow"));
             }
         }
         let is_arc = |arc: &str| {
@@ -263,6 +269,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let mut settings: Settings = cx.store.need("").await?;
     let problem = keys::problem(&settings.source(), false).await;
     settings.oidc_client_secret = Secret::default();
+    settings.uses_implicit_flow = false;
     providers::redact(&mut settings.provider_config);
     let mut fields = fields::json(&settings)?;
     // As in Vault, a pair has only the keys that were given.

@@ -133,7 +133,7 @@ pub(super) async fn auth_url(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Address>
     let max_age = role.max_age.0.to_string();
     let post_uri = form_post::redirect_uri(cx, &begun.redirect_uri);
     let mut query = vec![("client_id", settings.oidc_client_id.as_str())];
-    if settings.is_implicit(cx) {
+    if settings.is_implicit() {
         query.extend([
             ("nonce", nonce.as_str()),
             ("redirect_uri", &post_uri),
@@ -240,7 +240,7 @@ pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Fa
         return Err(failed("Expired or missing OAuth state."));
     }
     // Only what the configured flow returns counts, so a client cannot avoid the code exchange.
-    let is_implicit = settings.is_implicit(cx);
+    let is_implicit = settings.is_implicit();
     let credential = if is_implicit {
         &response.id_token
     } else {

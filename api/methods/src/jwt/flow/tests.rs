@@ -554,7 +554,14 @@ async fn the_code_flow_takes_a_posted_code_and_no_id_token() {
 #[tokio::test]
 async fn the_implicit_flow_and_ignored_extensions_wait_for_feature_level_2() {
     let setting = Setting::with_form_post("id_token").await;
+    let read = setting.mount.run(Read, "config", json!({})).await.unwrap();
+    let mut config: Value = serde_json::from_slice(&read.data.unwrap()).unwrap();
+    assert_eq!(config.get("uses_implicit_flow"), None);
+    config["oidc_client_secret"] = "s&cret".into();
     setting.mount.data.set_feature_level(1);
+    setting.mount.run(Write, "config", &config).await.unwrap();
+    // Finalizing does not change the flow of a stored configuration.
+    setting.mount.data.set_feature_level(2);
     assert_eq!(setting.request(BACK).await["response_type"], "code");
     setting
         .come_back(&setting.at_provider().await)
