@@ -325,6 +325,11 @@ async fn a_token_without_a_resource_proves_only_a_subscription_and_a_resource_gr
             "not valid",
         ),
         (
+            json!({"bound_resource_groups": "other"}),
+            json!({"resource_id": format!("/subscriptions/s/resourceGroups/other/providers/{IDENTITY}{}/g/providers/{IDENTITY}", "/.\t.".repeat(5))}),
+            "not valid",
+        ),
+        (
             json!({"bound_locations": "westeurope"}),
             json!({"resource_id": id(VM)}),
             "names its resource",

@@ -53,7 +53,10 @@ pub(crate) fn may_receive_server_token(url: &str, domain: &str) -> bool {
 impl<S: TokenSource> Api<'_, S> {
     /// Each of `path` stays one segment. Empty query parameters are omitted.
     pub(crate) fn url(&self, path: &[&str], query: &[(&str, &str)]) -> Result<Url, Failure> {
-        if path.iter().any(|part| matches!(*part, "" | "." | "..")) {
+        // The URL parser drops tabs and line breaks, so that `.\t.` would become `..`. Some servers read a backslash as a slash.
+        let is_unsafe = |c: char| c.is_control() || c == '\\';
+        let is_invalid = |part: &&str| matches!(*part, "" | "." | "..") || part.contains(is_unsafe);
+        if path.iter().any(is_invalid) {
             return Err(Failure::bad("a resource name is empty or not valid"));
         }
         let invalid =
