@@ -101,7 +101,14 @@ impl Service {
                 settings
                     .check_server_credentials(cx)
                     .map_err(|failure| Failure::Refused(failure.to_string()))?;
-                Credentials::of_host(client, &cloud::environment)
+                // Only the environment may redirect the machine's secrets.
+                let is_default = settings.authority_url.is_empty();
+                let authority = if is_default { client.authority } else { "" };
+                let defaults = Client {
+                    authority,
+                    ..client
+                };
+                Credentials::of_host(defaults, &cloud::environment)
             }
         };
         Ok(Self {

@@ -384,6 +384,22 @@ async fn the_servers_identity_is_used_only_on_request() {
 }
 
 #[tokio::test]
+async fn only_the_environment_redirects_the_servers_secret() {
+    let fixture = Fixture::new("").await;
+    let config = json!({"use_server_credentials": true});
+    write(&fixture.mount, "config", config).await;
+    let secret = ("AZURE_CLIENT_SECRET", "old");
+    set_environment(&[secret]);
+    let role = json!({"bound_resource_groups": "g"});
+    let outcome = fixture.log_in(role, VM, json!({})).await;
+    assert!(matches!(outcome, Err(Failure::Refused(_))));
+    let requests = fixture.azure.asked();
+    assert!(requests.iter().all(|request| request.body.is_empty()));
+    set_environment(&[secret, ("AZURE_AUTHORITY_HOST", &fixture.azure.url)]);
+    assert_eq!(fixture.lookup_token().await, "Bearer old");
+}
+
+#[tokio::test]
 async fn the_secret_is_stored_wrapped_and_cannot_be_read_or_redirected() {
     let fixture = Fixture::new("old").await;
     let mount = &fixture.mount;

@@ -88,6 +88,12 @@ impl Client<'_> {
             ));
         }
         let authority = self.authority.trim_end_matches('/');
+        if authority.is_empty() {
+            return Err(Misconfigured(
+                "authority_url does not apply to the server's credentials; set AZURE_AUTHORITY_HOST"
+                    .to_owned(),
+            ));
+        }
         Ok(format!("{authority}/{}/oauth2/v2.0/token", self.tenant_id))
     }
 }
