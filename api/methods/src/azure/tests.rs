@@ -325,6 +325,11 @@ async fn a_token_without_a_resource_proves_only_a_subscription_and_a_resource_gr
             "not valid",
         ),
         (
+            json!({"bound_resource_groups": "other"}),
+            json!({"resource_id": format!("/subscriptions/s/resourceGroups/other/providers/{IDENTITY}{}/g/providers/{IDENTITY}", "/.\t.".repeat(5))}),
+            "not valid",
+        ),
+        (
             json!({"bound_locations": "westeurope"}),
             json!({"resource_id": id(VM)}),
             "names its resource",
@@ -376,6 +381,22 @@ async fn the_servers_identity_is_used_only_on_request() {
         )
         .await;
     assert!(elsewhere.unwrap_err().to_string().contains("loopback"));
+}
+
+#[tokio::test]
+async fn only_the_environment_redirects_the_servers_secret() {
+    let fixture = Fixture::new("").await;
+    let config = json!({"use_server_credentials": true});
+    write(&fixture.mount, "config", config).await;
+    let secret = ("AZURE_CLIENT_SECRET", "old");
+    set_environment(&[secret]);
+    let role = json!({"bound_resource_groups": "g"});
+    let outcome = fixture.log_in(role, VM, json!({})).await;
+    assert!(matches!(outcome, Err(Failure::Refused(_))));
+    let requests = fixture.azure.asked();
+    assert!(requests.iter().all(|request| request.body.is_empty()));
+    set_environment(&[secret, ("AZURE_AUTHORITY_HOST", &fixture.azure.url)]);
+    assert_eq!(fixture.lookup_token().await, "Bearer old");
 }
 
 #[tokio::test]
