@@ -20,6 +20,8 @@ pub(in crate::aws) struct KnownInstance {
     role: String,
     /// Empty if, and only if, the instance cannot log in again.
     nonce: Secret,
+    /// Differs from `nonce` after a migration, which must not give access to roles that do not allow one.
+    first_nonce: Secret,
     pending_time: String,
     created_ms: u64,
     updated_ms: u64,
@@ -62,6 +64,11 @@ impl KnownInstance {
         )?;
         let started_before = pending_time(&self.pending_time)?;
         let sent = sent.unwrap_or_default();
+        let known = if attempt.role.allow_instance_migration {
+            known
+        } else {
+            self.first_nonce.reveal()
+        };
         if verify_slices_are_equal(known.as_bytes(), sent.as_bytes()).is_err() {
             require(
                 attempt.role.allow_instance_migration,
@@ -99,13 +106,14 @@ pub(super) async fn admit(cx: Cx<'_>, attempt: &Attempt<'_>) -> Result<Option<St
         nonce.reveal().len() <= MAX_NONCE,
         &format!("client nonce exceeding the limit of {MAX_NONCE} characters"),
     )?;
-    let (role, created_ms) = match known {
-        Some(known) => (known.role, known.created_ms),
-        None => (attempt.role_name.to_owned(), now_ms),
+    let (role, created_ms, first_nonce) = match known {
+        Some(known) => (known.role, known.created_ms, known.first_nonce),
+        None => (attempt.role_name.to_owned(), now_ms, nonce.clone()),
     };
     let entry = KnownInstance {
         role,
         nonce,
+        first_nonce,
         pending_time: document.pending_time.clone(),
         created_ms,
         updated_ms: now_ms,

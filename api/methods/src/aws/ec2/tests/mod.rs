@@ -383,6 +383,18 @@ async fn a_restarted_instance_can_change_its_nonce_if_migration_is_allowed() {
 }
 
 #[tokio::test]
+async fn a_migration_gives_no_access_to_a_role_that_does_not_allow_one() {
+    let aws = Fixture::start(json!({"allow_instance_migration": true})).await;
+    let role = json!({"auth_type": "ec2", "bound_account_id": "1"});
+    write(&aws.mount, "role/strict", role).await;
+    let strict = |day, nonce| merged(started_on(day, nonce), json!({"role": "strict"}));
+    aws.login(strict(2, "old")).await.unwrap();
+    aws.login(started_on(3, "new")).await.unwrap();
+    assert_rejected(aws.login(strict(3, "new")).await, "nonce mismatch");
+    aws.login(strict(3, "old")).await.unwrap();
+}
+
+#[tokio::test]
 async fn role_tag_and_client_can_each_disallow_reauthentication() {
     let once = json!({"disallow_reauthentication": true});
     for (role, fields) in [
