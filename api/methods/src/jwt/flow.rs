@@ -400,6 +400,17 @@ fn check_claims(
     if authorized.is_some_and(|party| party != settings.oidc_client_id) {
         return Err("the ID token was issued to another client (azp)".to_owned());
     }
+    // A token from the browser may have been issued to any of its audiences. Version 0.1.0 accepts both kinds from the token endpoint.
+    if nonce.is_some() && settings.is_implicit(cx) {
+        if audiences.len() > 1 && authorized.is_none() {
+            return Err(
+                "the ID token has several audiences and no authorized party (azp)".to_owned(),
+            );
+        }
+        if !claims.get("exp").is_some_and(Value::is_number) {
+            return Err("the ID token has no expiration time (exp)".to_owned());
+        }
+    }
     if nonce.is_some_and(|nonce| claims.get("nonce") != Some(&nonce.into())) {
         return Err("invalid ID token nonce.".to_owned());
     }

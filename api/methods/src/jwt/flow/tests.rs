@@ -503,6 +503,31 @@ async fn a_posted_id_token_completes_its_own_login_once() {
 }
 
 #[tokio::test]
+async fn a_posted_id_token_needs_an_expiration_and_an_unambiguous_client() {
+    let setting = Setting::with_form_post("id_token").await;
+    let (both, exp) = (json!(["client", "other"]), NOW + 100);
+    for (mut claims, want) in [
+        (json!({"aud": both, "iat": NOW, "exp": exp}), Some("(azp)")),
+        (json!({"aud": "client", "iat": NOW}), Some("(exp)")),
+        (
+            json!({"aud": both, "iat": NOW, "exp": exp, "azp": "client"}),
+            None,
+        ),
+    ] {
+        claims["email"] = "bob@example.com".into();
+        setting.login.lock().unwrap().claims = claims;
+        let query = setting.request(BACK).await;
+        let form = json!({"state": query["state"], "id_token": setting.id_token(&query["nonce"])});
+        setting.post(form).await.unwrap();
+        let result = setting.complete(&query["state"], "").await;
+        match want {
+            Some(want) => assert!(result.unwrap_err().to_string().ends_with(want), "{want}"),
+            None => assert_eq!(result.unwrap().display_name, "bob@example.com"),
+        }
+    }
+}
+
+#[tokio::test]
 async fn only_the_browser_that_posted_completes_a_console_login() {
     let setting = Setting::with_form_post("id_token").await;
     let query = setting.request(CONSOLE).await;
