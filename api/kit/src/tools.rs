@@ -8,12 +8,14 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha224, Sha256, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 
-use super::{Answer, Cx, Data, Failure, Secret, encoding, made};
+use super::{Answer, Cx, Data, Failure, Secret, aside::aside, encoding, made};
 
 /// Bytes, if nobody says how many.
 const USUAL: i64 = 32;
 /// Most bytes at a time.
 const MOST: i64 = 10 << 20;
+/// More bytes than this are generated off the request threads.
+const INLINE: usize = 128 << 10;
 
 /// Parameters for generating random bytes.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -66,17 +68,29 @@ pub async fn random(_: Cx<'_, impl Sync>, wanted: Wanted) -> Result<Answer, Fail
     let count = usize::try_from(count).ok().filter(|_| count <= MOST);
     let count =
         count.ok_or_else(|| Failure::BadRequest(format!("'bytes' should be less than {MOST}")))?;
-    let bytes = match wanted.drbg.as_str() {
-        "" => made::bytes(count)?,
-        "auto" | "hmacdrbg" => drbg::generate(&made::bytes(drbg::SEED_LEN)?, count),
-        _ => return Err(Failure::bad("drbg must be \"auto\" or \"hmacdrbg\"")),
+    let uses_drbg = matches!(wanted.drbg.as_str(), "auto" | "hmacdrbg");
+    let generate = move || {
+        if uses_drbg {
+            made::bytes(drbg::SEED_LEN).map(|seed| drbg::generate(&seed, count))
+        } else {
+            made::bytes(count)
+        }
+    };
+    let bytes = if count > INLINE {
+        aside(generate).await??
+    } else {
+        generate()?
     };
     let format = match wanted.format.as_str() {
         "" => "base64",
         format => format,
     };
     let random_bytes = encoded(&bytes, format)?.into();
-    let answer = Answer::of(&Random { random_bytes })?;
+    let mut answer = Answer::of(&Random { random_bytes })?;
+    // Version 0.1.0 accepted any value.
+    if !uses_drbg && !wanted.drbg.is_empty() {
+        answer = answer.warn("drbg is ignored: it must be \"auto\" or \"hmacdrbg\"");
+    }
     Ok(if source == "seal" && !made::is_augmented() {
         answer.warn("no seal/entropy augmentation available, using platform entropy source")
     } else {

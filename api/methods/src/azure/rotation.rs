@@ -53,6 +53,11 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let no_secret = || Failure::bad("the mount has no client_secret to rotate");
     let settings: Settings = cx.store.get("").await?.ok_or_else(no_secret)?;
     let mut stored: StoredSecret = cx.store.get("").await?.ok_or_else(no_secret)?;
+    // The old secrets are removed, so the mount would be locked out when the new one expires.
+    require(
+        settings.root_password_ttl().0 >= 3600,
+        "root_password_ttl must be at least 1h for a rotation",
+    )?;
     let expiry = i64::try_from(cx.now().saturating_add(settings.root_password_ttl().0)).ok();
     let expiry = expiry.and_then(|seconds| jiff::Timestamp::from_second(seconds).ok());
     let expiry = expiry.ok_or_else(|| Failure::bad("root_password_ttl is too long"))?;

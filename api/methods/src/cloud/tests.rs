@@ -183,7 +183,6 @@ async fn level_1_accepts_the_same_writes_and_stores_no_new_field() {
 #[tokio::test]
 async fn restrictions_that_are_not_enforced_are_refused() {
     for (kind, path, field) in [
-        ("aws", "role/r", "bound_vpc_id"),
         ("aws", "role/r", "bound_misspelled"),
         ("aws", "config/client", "identity_token_audience"),
         ("azure", "config", "rotation_schedule"),

@@ -124,6 +124,13 @@ impl Role {
             Some(
                 "bound_labels and bound_instance_groups apply only to roles of type gce, so this role rejects every login",
             )
+        } else if !self.bound_instance_groups.is_empty()
+            && self.bound_zones.is_empty()
+            && self.bound_regions.is_empty()
+        {
+            Some(
+                "bound_instance_groups requires bound_zones or bound_regions, so this role rejects every login",
+            )
         } else if self.takes_any_account() && self.bound_projects.is_empty() {
             Some(
                 "this role rejects every login until bound_projects or specific bound_service_accounts are set",

@@ -134,10 +134,14 @@ async fn labels_and_instance_groups_admit_and_reject() {
         ("", "regional", "eu-1-b", "not part of"),
         ("team:shop", "absent,other", "", "not part of"),
     ] {
-        fixture.role(json!({"bound_labels": labels, "bound_instance_groups": groups, "bound_zones": zones})).await;
+        let regions = if zones.is_empty() { "eu-1" } else { "" };
+        fixture.role(json!({"bound_labels": labels, "bound_instance_groups": groups, "bound_zones": zones, "bound_regions": regions})).await;
         let outcome = fixture.outcome("web", "7").await;
         assert!(outcome.contains(expected), "{labels} {groups}: {outcome}");
     }
+    fixture.role(json!({"bound_regions": ""})).await;
+    let outcome = fixture.outcome("web", "7").await;
+    assert!(outcome.contains("requires bound_zones"), "{outcome}");
     // One token, and another after the 401.
     assert_eq!(
         fixture
@@ -174,7 +178,7 @@ async fn the_instance_must_be_running_and_an_outage_is_no_failed_login() {
 async fn a_renewal_compares_the_role_with_what_the_login_found() {
     let fixture = Fixture::with_key().await;
     fixture
-        .role(json!({"bound_labels": "team:shop", "bound_instance_groups": "zonal"}))
+        .role(json!({"bound_labels": "team:shop", "bound_instance_groups": "zonal", "bound_zones": "eu-1-b"}))
         .await;
     let grant = fixture.log_in("web", "7").await.unwrap();
     fixture.mount.renew(&grant.internal).await.unwrap();

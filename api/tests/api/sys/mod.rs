@@ -75,7 +75,6 @@ async fn tools_do_what_the_real_servers_do() {
         ("POST", "sys/tools/hash", json!({ "input": "!!" }), 400, json!("unable to decode input as base64")),
         ("POST", "sys/tools/random/0", json!({}), 400, json!("'bytes' cannot be less than 1")),
         ("POST", "sys/tools/random/10485761", json!({}), 400, json!("'bytes' should be less than 10485760")),
-        ("POST", "sys/tools/random", json!({ "drbg": "x" }), 400, json!("drbg must be \"auto\" or \"hmacdrbg\"")),
         ("POST", "sys/tools/random/zz", json!({}), 400, json!("error parsing url-set byte count: not a number")),
         ("POST", "sys/tools/random/8", json!({ "format": "x" }), 400, json!("unsupported encoding format \"x\"; must be \"hex\" or \"base64\"")),
     ]).await;
