@@ -401,7 +401,7 @@ fn check_claims(
         return Err("the ID token was issued to another client (azp)".to_owned());
     }
     // A token from the browser may have been issued to any of its audiences. Version 0.1.0 accepts both kinds from the token endpoint.
-    if nonce.is_some() && settings.is_implicit(cx) {
+    if nonce.is_some() && settings.is_implicit() {
         if audiences.len() > 1 && authorized.is_none() {
             return Err(
                 "the ID token has several audiences and no authorized party (azp)".to_owned(),
