@@ -58,6 +58,9 @@ impl Fixture {
             cluster,
             node: nodes.remove(0),
         };
+        let core = fixture.node.port().core().unwrap();
+        core.storage()
+            .raise_feature_level(strongroom_kit::feature::MAX_LEVEL);
         fixture.mounts().await;
         fixture.tokens().await;
         fixture.system().await;

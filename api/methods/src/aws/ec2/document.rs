@@ -27,7 +27,7 @@ pub(super) struct Document {
     pub(super) region: String,
 }
 
-fn decode(field: &str, text: &str) -> Result<Text, Failure> {
+fn base64_field(field: &str, text: &str) -> Result<Text, Failure> {
     require(
         text.len() <= MAX_FIELD,
         &format!("{field} is longer than {MAX_FIELD} bytes"),
@@ -50,8 +50,8 @@ pub(super) async fn verified(cx: Cx<'_>, login: &Login) -> Result<Document, Fail
             ));
         }
         ("", identity, signature) => {
-            let identity = decode("identity", identity)?;
-            let signature = decode("signature", signature)?;
+            let identity = base64_field("identity", identity)?;
+            let signature = base64_field("signature", signature)?;
             let has_signed = |key: &Verifier| key.verifies(&SHA256, &identity, &signature);
             require(
                 certificates::any(cx, "identity", has_signed).await?,
@@ -60,7 +60,7 @@ pub(super) async fn verified(cx: Cx<'_>, login: &Login) -> Result<Document, Fail
             identity.to_vec()
         }
         (message, "", "") => {
-            let message = pkcs7::parse(&decode("pkcs7", message)?).ok_or_else(|| {
+            let message = pkcs7::parse(&base64_field("pkcs7", message)?).ok_or_else(|| {
                 Failure::bad(
                     "failed to parse the BER encoded PKCS#7 signature, or it does not match its content",
                 )
