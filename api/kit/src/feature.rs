@@ -31,6 +31,10 @@ pub enum Feature {
     ConsoleSessions,
     /// Further settings and records of engines, auth methods and `sys` that Vault has. `node/schema/level-2.txt` lists them.
     VaultSettings,
+    /// The HSM itself encrypts the values of a mount, and mounts and the cluster store a seal wrap mode.
+    DirectSealWrap,
+    /// The seal key is wrapped by AWS KMS, Google Cloud KMS or Azure Key Vault.
+    CloudSeals,
 }
 
 impl Feature {
@@ -43,7 +47,9 @@ impl Feature {
             | Self::FolderVersions
             | Self::RoleConstraints
             | Self::ConsoleSessions
-            | Self::VaultSettings => 2,
+            | Self::VaultSettings
+            | Self::DirectSealWrap
+            | Self::CloudSeals => 2,
         }
     }
 
@@ -54,6 +60,8 @@ impl Feature {
             Self::SealKeyTracking => "seal key tracking",
             Self::FolderVersions => "folder versions",
             Self::RoleConstraints | Self::VaultSettings => "this setting",
+            Self::DirectSealWrap => "direct seal wrap",
+            Self::CloudSeals => "a cloud seal",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

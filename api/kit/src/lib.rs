@@ -27,6 +27,7 @@ pub mod encoding;
 pub mod failure;
 pub mod feature;
 pub mod fields;
+pub mod fips;
 pub mod glob;
 pub mod hcl;
 pub mod lease;
