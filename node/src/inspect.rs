@@ -212,6 +212,14 @@ fn layer_text(value: &[u8]) -> String {
             };
             format!("seal-wrapped by key {key_version}, by {wrapped} of {seals} seals{also}")
         }
+        ValueLayer::Direct {
+            key_version,
+            seals,
+            wrapped,
+            chunks,
+        } => format!(
+            "direct seal wrap by HSM key {key_version}, by {wrapped} of {seals} seals ({chunks} chunks)"
+        ),
         ValueLayer::UnknownWrapped => {
             "seal-wrapped in a format that this version does not support".to_owned()
         }

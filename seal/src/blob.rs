@@ -119,7 +119,7 @@ pub(crate) fn open_core(
 }
 
 /// A blob that was not made by this key in this way is damaged: nothing of it may reach the key.
-fn check_head(key: &dyn Cipher, head: Head) -> Result<(), Fault> {
+pub(crate) fn check_head(key: &dyn Cipher, head: Head) -> Result<(), Fault> {
     let made_so = head.suite == key.dek_suite() || Some(head.suite) == key.whole_suite();
     let same_hmac_key = head.hmac_key.is_none_or(|version| version == key.version());
     if head.key == key.version() && made_so && same_hmac_key {

@@ -3,7 +3,7 @@
 //! In: stored bytes. Out: layer, lengths, and which key made them.
 
 use crate::{
-    barrier,
+    barrier, direct,
     envelope::{self, Blob, DEK_ID_LEN},
     slots,
 };
@@ -49,6 +49,17 @@ pub enum ValueLayer {
         /// Whether the break-glass key opens it.
         break_glass: bool,
     },
+    /// Encrypted in chunks by the HSM of each seal: direct seal wrap.
+    Direct {
+        /// Version of the seal key in the seal configuration.
+        key_version: u32,
+        /// How many seals that key has.
+        seals: usize,
+        /// How many of them have encrypted it.
+        wrapped: usize,
+        /// HSM operations that it takes to decrypt it.
+        chunks: usize,
+    },
     /// Starts like a wrapped value, but this version of the software does not know its form.
     UnknownWrapped,
     /// Neither: plain text such as the seal configuration, or something else.
@@ -70,6 +81,18 @@ pub enum KeyName {
 #[must_use]
 pub fn describe(value: &[u8]) -> ValueLayer {
     if let Some(slots) = slots::parse(value) {
+        if slots.is_direct {
+            let mut filled = slots.seals.iter().filter_map(|slot| direct::parse(slot));
+            let Some((_, chunks)) = filled.next() else {
+                return ValueLayer::UnknownWrapped;
+            };
+            return ValueLayer::Direct {
+                key_version: slots.key,
+                seals: slots.seals.len(),
+                wrapped: 1 + filled.count(),
+                chunks: chunks.len(),
+            };
+        }
         return ValueLayer::Slots {
             key_version: slots.key,
             seals: slots.seals.len(),

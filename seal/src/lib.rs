@@ -22,6 +22,7 @@ pub mod barrier;
 mod blob;
 pub mod config;
 mod datakey;
+mod direct;
 pub mod entropy;
 mod envelope;
 mod error;

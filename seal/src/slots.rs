@@ -4,6 +4,7 @@
 //! magic "SRW" | ver u8 = 2 | suite u8 | key u32 BE | count u8 | (len u32 BE | slot) × (count + 1)
 //! suite 7: each slot holds the value
 //! suite 8: each slot holds one and the same data key; then nonce 12 | ciphertext | tag 16
+//! suite 9: each slot holds the value in chunks (`direct`); also used with one seal, and never with a break-glass key
 //! ```
 //!
 //! The slot of a seal is a core blob of `envelope`, or empty if that seal was away. Slots are in the order of the key's parts in the
@@ -21,6 +22,7 @@ const VERSION: u8 = 2;
 /// See the module's description.
 pub(crate) const WHOLE: u8 = 7;
 pub(crate) const DATA_KEY: u8 = 8;
+pub(crate) const DIRECT: u8 = 9;
 
 /// A blob taken apart.
 pub(crate) struct Slots<'a> {
@@ -30,6 +32,8 @@ pub(crate) struct Slots<'a> {
     pub(crate) break_glass: &'a [u8],
     /// With suite 8.
     pub(crate) body: Option<Body<'a>>,
+    /// Suite 9.
+    pub(crate) is_direct: bool,
 }
 
 /// Everything up to the end of the last slot.
@@ -66,6 +70,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Slots<'_>> {
     }
     let body = match suite {
         WHOLE if rest.is_empty() => None,
+        DIRECT if rest.is_empty() && seals.last()?.is_empty() => None,
         DATA_KEY => Some(Body::parse(bytes, rest)?),
         _ => return None,
     };
@@ -74,6 +79,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Option<Slots<'_>> {
         break_glass: seals.pop()?,
         seals,
         body,
+        is_direct: suite == DIRECT,
     })
 }
 

@@ -4,10 +4,11 @@
 //!
 //! Two strengths. [`SealWrapper::wrap`] encrypts under data keys that many values share: who reads one in this process's
 //! memory can make envelopes under it for ever. [`SealWrapper::hsm_seal`] has the HSM encrypt the value itself, so that no
-//! memory is enough; it is for the few values that must not be forged, such as root tokens.
+//! memory is enough; it is for the few values that must not be forged, such as root tokens. [`SealWrapper::wrap_direct`] does that
+//! for a mount's values of any size, and caches nothing.
 //!
 //! Invariants
-//! - Neither opens what the other has made.
+//! - None opens what another has made.
 //! - One data key serves at most `MAX_VALUES` values and `DEK_LIFE` seconds of writes, so the HSM's speed bounds
 //!   batches, not writes; each value has a key of its own derived from it.
 //! - What the HSM has opened is cached by everything it authenticates about it, at most `CACHE_MAX` for at most
@@ -162,6 +163,32 @@ impl SealWrapper {
         ask_once(&self.opened, asked.finalize().into(), ask).await
     }
 
+    /// Has the HSM itself encrypt `barrier_ciphertext` of any length, bound to `path`.
+    ///
+    /// # Errors
+    /// `Misconfigured` with the reason if the seals cannot; `Overloaded`; or as any HSM call.
+    pub async fn wrap_direct(
+        &self,
+        path: &str,
+        barrier_ciphertext: &[u8],
+    ) -> Result<Vec<u8>, HsmError> {
+        self.hsm.wrap_direct(path, barrier_ciphertext).await
+    }
+
+    /// Has the HSM decrypt what [`SealWrapper::wrap_direct`] returned for the same `path`.
+    ///
+    /// # Errors
+    /// `Rejected` when it is damaged, was moved, or was made in another way; `KeyUnknown`; or as any HSM call.
+    pub async fn unwrap_direct(&self, path: &str, stored: &[u8]) -> Result<Bytes, HsmError> {
+        self.hsm.unwrap_direct(path, stored).await.map(Bytes::from)
+    }
+
+    /// See [`Hsm::direct_refusal`].
+    #[must_use]
+    pub fn direct_refusal(&self) -> Option<String> {
+        self.hsm.direct_refusal()
+    }
+
     /// See [`Hsm::lacks_key_for`].
     #[must_use]
     pub fn lacks_key_for(&self, stored: &[u8]) -> bool {
@@ -218,6 +245,12 @@ impl SealWrapper {
 #[must_use]
 pub fn is_partial(stored: &[u8]) -> bool {
     slots::parse(stored).is_some_and(|slots| slots.seals.iter().any(|slot| slot.is_empty()))
+}
+
+/// Whether `stored` has the form of [`SealWrapper::wrap_direct`].
+#[must_use]
+pub fn is_direct(stored: &[u8]) -> bool {
+    slots::parse(stored).is_some_and(|slots| slots.is_direct)
 }
 
 /// What a data key has encrypted; looks only at the form.

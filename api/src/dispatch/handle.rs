@@ -20,7 +20,7 @@ use crate::{
         mounts::{self, MountRows, gather},
         rights::Caller,
     },
-    storage::{Batch, Guard, Layer, Storage},
+    storage::{Batch, Guard, Storage},
     sys::{Made, Table},
 };
 
@@ -152,13 +152,7 @@ impl<'a> Execution<'a> {
         };
         let gathered = transaction.finish();
         let is_blind = matches!(self.target.table, Table::Engine(_)) && gathered.reads.is_empty();
-        let mut writes = gathered.writes.iter();
-        let has_secrets = writes.any(|write| write.wrapped && write.value.is_some());
         let mut batch = gather(&rows, gathered);
-        // Whoever turns seal wrap on converts what is stored, and would miss these. A follower's guard has this condition already.
-        if has_secrets && !is_follower && rows.layer(true) == Layer::Barrier {
-            Box::pin(mount.stays(storage, &mut batch)).await?;
-        }
         mounts::follow_settings(mounts, &mut batch)?;
         Ok(Handled {
             answer,

@@ -1,12 +1,13 @@
-//! Seal wrap that is turned on or off for a mount which has data: by a tune, or by `disable_sealwrap`.
+//! Seal wrap that is turned on or off, or changes its mode, for a mount which has data: by a tune, the cluster's default mode, or
+//! `disable_sealwrap`.
 //!
 //! The change holds for what is written from then on. The leader converts the rest, a bounded number of values at a time; a new leader looks
 //! from the mount's start, which needs no HSM for what is done.
 //!
 //! Invariants
-//! - A mount that was ever changed reads values with and without the layer, so no order of events makes one unreadable.
+//! - A mount that was ever changed reads values in every form, so no order of events makes one unreadable.
 //! - A value is replaced only if it still is the one that was read, and the mount is as it was.
-//! - All values are converted: only the engine knows which of them are secrets.
+//! - When seal wrap is turned on, all values are converted: only the engine knows which of them are secrets.
 
 use std::time::Instant;
 
@@ -16,7 +17,10 @@ use crate::{
     ports::{Expect, RequestId, StoreError},
     state::{
         core::Core,
-        mounts::{Change, Mount, MountError, MountTable, seal_wrap::Changed},
+        mounts::{
+            Change, Mount, MountError, MountTable,
+            seal_wrap::{Changed, SealWrapConfig},
+        },
         rewrap::unreadable::Unreadable,
     },
     storage::{Batch, Layer, StorageError},
@@ -50,24 +54,41 @@ impl Converter {
         deadline: Instant,
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
-        for mount in table.mounts.values() {
-            if mount.tainted || !mount.may_change_seal_wrap() || !mount.is_supported() {
-                continue;
-            }
-            let changed = mount.seal_wrap_changed.unwrap_or_default();
+        let default = SealWrapConfig::load(core.storage()).await?.default_mode;
+        let mounts = || {
+            let all = table.mounts.values();
+            all.filter(|mount| {
+                !mount.tainted && mount.may_change_seal_wrap() && mount.is_supported()
+            })
+        };
+        // Settings come first: they determine the layer of new writes, and a conversion may take hours.
+        for mount in mounts() {
             let must_switch = if disabled {
-                mount.data_layer() == Layer::SealWrapped
+                mount.data_layer() != Layer::Barrier
             } else {
-                changed.suspended
+                mount.seal_wrap_changed.is_some_and(|it| it.suspended)
             };
             if must_switch {
                 rewrite(core, mount, deadline, |mount| mount.note_change(disabled)).await?;
-            } else if !changed.converting {
+                return Ok(true);
+            }
+            if !mount.follows(default) {
+                let follow = |changed: &mut Mount| {
+                    changed.follow(default);
+                    changed.note_changes_since(mount);
+                };
+                rewrite(core, mount, deadline, follow).await?;
+                return Ok(true);
+            }
+        }
+        for mount in mounts() {
+            let Some(changed) = mount.seal_wrap_changed.filter(|it| it.converting) else {
                 continue;
-            } else if !self.convert(core, &table, mount, deadline).await? {
+            };
+            if !self.convert(core, &table, mount, deadline).await? {
                 let done = Changed {
-                    converting: false,
-                    ..changed
+                    count: changed.count,
+                    ..Changed::default()
                 };
                 rewrite(core, mount, deadline, |mount| {
                     mount.seal_wrap_changed = Some(done)
@@ -92,7 +113,9 @@ impl Converter {
         deadline: Instant,
     ) -> Result<bool, StorageError> {
         let storage = core.storage();
-        let count = mount.seal_wrap_changed.unwrap_or_default().count;
+        let Changed {
+            count, only_mode, ..
+        } = mount.seal_wrap_changed.unwrap_or_default();
         let of = (
             mount.uuid.clone(),
             count,
@@ -110,7 +133,10 @@ impl Converter {
             .keys_after(&mount.folder(), self.after.as_deref(), limit)
             .await?
         {
-            let found = match storage.in_other_layer(&key, mount.data_layer()).await {
+            let found = match storage
+                .in_other_layer(&key, mount.data_layer(), only_mode)
+                .await
+            {
                 Ok(found) => found,
                 Err(error) => {
                     if let Some(value) = Unreadable::diagnose(storage, &key, error).await? {
@@ -150,6 +176,27 @@ impl Converter {
         self.after = last;
         Ok(self.after.is_some())
     }
+}
+
+/// What has to happen before no value has direct seal wrap, as a clause for operators; `None`: none has, or will get it.
+///
+/// # Errors
+/// The mount table or the settings cannot be read.
+pub async fn direct_user(core: &Core) -> Result<Option<String>, StorageError> {
+    let config = SealWrapConfig::load(core.storage()).await?;
+    if !config.default_mode.is_envelope() {
+        let why = "default_mode of sys/sealwrap/config is envelope";
+        return Ok(Some(why.to_owned()));
+    }
+    let table = core.mounts().current(core.storage()).await?;
+    let mut mounts = table.mounts.values();
+    let user = mounts.find(|mount| mount.uses_direct_wrap());
+    Ok(user.map(|mount| {
+        format!(
+            "the mount with the accessor {} has seal_wrap_mode=envelope and has finished converting",
+            mount.accessor
+        )
+    }))
 }
 
 /// Has `change` change `known`, unless somebody else has meanwhile.

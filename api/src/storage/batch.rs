@@ -3,13 +3,17 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use zeroize::Zeroizing;
 
-use super::{Layer, Renewed};
+use super::{Layer, LayerSource, Renewed};
 use crate::ports::{Barrier, BarrierError, Expect, RequestId, SealWrap, StoredBatch};
 
 /// Written by every command that holds a value which one of several seals has not wrapped. Only its log index counts.
 pub(crate) const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
+
+/// Values of one command that the HSM is given at a time for direct seal wrap.
+const DIRECT_AT_ONCE: usize = 16;
 
 /// Changes on logical paths, applied as a whole.
 #[derive(Default)]
@@ -21,6 +25,7 @@ pub struct Batch {
     deletes: Vec<String>,
     stored_deletes: Vec<Vec<u8>>,
     known: KnownKeys,
+    pub(super) layer_sources: Vec<LayerSource>,
 }
 
 /// The stored keys of the first few paths that a request has read. Its command names these again, to check and to write them.
@@ -66,9 +71,15 @@ impl Batch {
         self
     }
 
+    /// Requires that `source` still prescribes the layer that values of this batch were given.
+    pub(crate) fn check_layer(&mut self, source: LayerSource) {
+        self.layer_sources.push(source);
+    }
+
     /// Adds all of `more`.
     pub fn append(&mut self, mut more: Self) {
         self.checks.append(&mut more.checks);
+        self.layer_sources.append(&mut more.layer_sources);
         self.stored_checks.append(&mut more.stored_checks);
         self.puts.append(&mut more.puts);
         self.stored_puts.append(&mut more.stored_puts);
@@ -134,10 +145,10 @@ impl Batch {
     }
 }
 
-/// A batch ready for the store, and the barrier ciphertext inside its envelopes by stored key.
+/// A batch ready for the store, and the barrier ciphertext of its wrapped values by stored key; `None` if that is not to be cached.
 pub(crate) struct Encrypted {
     pub(crate) batch: StoredBatch,
-    pub(super) unwrapped: HashMap<Vec<u8>, Bytes>,
+    pub(super) unwrapped: HashMap<Vec<u8>, Option<Bytes>>,
 }
 
 /// Encrypts names and values of `batch`.
@@ -157,6 +168,7 @@ pub(crate) async fn encrypt(
         stored.checks.push((known.key(barrier, &path)?, expect));
     }
     stored.checks.extend(batch.stored_checks);
+    let mut direct = Vec::new();
     for (path, mut value, layer) in batch.puts {
         let key = known.key(barrier, &path)?;
         let ciphertext = barrier.encrypt(&path, &value)?;
@@ -170,11 +182,31 @@ pub(crate) async fn encrypt(
                 } else {
                     wrap.wrap(&path, &ciphertext).await?
                 };
-                unwrapped.insert(key.clone(), ciphertext.into());
+                unwrapped.insert(key.clone(), Some(ciphertext.into()));
                 envelope
+            }
+            Layer::Direct { cached } => {
+                let ciphertext = Bytes::from(ciphertext);
+                unwrapped.insert(key.clone(), cached.then(|| ciphertext.clone()));
+                let at = stored.puts.len();
+                direct.push(async move {
+                    let wrapped = wrap.wrap_direct(&path, &ciphertext).await;
+                    wrapped.map(|wrapped| (at, wrapped))
+                });
+                Vec::new()
             }
         };
         stored.puts.push((key, value.into()));
+    }
+    if !direct.is_empty() {
+        let wrapped = stream::iter(direct).buffer_unordered(DIRECT_AT_ONCE);
+        for (at, wrapped) in Box::pin(wrapped.try_collect::<Vec<_>>()).await? {
+            let (_, value) = stored
+                .puts
+                .get_mut(at)
+                .ok_or(BarrierError::EncryptionFailed)?;
+            *value = wrapped.into();
+        }
     }
     if stored.puts.iter().any(|(_, value)| wrap.is_partial(value)) {
         let note = barrier.encrypt(PARTLY_WRAPPED, &[])?;

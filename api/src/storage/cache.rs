@@ -81,6 +81,11 @@ impl Storage {
         }
     }
 
+    /// Empties the cache of unwrapped values.
+    pub(crate) fn forget_unwrapped(&self) {
+        self.caches.unwrapped.clear();
+    }
+
     /// Spares the store its copy of a value of `len` bytes that is cached unwrapped.
     pub(super) fn release(&self, key: &[u8], len: usize) {
         // What does not all fit here is better found in the store's cache, which is larger, than on the disk.

@@ -174,12 +174,16 @@ impl Storage {
 
     async fn commit_once(
         &self,
-        batch: Batch,
+        mut batch: Batch,
         request_id: &RequestId,
         answer: &[u8],
         deadline: Instant,
     ) -> Result<Committed, StorageError> {
         let began = Instant::now();
+        for source in std::mem::take(&mut batch.layer_sources) {
+            let (key, expect) = self.same_layer(&source).await?;
+            batch.check_stored(key, expect);
+        }
         // Before anything is encrypted: the keys may be replaced meanwhile.
         let seal_key = self.barrier.keys_in_use().seal_key;
         let condition = self.barrier.condition();
@@ -220,7 +224,9 @@ impl Storage {
         // the first copy's envelopes, and of two values for one key only one counts. Who reads next seldom comes to the same follower.
         if committed.first.is_none() && envelopes == unwrapped.len() && self.guard.is_none() {
             for (key, ciphertext) in unwrapped {
-                self.keep_unwrapped(key, committed.index, &ciphertext);
+                if let Some(ciphertext) = ciphertext {
+                    self.keep_unwrapped(key, committed.index, &ciphertext);
+                }
             }
         }
         Ok(committed)

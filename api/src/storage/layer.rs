@@ -1,4 +1,7 @@
-//! How a value is protected at rest.
+//! How a value is protected at rest, and the condition that this has not changed.
+
+use super::{Storage, StorageError};
+use crate::ports::Expect;
 
 /// How a value is protected at rest. Whoever writes a path and whoever reads it name the same one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -11,4 +14,62 @@ pub enum Layer {
     /// By the barrier, and on top of it by the HSM itself: nothing in a node's memory is enough to make such a value. Costs
     /// a call of the HSM for each write.
     HsmSealed,
+    /// By the barrier, and on top of it by the HSM itself, for values of any size: a mount with direct seal wrap. Costs an HSM call
+    /// for every 8 KiB that are written or read.
+    Direct {
+        /// Whether the barrier ciphertext may be cached, so that a repeated read needs no HSM call.
+        cached: bool,
+    },
+}
+
+impl Layer {
+    /// Whether it is direct seal wrap, cached or not.
+    #[must_use]
+    pub fn is_direct(self) -> bool {
+        matches!(self, Self::Direct { .. })
+    }
+
+    /// Whether a value may stay in memory without this layer.
+    pub(crate) fn is_cached(self) -> bool {
+        self != Self::Direct { cached: false }
+    }
+
+    /// Whether values of both layers are stored in the same form.
+    pub(crate) fn has_form_of(self, other: Self) -> bool {
+        self == other || (self.is_direct() && other.is_direct())
+    }
+}
+
+/// A record that determines the layer of other values, as it was when that layer was chosen.
+pub(crate) struct LayerSource {
+    pub(crate) path: String,
+    /// Log index of the write that was read.
+    pub(crate) written_at: u64,
+    pub(crate) layer: Layer,
+    /// The layer that a stored record prescribes.
+    pub(crate) layer_of: fn(&[u8]) -> Option<Layer>,
+}
+
+impl Storage {
+    /// Whether the record prescribes another layer now.
+    pub(crate) async fn has_changed(&self, source: &LayerSource) -> Result<bool, StorageError> {
+        let entry = self.get(&source.path, Layer::Barrier).await?;
+        let layer = entry.and_then(|entry| (source.layer_of)(&entry.value));
+        Ok(layer.is_some_and(|layer| layer != source.layer))
+    }
+
+    /// The condition that the record still prescribes the same layer. It may have been written since, by a rewrap or a tune.
+    pub(super) async fn same_layer(
+        &self,
+        source: &LayerSource,
+    ) -> Result<(Vec<u8>, Expect), StorageError> {
+        let (key, mut written_at) = (self.frequent_key(&source.path)?, source.written_at);
+        if self.mod_index(&key).await? != Some(written_at)
+            && let Some(entry) = Box::pin(self.get(&source.path, Layer::Barrier)).await?
+            && (source.layer_of)(&entry.value) == Some(source.layer)
+        {
+            written_at = entry.mod_index;
+        }
+        Ok((key, Expect::ModIndex(written_at)))
+    }
 }

@@ -9,7 +9,7 @@
 //!   off a value by storing one without it.
 //! - A cached value has the log index it was written at. With its key that names one immutable value, and is compared with
 //!   what is stored, so an entry is never wrong and never needs to be invalidated. That nothing is stored is compared too.
-//! - Of seal-wrapped values only barrier ciphertext is cached. What is cached parsed holds no secret.
+//! - Of seal-wrapped values only barrier ciphertext is cached, and not even that of an uncached layer. What is cached parsed holds no secret.
 
 mod batch;
 mod cache;
@@ -27,6 +27,7 @@ use std::{
     time::Instant,
 };
 
+use bytes::Bytes;
 use quick_cache::sync::Cache;
 use zeroize::Zeroizing;
 
@@ -34,6 +35,7 @@ use self::cache::{CACHE_BYTES, Caches, FREQUENT_KEYS, PARSED_BYTES, cache};
 pub use self::{batch::Batch, commit::Guard, error::StorageError, layer::Layer, list::MAX_LISTED};
 pub(crate) use self::{
     batch::{Encrypted, KnownKeys, PARTLY_WRAPPED, encrypt},
+    layer::LayerSource,
     reencrypt::{Looked, Renewed},
 };
 use crate::ports::{Barrier, BarrierError, SealWrap, Store, Timer};
@@ -169,8 +171,20 @@ impl Storage {
         key: &[u8],
         layer: Option<Layer>,
     ) -> Result<Option<Entry>, StorageError> {
+        let is_cached = layer.is_none_or(Layer::is_cached);
+        self.read_with(path, key, layer, is_cached).await
+    }
+
+    /// As [`Storage::read`]. Unless it `is_cached`, the seal unwraps the value, and it does not stay in memory.
+    pub(crate) async fn read_with(
+        &self,
+        path: &str,
+        key: &[u8],
+        layer: Option<Layer>,
+        is_cached: bool,
+    ) -> Result<Option<Entry>, StorageError> {
         let _timing = GET.start();
-        let is_wrapped = layer.is_some_and(|layer| layer != Layer::Barrier);
+        let is_wrapped = is_cached && layer.is_some_and(|layer| layer != Layer::Barrier);
         // Without the stored value, which the store may not have in memory any more.
         if is_wrapped
             && let Some((mod_index, ciphertext)) = self.caches.unwrapped.get(key)
@@ -186,16 +200,13 @@ impl Storage {
         let layer = layer.unwrap_or_else(|| self.layer_of(&stored.value));
         let ciphertext = match layer {
             Layer::Barrier => stored.value,
-            Layer::SealWrapped | Layer::HsmSealed => {
+            _ if !is_cached => self.unwrap(path, &stored.value, layer).await?,
+            Layer::SealWrapped | Layer::HsmSealed | Layer::Direct { .. } => {
                 let cached = self.caches.unwrapped.get(key);
                 match cached.filter(|(index, _)| *index == mod_index) {
                     Some((_, ciphertext)) => ciphertext,
                     None => {
-                        let ciphertext = if layer == Layer::HsmSealed {
-                            self.wrap.hsm_open(path, &stored.value).await?
-                        } else {
-                            self.wrap.unwrap(path, &stored.value).await?
-                        };
+                        let ciphertext = self.unwrap(path, &stored.value, layer).await?;
                         self.keep_unwrapped(key.to_vec(), mod_index, &ciphertext);
                         if is_wrapped {
                             self.release(key, ciphertext.len());
@@ -251,9 +262,32 @@ impl Storage {
         Ok(())
     }
 
+    /// The barrier ciphertext of a value that must have `layer`.
+    async fn unwrap(
+        &self,
+        path: &str,
+        stored: &Bytes,
+        layer: Layer,
+    ) -> Result<Bytes, BarrierError> {
+        match layer {
+            Layer::Barrier => Ok(stored.clone()),
+            Layer::SealWrapped => self.wrap.unwrap(path, stored).await,
+            Layer::HsmSealed => self.wrap.hsm_open(path, stored).await,
+            Layer::Direct { .. } => self.wrap.unwrap_direct(path, stored).await,
+        }
+    }
+
+    /// See [`SealWrap::direct_refusal`].
+    pub(crate) fn direct_refusal(&self) -> Option<String> {
+        self.wrap.direct_refusal()
+    }
+
+    /// The form of a mount's value.
     fn layer_of(&self, stored: &[u8]) -> Layer {
-        self.wrap
-            .wrapped_by(stored)
-            .map_or(Layer::Barrier, |_| Layer::SealWrapped)
+        match self.wrap.wrapped_by(stored) {
+            None => Layer::Barrier,
+            Some(_) if self.wrap.is_direct(stored) => Layer::Direct { cached: true },
+            Some(_) => Layer::SealWrapped,
+        }
     }
 }

@@ -71,6 +71,10 @@ impl Storage {
         };
         let (layer, ciphertext) = match wrapped_by {
             None => (Layer::Barrier, stored.value),
+            Some(_) if self.wrap.is_direct(&stored.value) => {
+                let opened = self.wrap.unwrap_direct(&path, &stored.value).await?;
+                (Layer::Direct { cached: false }, opened)
+            }
             Some(_) => match self.wrap.unwrap(&path, &stored.value).await {
                 Err(BarrierError::Damaged) => {
                     let opened = self.wrap.hsm_open(&path, &stored.value).await?;
@@ -91,6 +95,7 @@ impl Storage {
             Layer::Barrier => ciphertext,
             Layer::SealWrapped => self.wrap.wrap(&path, &ciphertext).await?.into(),
             Layer::HsmSealed => self.wrap.hsm_seal(&path, &ciphertext).await?.into(),
+            Layer::Direct { .. } => self.wrap.wrap_direct(&path, &ciphertext).await?.into(),
         };
         self.refuse_older(&value, keys.seal_key)?;
         if self.wrap.is_partial(&value) {
@@ -118,17 +123,21 @@ impl Storage {
         }))
     }
 
-    /// Path and value under a stored key, if it is seal-wrapped and `layer` is not that, or the other way round.
+    /// Path and value under a stored key, if it is not in the form of `layer`, and is seal-wrapped if `only_wrapped`.
     pub(crate) async fn in_other_layer(
         &self,
         key: &[u8],
         layer: Layer,
+        only_wrapped: bool,
     ) -> Result<Option<(String, Entry)>, StorageError> {
         let stored = self.store.get(key).await?;
-        let other = stored.filter(|stored| self.layer_of(&stored.value) != layer);
+        let form = stored.map(|stored| self.layer_of(&stored.value));
+        let other = form.filter(|form| !form.has_form_of(layer));
+        let other = other.filter(|form| !only_wrapped || *form != Layer::Barrier);
         let Some(path) = other.and(self.barrier.path(key)?) else {
             return Ok(None);
         };
-        Ok(self.get_either(&path).await?.map(|entry| (path, entry)))
+        let entry = self.read_with(&path, key, None, layer.is_cached()).await?;
+        Ok(entry.map(|entry| (path, entry)))
     }
 }

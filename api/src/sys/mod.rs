@@ -78,6 +78,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::seal_node::endpoints(),
         seal::rotate::endpoints(),
         seal::seal_keys::endpoints(),
+        seal::wrap_config::endpoints(),
         changing_mounts(access::web::endpoints()),
         diagnostics::metrics::endpoints(),
         cluster::snapshot::endpoints(),

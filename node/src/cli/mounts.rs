@@ -61,6 +61,9 @@ pub(crate) struct Tuning {
     /// Maximum TTL of the mount's leases and tokens [default: the server's max_lease_ttl].
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     max_lease_ttl: Option<String>,
+    /// How a seal-wrapped mount is encrypted: default, envelope, direct (by the HSM itself) or direct-uncached.
+    #[arg(long, value_name = "MODE")]
+    seal_wrap_mode: Option<String>,
     /// Whether the mount is listed for unauthenticated clients: unauth or hidden.
     #[arg(long, value_name = "VISIBILITY")]
     listing_visibility: Option<String>,
@@ -344,6 +347,7 @@ const FIELDS: &[&str] = &[
     "options",
     "local",
     "seal_wrap",
+    "seal_wrap_mode",
     "external_entropy_access",
     "plugin_version",
     "running_plugin_version",

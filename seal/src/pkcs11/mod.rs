@@ -16,6 +16,7 @@
 pub(crate) mod config;
 pub mod helper;
 pub(crate) mod keys;
+mod lanes;
 pub(crate) mod login;
 pub mod managed;
 pub(crate) mod module;

@@ -8,6 +8,7 @@ use super::{
     config::HsmConfig,
     helper::client::Isolated,
     keys::make::{self, Wanted},
+    lanes::Lanes,
     supervisor::local::Local,
 };
 use crate::{
@@ -25,6 +26,7 @@ pub(crate) struct Module {
     /// Without the PIN.
     config: Arc<HsmConfig>,
     host: Host,
+    lanes: Arc<Lanes>,
     /// `Some`: it shares the connection of another handle, and pins nothing there.
     view: Option<Arc<View>>,
 }
@@ -53,6 +55,7 @@ impl Module {
             }
         };
         Ok(Self {
+            lanes: Arc::new(Lanes::of(&config)),
             config,
             host,
             view: None,
@@ -80,6 +83,10 @@ impl Module {
 
     pub(crate) fn config(&self) -> &HsmConfig {
         &self.config
+    }
+
+    pub(crate) fn lanes(&self) -> &Lanes {
+        &self.lanes
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Health> {

@@ -1,13 +1,14 @@
 //! Several seals as one. A seal key has a part in each, and one handle hides which kinds they are.
 //!
 //! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are in `open` (finding keys, health),
-//! `wrapping` (using them), `change` (new ones), `reload` (other seals), `cold` (a snapshot's keys) and `break_glass`.
+//! `wrapping` and `direct` (using them), `change` (new ones), `reload` (other seals), `cold` (a snapshot's keys) and `break_glass`.
 
 mod backend;
 mod break_glass;
 mod change;
 mod cold;
 mod configured;
+mod direct;
 mod handle;
 mod measure;
 mod open;

@@ -119,7 +119,9 @@ impl Hsm {
         path: &str,
         blob: &[u8],
     ) -> Result<SecretBytes, HsmError> {
-        if let Some(slots) = slots::parse(blob).filter(|slots| slots.body.is_none()) {
+        if let Some(slots) =
+            slots::parse(blob).filter(|slots| slots.body.is_none() && !slots.is_direct)
+        {
             return self.unwrap_slots(config, path, &slots).await;
         }
         // Its record is in the clear: a key that somebody has put there must not get him what only a seal opens.
@@ -206,27 +208,33 @@ impl Hsm {
         let key = config
             .key(version)
             .ok_or(HsmError::KeyUnknown { version })?;
-        let mut filled: Vec<_> = key
-            .parts()
-            .zip(&slots.seals)
-            .filter(|(_, slot)| !slot.is_empty())
-            .collect();
+        let filled = self.filled(key, slots);
         if filled.is_empty() {
             return Err(unavailable(
                 "this value can be decrypted only with the break-glass key",
             ));
         }
-        // By this node's priorities, which need not be those of the record.
-        filled.sort_by_key(|(part, _)| {
-            self.backends()
-                .iter()
-                .position(|backend| backend.owns(part))
-        });
         let attempts = filled
             .into_iter()
             .map(|(part, slot)| (part.seal_name(), self.unwrap_by(part, path, slot)))
             .collect();
         race::first(attempts).await
+    }
+
+    /// The slots that are not empty, with their parts of `key`, by this node's priorities, which need not be those of the record.
+    pub(super) fn filled<'k, 's>(
+        &self,
+        key: &'k SealKey,
+        slots: &Slots<'s>,
+    ) -> Vec<(&'k SealKey, &'s [u8])> {
+        let all = key.parts().zip(slots.seals.iter().copied());
+        let mut filled: Vec<_> = all.filter(|(_, slot)| !slot.is_empty()).collect();
+        filled.sort_by_key(|(part, _)| {
+            self.backends()
+                .iter()
+                .position(|backend| backend.owns(part))
+        });
+        filled
     }
 
     fn wrap_by<'a>(
@@ -257,7 +265,7 @@ impl Hsm {
     }
 
     /// Has `work` done with one seal's part of a key.
-    async fn with<T, F>(
+    pub(super) async fn with<T, F>(
         &self,
         part: &SealKey,
         which: fn(u32) -> Which,

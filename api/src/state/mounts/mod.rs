@@ -189,6 +189,12 @@ pub struct Mount {
     pub local: bool,
     /// Whether the HSM wraps what the engine declares.
     pub seal_wrap: bool,
+    /// `None`: it follows the cluster's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) seal_wrap_mode: Option<seal_wrap::Mode>,
+    /// The cluster's default as of the last time that it followed it.
+    #[serde(default, skip_serializing_if = "seal_wrap::Mode::is_envelope")]
+    inherited_seal_wrap_mode: seal_wrap::Mode,
     /// `None`: its values have always had the same layer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seal_wrap_changed: Option<seal_wrap::Changed>,
@@ -233,6 +239,8 @@ impl Mount {
             description: description.to_owned(),
             local: false,
             seal_wrap: false,
+            seal_wrap_mode: None,
+            inherited_seal_wrap_mode: seal_wrap::Mode::Envelope,
             seal_wrap_changed: None,
             external_entropy_access: false,
             options: None,
@@ -294,15 +302,11 @@ impl Mount {
     /// stored without it is refused. Keys that others have left to the server have it in any mount.
     #[must_use]
     pub fn data_layer(&self) -> Layer {
-        let keeps_keys = matches!(
-            self.kind.as_str(),
-            "database" | "identity" | "pki" | "rabbitmq" | "ssh" | "totp" | "transit"
-        );
         let is_suspended = self
             .seal_wrap_changed
             .is_some_and(|changed| changed.suspended);
-        if (self.seal_wrap || keeps_keys) && !is_suspended {
-            Layer::SealWrapped
+        if self.wants_seal_wrap() && !is_suspended {
+            self.mode().layer()
         } else {
             Layer::Barrier
         }

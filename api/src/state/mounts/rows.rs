@@ -14,32 +14,29 @@ use strongroom_kit::{
 use super::Mount;
 use crate::{
     message::error::ApiError,
-    ports::Expect,
-    state::{leases::Early, namespaces::Namespace, password_policy::password_policy},
-    storage::{Batch, KnownKeys, Layer, Storage},
+    ports::{BarrierError, Expect},
+    state::{leases::Early, password_policy::password_policy},
+    storage::{Batch, Entry, KnownKeys, Layer, Storage, StorageError},
 };
 
 /// A mount's own data, as its engine sees them.
 pub(crate) struct MountRows<'a> {
     storage: &'a Storage,
-    namespace: Namespace,
+    mount: &'a Mount,
     folder: String,
     wrapped: Layer,
-    /// Whether that has always been so.
-    is_unchanged: bool,
     early: Option<&'a Early<'a>>,
     /// Only for a request that is expected to write.
     known: Option<Mutex<KnownKeys>>,
 }
 
 impl<'a> MountRows<'a> {
-    pub(crate) fn new(storage: &'a Storage, mount: &Mount) -> Self {
+    pub(crate) fn new(storage: &'a Storage, mount: &'a Mount) -> Self {
         Self {
             storage,
-            namespace: mount.namespace.clone(),
+            mount,
             folder: mount.folder(),
             wrapped: mount.data_layer(),
-            is_unchanged: mount.seal_wrap_changed.is_none(),
             early: None,
             known: None,
         }
@@ -90,6 +87,18 @@ impl<'a> MountRows<'a> {
         })
     }
 
+    /// Reads a value that lacks the mount's layer, if that was changed after this request had read the mount table.
+    async fn read_after_change(
+        &self,
+        path: &str,
+        key: &[u8],
+    ) -> Result<Option<Entry>, StorageError> {
+        if !self.storage.has_changed(&self.mount.layer_source()).await? {
+            return Err(BarrierError::Damaged.into());
+        }
+        self.storage.read_with(path, key, None, false).await
+    }
+
     /// The same for a request that may have something committed before its end.
     pub(crate) fn committing(mut self, early: &'a Early<'a>) -> Self {
         self.early = Some(early);
@@ -114,11 +123,16 @@ impl<'a> MountRows<'a> {
 #[async_trait]
 impl Rows for MountRows<'_> {
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, ApiError> {
-        let must_be_wrapped = self.is_unchanged && self.layer(wrapped) == Layer::SealWrapped;
-        let layer = must_be_wrapped.then_some(Layer::SealWrapped);
-        let path = self.at(path);
+        let is_unchanged = self.mount.seal_wrap_changed.is_none();
+        let layer = Some(self.layer(wrapped)).filter(|it| is_unchanged && *it != Layer::Barrier);
+        let (path, is_cached) = (self.at(path), self.wrapped.is_cached());
         let key = self.storage.stored_key(&path)?;
-        let found = self.storage.read(&path, &key, layer).await?;
+        let found = match self.storage.read_with(&path, &key, layer, is_cached).await {
+            Err(StorageError::Barrier(BarrierError::Damaged)) if layer.is_some() => {
+                Box::pin(self.read_after_change(&path, &key)).await?
+            }
+            found => found?,
+        };
         self.note_read(path, key, found.as_ref().map(|entry| entry.mod_index));
         Ok(found.map(|entry| Stored {
             value: entry.value,
@@ -169,7 +183,7 @@ impl Rows for MountRows<'_> {
     }
 
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
-        password_policy(self.storage, &self.namespace, name).await
+        password_policy(self.storage, &self.mount.namespace, name).await
     }
 
     async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
@@ -218,6 +232,13 @@ pub(crate) fn gather(rows: &MountRows<'_>, gathered: Gathered) -> Batch {
         let mut later = HashSet::new();
         writes.reverse();
         writes.retain(|write| later.insert(write.path.clone()));
+    }
+    // A conversion after a change of the mount's layer would miss these. A follower's guard has this condition already.
+    let has_secrets = writes
+        .iter()
+        .any(|write| write.wrapped && write.value.is_some());
+    if has_secrets && rows.mount.may_change_seal_wrap() && !rows.storage.is_guarded() {
+        batch.check_layer(rows.mount.layer_source());
     }
     for (path, written_at) in gathered.reads {
         let expect = written_at.map_or(Expect::Absent, Expect::ModIndex);

@@ -1,8 +1,75 @@
-//! How a mount's seal wrap has changed since it was enabled.
+//! A mount's seal wrap mode, the cluster's default for it, and how a mount's seal wrap has changed since it was enabled.
 
+use std::ops::Not;
+
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strongroom_kit::{Kept, record};
 
 use super::Mount;
+use crate::storage::{Layer, LayerSource, Storage, StorageError};
+
+/// How the seal encrypts seal-wrapped values.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub(crate) enum Mode {
+    // The seal wraps a data key, which encrypts values in the server's memory.
+    #[default]
+    Envelope,
+    // The HSM encrypts each value.
+    Direct,
+    // The same, and the HSM decrypts a value for every read.
+    DirectUncached,
+}
+
+impl Mode {
+    /// As in requests.
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        serde_json::from_value(name.into()).ok()
+    }
+
+    pub(crate) fn is_envelope(&self) -> bool {
+        *self == Self::Envelope
+    }
+
+    /// Whether it protects less than `other`.
+    pub(crate) fn is_weaker_than(self, other: Self) -> bool {
+        (self as u8) < (other as u8)
+    }
+
+    pub(super) fn layer(self) -> Layer {
+        match self {
+            Self::Envelope => Layer::SealWrapped,
+            Self::Direct => Layer::Direct { cached: true },
+            Self::DirectUncached => Layer::Direct { cached: false },
+        }
+    }
+}
+
+/// The cluster's seal wrap settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(crate) struct SealWrapConfig {
+    /// The mode of seal-wrapped mounts that have no `seal_wrap_mode` of their own, in all namespaces. With `envelope`, the seal wraps
+    /// data keys. With `direct`, the HSM encrypts each value. With `direct-uncached`, it also decrypts the value for every read.
+    pub(crate) default_mode: Mode,
+}
+
+impl Kept for SealWrapConfig {
+    const FOLDER: &str = "sealwrap-config";
+}
+
+impl SealWrapConfig {
+    /// What is stored, or the default.
+    pub(crate) async fn load(storage: &Storage) -> Result<Self, StorageError> {
+        let path = format!("sys/{}", Self::FOLDER);
+        let Some(stored) = storage.get(&path, Layer::Barrier).await? else {
+            return Ok(Self::default());
+        };
+        record::decode(&stored.value).map_err(|_| StorageError::Malformed(Self::FOLDER))
+    }
+}
 
 /// How the seal wrap of a mount has changed since it was enabled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -14,6 +81,12 @@ pub(crate) struct Changed {
     pub(crate) converting: bool,
     /// By `disable_sealwrap`.
     pub(crate) suspended: bool,
+    /// Only the mode has changed: a value without seal wrap is no secret, and is not converted.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) only_mode: bool,
+    /// Values that the HSM has encrypted directly may remain until the conversion ends.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) from_direct: bool,
 }
 
 impl Mount {
@@ -22,13 +95,64 @@ impl Mount {
         !matches!(self.kind.as_str(), "system" | "token" | "cubbyhole")
     }
 
-    /// Turns seal wrap on or off.
-    pub(crate) fn set_seal_wrap(&mut self, on: bool) {
-        let before = self.data_layer();
-        self.seal_wrap = on;
-        if self.data_layer() != before {
+    /// Whether it has seal wrap, unless that is suspended. Engines that store keys always have it.
+    pub(crate) fn wants_seal_wrap(&self) -> bool {
+        self.seal_wrap
+            || matches!(
+                self.kind.as_str(),
+                "database" | "identity" | "pki" | "rabbitmq" | "ssh" | "totp" | "transit"
+            )
+    }
+
+    /// Its own mode, or else the cluster's default as it last followed it.
+    pub(crate) fn mode(&self) -> Mode {
+        self.seal_wrap_mode.unwrap_or(self.inherited_seal_wrap_mode)
+    }
+
+    /// For clients; `None`: envelopes by default, or no seal wrap.
+    pub(crate) fn shown_mode(&self) -> Option<Mode> {
+        let is_notable = self.seal_wrap_mode.is_some() || !self.mode().is_envelope();
+        is_notable.then(|| self.mode())
+    }
+
+    /// Whether it writes, or may still hold, values with direct seal wrap.
+    pub(crate) fn uses_direct_wrap(&self) -> bool {
+        !self.mode().is_envelope() || self.seal_wrap_changed.is_some_and(|it| it.from_direct)
+    }
+
+    /// What it would inherit from the cluster's `default`.
+    fn inherits(&self, default: Mode) -> Mode {
+        let follows =
+            self.seal_wrap_mode.is_none() && self.wants_seal_wrap() && self.may_change_seal_wrap();
+        if follows { default } else { Mode::Envelope }
+    }
+
+    pub(crate) fn follows(&self, default: Mode) -> bool {
+        self.inherited_seal_wrap_mode == self.inherits(default)
+    }
+
+    /// Takes over the cluster's `default`. A mount with data needs [`Mount::note_changes_since`] next.
+    pub(crate) fn follow(&mut self, default: Mode) {
+        self.inherited_seal_wrap_mode = self.inherits(default);
+    }
+
+    /// Starts the conversion that the settings call for, which were those of `before`.
+    pub(crate) fn note_changes_since(&mut self, before: &Self) {
+        let (old, new) = (before.data_layer(), self.data_layer());
+        let earlier = before.seal_wrap_changed.unwrap_or_default();
+        if !new.has_form_of(old) {
             self.note_change(false);
         }
+        let Some(changed) = &mut self.seal_wrap_changed else {
+            return;
+        };
+        if !new.has_form_of(old) {
+            let was_wrapped = old != Layer::Barrier && (!earlier.converting || earlier.only_mode);
+            changed.only_mode = was_wrapped && new != Layer::Barrier;
+        }
+        // Also while seal wrap is suspended, when the layer stays the same.
+        let is_pending = changed.converting || changed.suspended;
+        changed.from_direct = is_pending && before.uses_direct_wrap();
     }
 
     /// For clients, while `seal_wrap` is not the whole truth.
@@ -42,15 +166,23 @@ impl Mount {
 
     /// Nothing is unwrapped for a suspension: it may be one node's mistake.
     pub(crate) fn note_change(&mut self, suspended: bool) {
-        let count = self
-            .seal_wrap_changed
-            .unwrap_or_default()
-            .count
-            .saturating_add(1);
+        let earlier = self.seal_wrap_changed.unwrap_or_default();
         self.seal_wrap_changed = Some(Changed {
-            count,
+            count: earlier.count.saturating_add(1),
             converting: !suspended,
             suspended,
+            only_mode: false,
+            from_direct: earlier.from_direct,
         });
+    }
+
+    /// Its entry, which determines the layer of its secrets.
+    pub(super) fn layer_source(&self) -> LayerSource {
+        LayerSource {
+            path: self.stored_path(),
+            written_at: self.written_at,
+            layer: self.data_layer(),
+            layer_of: |entry| record::decode::<Self>(entry).ok().map(|it| it.data_layer()),
+        }
     }
 }

@@ -258,6 +258,9 @@ impl Mounts {
                     let mut mount = parse(&entry, self.limits)?;
                     if let Some(earlier) = cached.with_uuid(uuid) {
                         mount.keep_timers(earlier);
+                        if earlier.data_layer().is_cached() && !mount.data_layer().is_cached() {
+                            storage.forget_unwrapped();
+                        }
                     }
                     table.insert(mount);
                 }

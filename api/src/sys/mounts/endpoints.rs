@@ -23,10 +23,13 @@ use crate::{
     ports::RequestId,
     state::{
         leases::Clock,
-        mounts::{AUTH, Change, ENGINE_VERSION, Mount, MountConfig, MountError, MountTable},
+        mounts::{
+            AUTH, Change, ENGINE_VERSION, Mount, MountConfig, MountError, MountTable,
+            seal_wrap::{Mode, SealWrapConfig},
+        },
     },
     storage::{Batch, Storage},
-    sys::{At, Sys, level},
+    sys::{At, Sys, level, seal::wrap_config::check_mode},
 };
 
 /// Stored keys removed per command when a mount's data goes.
@@ -84,6 +87,10 @@ pub(super) struct Wanted {
     options: BTreeMap<String, String>,
     /// Whether the mount's secrets are also encrypted by the HSM (seal wrap).
     seal_wrap: bool,
+    /// How a seal-wrapped mount's secrets are encrypted. With `envelope`, the seal wraps data keys. With `direct`, the HSM encrypts each
+    /// value. With `direct-uncached`, it also decrypts the value for every read. `default` follows `sys/sealwrap/config`.
+    #[schemars(extend("enum" = ["default", "envelope", "direct", "direct-uncached"]))]
+    seal_wrap_mode: String,
     /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
     local: bool,
     /// Stored for compatibility with Vault. It has no effect.
@@ -118,7 +125,10 @@ struct Described {
     running_sha256: &'static str,
     /// Whether the mount's secrets are also encrypted by the HSM (seal wrap).
     seal_wrap: bool,
-    /// `converting` while stored values are being converted after a change of `seal_wrap`, or `disabled` if `disable_sealwrap` is set.
+    /// The seal wrap mode in effect. Omitted without seal wrap, and if it is `envelope` by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    seal_wrap_mode: Option<Mode>,
+    /// `converting` while stored values are being converted after a change of seal wrap, or `disabled` if `disable_sealwrap` is set.
     /// Otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     seal_wrap_state: Option<&'static str>,
@@ -146,6 +156,7 @@ impl From<&Mount> for Described {
             running_plugin_version: ENGINE_VERSION,
             running_sha256: "",
             seal_wrap: mount.seal_wrap,
+            seal_wrap_mode: mount.shown_mode(),
             seal_wrap_state: mount.seal_wrap_state(),
             r#type: mount.kind.clone(),
             uuid: mount.uuid.clone(),
@@ -310,12 +321,23 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
         .hmac("mount", &sys.request_id.bytes());
     mount.identify(&digest);
     let dropped = drop_unstorable(cx, &mut mount);
+    let default = SealWrapConfig::load(core.storage()).await?.default_mode;
+    mount.follow(default);
+    if let Some(mode) = mount.seal_wrap_mode {
+        check_mode(core.storage(), mode)?;
+    }
     mount.system = core.mounts().limits();
     let longest = mount.system.longest;
     if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > longest {
         return Err(Failure::BadRequest(format!(
             "given default lease TTL greater than system max lease TTL of {longest}"
         )));
+    }
+    let mut plain = mount.clone();
+    plain.seal_wrap_mode = None;
+    plain.follow(default);
+    if mount.mode().is_weaker_than(plain.mode()) && !is_sudo(cx) {
+        return Err(Failure::bad(WEAKER_MODE));
     }
     let decide = |table: &MountTable| {
         check_place(sys, table, mount.local_path())?;
@@ -344,6 +366,13 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
         about_seal_wrap(sys, mount.seal_wrap),
         &dropped,
     ))
+}
+
+const WEAKER_MODE: &str = "a weaker seal_wrap_mode requires the sudo capability on this path";
+
+fn is_sudo(cx: At<'_>) -> bool {
+    let rights = cx.request.rights;
+    rights.is_some_and(|rights| rights.has(strongroom_kit::Rights::SUDO))
 }
 
 /// Removes the settings that the cluster's feature level cannot store, and returns their names.
@@ -498,6 +527,9 @@ async fn tuning(cx: At<'_>, AtPath { path }: AtPath) -> Result<AtTop<Map<String,
     ] {
         data.insert(name.to_owned(), seconds.into());
     }
+    if let Some(mode) = mount.shown_mode() {
+        data.insert("seal_wrap_mode".to_owned(), serde_json::json!(mode));
+    }
     data.insert("description".to_owned(), mount.description.clone().into());
     if let Some(options) = mount.options.as_ref().filter(|options| !options.is_empty()) {
         data.insert("options".to_owned(), serde_json::json!(options));
@@ -524,6 +556,7 @@ async fn auth_tune(cx: At<'_>, asked: Any<AtPath, Tuning>) -> Result<Answer, Fai
 async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
     let (sys, core, fields) = (cx.engine, cx.engine.core()?, cx.request.fields);
     let dropped = OnceLock::new();
+    let default = SealWrapConfig::load(core.storage()).await?.default_mode;
     let decide = |table: &MountTable| {
         let Some(mount) = find_tuned(cx, table, path) else {
             return Err(MountError::Refused(format!(
@@ -533,15 +566,26 @@ async fn change(cx: At<'_>, path: &str) -> Result<Answer, Failure> {
         let mut tuned = Mount::clone(mount);
         mount_fields::tune(&mut tuned, fields)
             .map_err(|error| MountError::Refused(error.to_string()))?;
+        if let Some(mode) = tuned
+            .seal_wrap_mode
+            .filter(|it| Some(*it) != mount.seal_wrap_mode)
+        {
+            check_mode(core.storage(), mode).map_err(|why| MountError::Refused(why.to_string()))?;
+        }
+        // What the mount is about to be anyway, by the cluster's default.
+        let mut untuned = Mount::clone(mount);
+        untuned.follow(default);
+        tuned.follow(default);
+        tuned.note_changes_since(mount);
         let names = drop_unstorable(cx, &mut tuned);
         dropped.get_or_init(|| names);
-        let is_sudo = cx
-            .request
-            .rights
-            .is_some_and(|rights| rights.has(strongroom_kit::Rights::SUDO));
+        let is_sudo = is_sudo(cx);
         if mount.seal_wrap && !tuned.seal_wrap && !is_sudo {
             let why = "disabling seal_wrap requires the sudo capability on this path";
             return Err(MountError::Refused(why.to_owned()));
+        }
+        if tuned.mode().is_weaker_than(untuned.mode()) && !is_sudo {
+            return Err(MountError::Refused(WEAKER_MODE.to_owned()));
         }
         let change = if tuned.is_versioned() && !mount.is_versioned() {
             Change::Upgrade {

@@ -14,7 +14,7 @@ use crate::{
     message::{error::ApiError, fields::boolean},
     state::{
         engines,
-        mounts::{AUTH, Mount, MountConfig, UserLockout},
+        mounts::{AUTH, Mount, MountConfig, UserLockout, seal_wrap::Mode},
     },
 };
 
@@ -42,6 +42,11 @@ pub(super) struct Tuning {
     /// Whether the mount's secrets are also encrypted by the HSM (seal wrap). Existing values are converted in the background.
     /// Disabling it requires `sudo`.
     seal_wrap: bool,
+    /// How a seal-wrapped mount's secrets are encrypted. With `envelope`, the seal wraps data keys. With `direct`, the HSM encrypts each
+    /// value. With `direct-uncached`, it also decrypts the value for every read. `default` follows `sys/sealwrap/config`. Existing values
+    /// are converted in the background. A weaker mode requires `sudo`.
+    #[schemars(extend("enum" = ["default", "envelope", "direct", "direct-uncached"]))]
+    seal_wrap_mode: String,
     /// A human-readable description of the mount.
     description: String,
     /// Options of the mount's type, such as `version` for `kv`. Omitted keys keep their values.
@@ -134,17 +139,40 @@ fn mount(
     let mut mount = Mount::new(path, kind, text(fields, "description")?);
     mount.local = flag(fields, "local")?.unwrap_or(false);
     mount.seal_wrap = flag(fields, "seal_wrap")?.unwrap_or(false);
+    take_seal_wrap_mode(&mut mount, fields)?;
     mount.external_entropy_access = flag(fields, "external_entropy_access")?.unwrap_or(false);
     mount.options = options;
     match fields.get("config") {
         None | Some(Value::Null) => {}
         Some(Value::Object(config)) => {
             check_plugin_version(kind, config)?;
+            // Where tunable settings are sent when a mount is enabled.
+            take_seal_wrap_mode(&mut mount, config)?;
             configure(&mut mount.config, config)?;
         }
         Some(_) => return wrong_type("config", "an object"),
     }
     Ok(mount)
+}
+
+fn take_seal_wrap_mode(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
+    mount.seal_wrap_mode = match text(fields, "seal_wrap_mode")? {
+        "" => return Ok(()),
+        "default" => None,
+        _ if !mount.may_change_seal_wrap() => {
+            return refused("seal_wrap_mode cannot be changed on this mount");
+        }
+        _ if !mount.wants_seal_wrap() => return refused("seal_wrap_mode requires seal_wrap=true"),
+        name => match Mode::named(name) {
+            Some(mode) => Some(mode),
+            None => {
+                return refused(
+                    "seal_wrap_mode must be default, envelope, direct or direct-uncached",
+                );
+            }
+        },
+    };
+    Ok(())
 }
 
 /// Name of the engine; the older `kv-v1` and `kv-v2` say the version in `options`.
@@ -252,8 +280,12 @@ pub(super) fn tune(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
         if !mount.may_change_seal_wrap() {
             return refused("seal_wrap cannot be changed on this mount");
         }
-        mount.set_seal_wrap(on);
+        mount.seal_wrap = on;
+        if !mount.wants_seal_wrap() {
+            mount.seal_wrap_mode = None;
+        }
     }
+    take_seal_wrap_mode(mount, fields)?;
     let config = &mut mount.config;
     for (name, slot) in [
         ("default_lease_ttl", &mut config.default_lease_ttl),

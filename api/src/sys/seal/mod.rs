@@ -5,3 +5,4 @@ pub(super) mod seal_keys;
 pub(super) mod seal_node;
 pub(crate) mod shares;
 pub(super) mod status;
+pub(super) mod wrap_config;

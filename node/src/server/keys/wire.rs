@@ -414,6 +414,27 @@ impl SealWrap for SealWrapPort {
         self.0.hsm_open(path, sealed).await.map_err(hsm_error)
     }
 
+    async fn wrap_direct(
+        &self,
+        path: &str,
+        barrier_ciphertext: &[u8],
+    ) -> Result<Vec<u8>, BarrierError> {
+        let wrapped = self.0.wrap_direct(path, barrier_ciphertext).await;
+        wrapped.map_err(hsm_error)
+    }
+
+    async fn unwrap_direct(&self, path: &str, stored: &[u8]) -> Result<Bytes, BarrierError> {
+        self.0.unwrap_direct(path, stored).await.map_err(hsm_error)
+    }
+
+    fn is_direct(&self, stored: &[u8]) -> bool {
+        wrap::is_direct(stored)
+    }
+
+    fn direct_refusal(&self) -> Option<String> {
+        self.0.direct_refusal()
+    }
+
     fn wrapped_by(&self, stored: &[u8]) -> Option<u32> {
         wrap::wrapped_by(stored)
     }

@@ -22,7 +22,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_api::{ports::ClusterError, request_id::RequestId};
+use strongroom_api::{ports::ClusterError, request_id::RequestId, seal_wrap};
 use strongroom_raft::fail_point;
 use strongroom_seal::{
     config::{SealConfig, SealKey},
@@ -200,6 +200,13 @@ async fn activate(
     config: &SealConfig,
     key: &SealKey,
 ) -> Result<Option<String>, String> {
+    if let Some(why) = key.direct_refusal()
+        && let Some(user) = seal_wrap::direct_user(&served.core).await.map_err(failed)?
+    {
+        return Ok(Some(format!(
+            "the new seal key cannot be used for direct seal wrap: {why}; it becomes active when {user}"
+        )));
+    }
     let lacking = members_without(running, served, |found| found.prepared == key.version).await;
     let mut lacking = lacking.map_err(failed)?;
     if !lacking.is_empty() && shared.config.seal.is_opened_by_hand() && config.rekeys() > 0 {

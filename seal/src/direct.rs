@@ -1,0 +1,100 @@
+//! Direct seal wrap: one seal's slot of a value that the HSM itself has encrypted, in chunks.
+//!
+//! ```text
+//! id 16 | (len u16 BE | chunk) × count        a chunk is a blob of suite 4 or 5 (`envelope`)
+//! associated data of a chunk: its head | TAG | id | index u32 BE | count u32 BE | path
+//! ```
+//!
+//! Invariants
+//! - No data key exists: every byte passes through the HSM.
+//! - A chunk authenticates its value, position and path, and the number of chunks. So chunks cannot be reordered, dropped, appended, or
+//!   taken from another value.
+
+use std::sync::Arc;
+
+use crate::{
+    blob::{self, Cipher, MAX_WHOLE},
+    envelope::{self, Blob, Head},
+    error::{Fault, HsmError, misconfigured_fault},
+    secret::SecretBytes,
+};
+
+/// Read as the length that follows the head in `datakey::bind`, its first bytes exceed every path, so the two never collide.
+const TAG: &[u8] = b"strongroom-direct/1";
+pub(crate) const ID_LEN: usize = 16;
+
+/// What one chunk is bound to.
+#[derive(Clone)]
+pub(crate) struct Position {
+    pub(crate) path: Arc<str>,
+    pub(crate) id: [u8; ID_LEN],
+    pub(crate) index: u32,
+    pub(crate) count: u32,
+}
+
+impl Position {
+    fn associated_data(&self, head: &[u8]) -> Vec<u8> {
+        let (index, count) = (self.index.to_be_bytes(), self.count.to_be_bytes());
+        [head, TAG, &self.id, &index, &count, self.path.as_bytes()].concat()
+    }
+}
+
+/// The plaintext of each chunk. An empty value has one.
+pub(crate) fn split(value: &[u8]) -> Vec<&[u8]> {
+    if value.is_empty() {
+        return vec![value];
+    }
+    value.chunks(MAX_WHOLE).collect()
+}
+
+pub(crate) fn encrypt_chunk(
+    key: &dyn Cipher,
+    position: &Position,
+    plaintext: &[u8],
+) -> Result<Vec<u8>, Fault> {
+    let suite = key.whole_suite();
+    let suite = suite.ok_or_else(|| misconfigured_fault("the key is not an AES key".to_owned()))?;
+    let head = Head::new(suite, key.version()).encode();
+    let sealed = key.encrypt(&position.associated_data(&head), plaintext)?;
+    envelope::encode_whole(&head, &sealed).ok_or_else(|| blob::strange("ciphertext"))
+}
+
+pub(crate) fn decrypt_chunk(
+    key: &dyn Cipher,
+    position: &Position,
+    chunk: &[u8],
+) -> Result<SecretBytes, Fault> {
+    let Some(Blob::Whole(whole)) = envelope::parse(chunk) else {
+        return Err(HsmError::Rejected.into());
+    };
+    blob::check_head(key, whole.head)?;
+    key.decrypt(&position.associated_data(whole.bound), whole.sealed)
+}
+
+/// The bytes of a slot.
+pub(crate) fn encode(id: &[u8; ID_LEN], chunks: &[Vec<u8>]) -> Option<Vec<u8>> {
+    let mut out = id.to_vec();
+    for chunk in chunks {
+        out.extend(u16::try_from(chunk.len()).ok()?.to_be_bytes());
+        out.extend_from_slice(chunk);
+    }
+    Some(out)
+}
+
+/// The ID and the chunks of a slot; `None` unless it is exactly of this form.
+pub(crate) fn parse(slot: &[u8]) -> Option<([u8; ID_LEN], Vec<&[u8]>)> {
+    let (id, mut rest) = slot.split_first_chunk()?;
+    let mut chunks = Vec::new();
+    loop {
+        let (len, tail) = rest.split_first_chunk()?;
+        let (chunk, tail) = tail.split_at_checked(u16::from_be_bytes(*len).into())?;
+        if !matches!(envelope::parse(chunk), Some(Blob::Whole(_))) {
+            return None;
+        }
+        chunks.push(chunk);
+        rest = tail;
+        if rest.is_empty() {
+            return Some((*id, chunks));
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Direct seal wrap on a real SoftHSM.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
+
+mod common;
+
+use common::{block_on, establish, isolated};
+use strongroom_seal::{
+    hsm::{Hsm, HsmConfig, HsmError, Mechanism},
+    inspect::{ValueLayer, describe},
+    wrap::{SealWrapper, is_direct, wrapped_by},
+};
+
+const CHUNK: usize = 8192;
+/// Bytes before the first slot's length, and of that length and the value's ID.
+const HEAD: usize = 10;
+const SLOT_HEAD: usize = 4 + 16;
+
+async fn wrapper(config: HsmConfig) -> SealWrapper {
+    let hsm = Hsm::start(config).unwrap();
+    establish(&hsm).await.unwrap();
+    SealWrapper::new(hsm)
+}
+
+fn value(len: usize) -> Vec<u8> {
+    (0..len).map(|at| (at % 251) as u8).collect()
+}
+
+/// The chunks of a value that one seal has wrapped, each with its length.
+fn chunks(stored: &[u8]) -> Vec<&[u8]> {
+    let (mut rest, mut found) = (&stored[HEAD + SLOT_HEAD..stored.len() - 4], Vec::new());
+    while !rest.is_empty() {
+        let (chunk, tail) = rest.split_at(2 + usize::from(u16::from_be_bytes([rest[0], rest[1]])));
+        found.push(chunk);
+        rest = tail;
+    }
+    found
+}
+
+/// A well-formed value with the head and ID of `stored`.
+fn rebuilt(stored: &[u8], chunks: &[&[u8]]) -> Vec<u8> {
+    let slot = [&stored[HEAD + 4..HEAD + SLOT_HEAD], &chunks.concat()].concat();
+    let len = u32::try_from(slot.len()).unwrap().to_be_bytes();
+    [&stored[..HEAD], &len, &slot, &[0; 4]].concat()
+}
+
+#[test]
+fn the_hsm_processes_every_chunk_every_time() {
+    isolated("the_hsm_processes_every_chunk_every_time", |token| {
+        block_on(async {
+            let wrapper = wrapper(token.chaos_config()).await;
+            // The first encryption finds out who generates the IV.
+            wrapper.wrap_direct("p", b"first").await.unwrap();
+            for (len, count) in [(0, 1), (CHUNK, 1), (CHUNK + 1, 2), (2 << 20, 256)] {
+                let calls = || ["C_EncryptInit", "C_DecryptInit"].map(|name| token.calls(name));
+                let before = calls();
+                let stored = wrapper.wrap_direct("p", &value(len)).await.unwrap();
+                for _ in 0..2 {
+                    let read = wrapper.unwrap_direct("p", &stored).await.unwrap();
+                    assert!(read == value(len));
+                }
+                assert_eq!(calls(), [before[0] + count, before[1] + 2 * count]);
+                let layer = ValueLayer::Direct {
+                    key_version: 1,
+                    seals: 1,
+                    wrapped: 1,
+                    chunks: count,
+                };
+                assert_eq!((describe(&stored), wrapped_by(&stored)), (layer, Some(1)));
+            }
+        });
+    });
+}
+
+async fn rejects_tampering(config: HsmConfig) {
+    let wrapper = wrapper(config).await;
+    let stored = wrapper.wrap_direct("p", &value(3 * CHUNK)).await.unwrap();
+    let other = wrapper.wrap_direct("p", &value(3 * CHUNK)).await.unwrap();
+    let (own, foreign) = (chunks(&stored), chunks(&other));
+    assert_eq!(rebuilt(&stored, &own), stored);
+    let mut flipped = stored.clone();
+    flipped[CHUNK] ^= 1;
+    for (what, changed) in [
+        ("reordered", rebuilt(&stored, &[own[1], own[0], own[2]])),
+        ("cut off", rebuilt(&stored, &own[..2])),
+        ("without its start", rebuilt(&stored, &own[1..])),
+        ("without chunks", rebuilt(&stored, &[])),
+        (
+            "extended",
+            rebuilt(&stored, &[own[0], own[1], own[2], own[2]]),
+        ),
+        ("spliced", rebuilt(&stored, &[own[0], foreign[1], own[2]])),
+        ("flipped", flipped),
+    ] {
+        let read = wrapper.unwrap_direct("p", &changed).await;
+        assert_eq!(read.err(), Some(HsmError::Rejected), "{what}");
+    }
+    let moved = wrapper.unwrap_direct("q", &stored).await;
+    assert_eq!(moved.err(), Some(HsmError::Rejected));
+
+    // No kind of wrapping opens another, also not a chunk by itself.
+    let short = wrapper.wrap_direct("p", b"short").await.unwrap();
+    for direct in [&short[..], &chunks(&short)[0][2..]] {
+        assert_eq!(wrapper.unwrap("p", direct).await, Err(HsmError::Rejected));
+        assert_eq!(wrapper.hsm_open("p", direct).await, Err(HsmError::Rejected));
+    }
+    let envelope = wrapper.wrap("p", b"short").await.unwrap();
+    let whole = wrapper.hsm_seal("p", b"short").await.unwrap();
+    let len = u16::try_from(whole.len()).unwrap().to_be_bytes();
+    let disguised = rebuilt(&short, &[&len, &whole]);
+    assert!(is_direct(&disguised) && !is_direct(&envelope) && !is_direct(&whole));
+    for other in [envelope, whole, disguised] {
+        let read = wrapper.unwrap_direct("p", &other).await;
+        assert_eq!(read, Err(HsmError::Rejected));
+    }
+    assert_eq!(wrapper.unwrap_direct("p", &short).await.unwrap(), "short");
+}
+
+#[test]
+fn gcm_rejects_tampering() {
+    isolated("gcm_rejects_tampering", |token| {
+        block_on(rejects_tampering(token.config()));
+    });
+}
+
+#[test]
+fn cbc_with_hmac_rejects_tampering() {
+    isolated("cbc_with_hmac_rejects_tampering", |token| {
+        block_on(rejects_tampering(HsmConfig {
+            mechanism: Some(Mechanism::AesCbcPadHmac),
+            ..token.config()
+        }));
+    });
+}
+
+#[test]
+fn an_rsa_key_is_refused() {
+    isolated("an_rsa_key_is_refused", |token| {
+        block_on(async {
+            let config = HsmConfig {
+                mechanism: Some(Mechanism::RsaOaep),
+                ..token.config()
+            };
+            let wrapper = wrapper(config).await;
+            assert!(wrapper.direct_refusal().unwrap().contains("RSA key"));
+            let error = wrapper.wrap_direct("p", b"value").await.unwrap_err();
+            assert!(error.to_string().contains("RSA key"), "{error}");
+        });
+    });
+}
