@@ -12,6 +12,7 @@
 mod audit;
 mod cluster;
 mod deposed;
+mod direct_wrap;
 mod fields;
 mod format0;
 mod generate_root;

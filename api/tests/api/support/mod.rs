@@ -704,9 +704,32 @@ impl SealWrap for TestWrap {
         self.unwrap(path, &[b"W", rest].concat()).await
     }
 
+    async fn wrap_direct(&self, path: &str, ciphertext: &[u8]) -> Result<Vec<u8>, BarrierError> {
+        let slow = self.0.slow_unwrap.lock().unwrap().take();
+        if let Some(slow) = slow {
+            slow.notified().await;
+        }
+        let mut wrapped = self.wrap(path, ciphertext).await?;
+        wrapped[0] = b'D';
+        Ok(wrapped)
+    }
+
+    async fn unwrap_direct(&self, path: &str, stored: &[u8]) -> Result<Bytes, BarrierError> {
+        let rest = stored.strip_prefix(b"D").ok_or(BarrierError::Damaged)?;
+        self.unwrap(path, &[b"W", rest].concat()).await
+    }
+
+    fn is_direct(&self, stored: &[u8]) -> bool {
+        stored.starts_with(b"D")
+    }
+
+    fn direct_refusal(&self) -> Option<String> {
+        None
+    }
+
     fn wrapped_by(&self, stored: &[u8]) -> Option<u32> {
         match stored {
-            [b'W' | b'H', version, ..] => char::from(*version).to_digit(10),
+            [b'W' | b'H' | b'D', version, ..] => char::from(*version).to_digit(10),
             _ => None,
         }
     }

@@ -1,3 +1,16 @@
-dev_server
+softhsm
+softhsm2-util --init-token --free --label strongroom --so-pin 87654321 --pin 12345678
+fresh_server <<HCL
+seal "pkcs11" {
+  lib          = "/usr/lib/softhsm/libsofthsm2.so"
+  token_label  = "strongroom"
+  key_label    = "strongroom-seal"
+  generate_key = true
+  pin          = "12345678"
+}
+HCL
+initialise
 strongroom secrets enable kv
 enter 'read sys/mounts/kv'; prints seal_wrap_state
+rest
+succeeds 'strongroom read -field=seal_wrap_mode sys/mounts/card-keys'; prints direct-uncached
