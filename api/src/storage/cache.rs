@@ -30,7 +30,7 @@ pub(super) struct Caches {
 }
 
 impl Storage {
-    /// What `parse` makes of the value that [`Storage::get_either`] gives, and the log index of its write; and the stored key of `path`.
+    /// What `parse` makes of the value at `path`, in whichever layer, and the log index of its write; and the stored key of `path`.
     /// `is_fixed`: no client has chosen the path, so it is cached too that nothing is there.
     pub(crate) async fn parsed(
         &self,

@@ -159,12 +159,7 @@ impl Storage {
         Ok(found)
     }
 
-    /// The same for a reader to whom the barrier is enough, and seal wrap as good.
-    pub(crate) async fn get_either(&self, path: &str) -> Result<Option<Entry>, StorageError> {
-        self.read(path, &self.stored_key(path)?, None).await
-    }
-
-    /// [`Storage::get`], or without a `layer` [`Storage::get_either`]. `key`: the stored key of `path`.
+    /// [`Storage::get`]; without a `layer`, for a reader to whom the barrier is enough. `key`: the stored key of `path`.
     pub(crate) async fn read(
         &self,
         path: &str,
