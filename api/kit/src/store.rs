@@ -87,6 +87,11 @@ pub trait Rows: Send + Sync {
         crate::feature::MIN_LEVEL
     }
 
+    /// Whether an engine may keep the mount's secrets in memory for later requests.
+    fn may_cache_secrets(&self) -> bool {
+        true
+    }
+
     /// Commits what a request wants written before it ends, and that it is about to make something that it will give out with a lease.
     async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
         let _ = (gathered, lease);
@@ -241,6 +246,12 @@ impl<'a> Transaction<'a> {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.rows.feature_level()
+    }
+
+    /// See [`Rows::may_cache_secrets`].
+    #[must_use]
+    pub fn may_cache_secrets(&self) -> bool {
+        self.rows.may_cache_secrets()
     }
 
     /// A new password: by the policy of this name, or (`""`) Vault's usual 20 letters, digits and dashes.

@@ -252,7 +252,7 @@ pub(super) fn encoded(bytes: &[u8]) -> Secret {
 /// A named key and those of its versions that a request needs.
 pub(super) struct Ring {
     pub(super) key: Arc<Key>,
-    /// Whether later requests get this very `key`: only then is it of use to keep its versions.
+    /// Whether later requests get this very `key`, and the mount allows caching: only then are its versions kept.
     is_shared: bool,
     versions: BTreeMap<u32, Arc<Loaded>>,
 }
@@ -268,7 +268,7 @@ impl Ring {
         }
         Ok(Some(Self {
             key,
-            is_shared: true,
+            is_shared: cx.store.may_cache_secrets(),
             versions: BTreeMap::new(),
         }))
     }

@@ -182,6 +182,10 @@ impl Rows for MountRows<'_> {
         self.storage.feature_level()
     }
 
+    fn may_cache_secrets(&self) -> bool {
+        self.wrapped.is_cached()
+    }
+
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {
         password_policy(self.storage, &self.mount.namespace, name).await
     }
