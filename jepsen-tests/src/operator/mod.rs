@@ -8,6 +8,7 @@
 //! - After each sequence all nodes restart cold, and every secret of the model reads back through every node.
 
 mod model;
+mod modes;
 mod procedures;
 mod seals;
 mod site;

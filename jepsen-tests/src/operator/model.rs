@@ -10,9 +10,15 @@ use super::{
 };
 use crate::client::Session;
 
-const MOUNTS: [(&str, bool); 2] = [("plain", false), ("wrapped", true)];
-/// Secrets in each mount from the start: enough that a rewrap is sometimes caught in progress.
-const INITIAL: usize = 100;
+/// KV mounts, and the seal wrap mode that each has at first.
+const MOUNTS: [(&str, Option<&str>); 4] = [
+    ("plain", None),
+    ("wrapped", Some("default")),
+    ("direct", Some("direct")),
+    ("uncached", Some("direct-uncached")),
+];
+/// Secrets in each mount from the start: enough that a rewrap or a conversion is sometimes caught in progress.
+const INITIAL: usize = 70;
 /// Changes at every step, so it tells which of two states the cluster is in.
 const MARKER: &str = "plain/marker";
 const PLAINTEXT: &str = "c3Ryb25ncm9vbQ==";
@@ -29,11 +35,15 @@ impl Model {
         let client = site.cluster.client(1);
         let mut session = Session::new(client.clone());
         let mut secrets = BTreeMap::new();
-        for (mount, seal_wrap) in MOUNTS {
-            site.cluster.mount_kv(mount, seal_wrap);
+        for (mount, mode) in MOUNTS {
+            let body = json!({ "type": "kv", "seal_wrap": mode.is_some(), "seal_wrap_mode": mode.unwrap_or("default") });
+            let _ = client
+                .put(&format!("sys/mounts/{mount}"), &body)
+                .expect(204);
             for number in 0..INITIAL {
                 let path = format!("{mount}/{number}");
-                let value = format!("{path};").repeat(60);
+                // Some take several chunks in direct mode.
+                let value = format!("{path};").repeat(if number % 20 == 19 { 2000 } else { 60 });
                 let body = json!({ "value": value });
                 let written = session.request("PUT", &format!("/v1/{path}"), Some(&body));
                 let _ = written.expect("a response").expect(204);

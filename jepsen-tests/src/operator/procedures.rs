@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::{
     Failure, Outcome,
     model::Model,
+    modes::{self, MODES},
     seals::Kind,
     site::{NODES, Site, describe},
 };
@@ -29,6 +30,8 @@ pub(super) enum Procedure {
     Multiseal,
     /// Migrates between an HSM, a static key and unseal keys
     Migrate,
+    /// Changes the seal wrap mode of a mount, or the cluster's default
+    ChangeMode,
     /// Waits for the rewrap and destroys the old keys
     Settle,
     /// Restores any earlier snapshot
@@ -94,6 +97,7 @@ impl Operator {
             Procedure::Rekey => self.rekey(),
             Procedure::Multiseal => self.multiseal(),
             Procedure::Migrate => self.migrate(),
+            Procedure::ChangeMode => self.change_mode(),
             Procedure::Settle => self.site.settle(),
             Procedure::Restore => self.restore(),
             Procedure::Replace => self.replace(node),
@@ -178,6 +182,7 @@ impl Operator {
             return Ok(());
         }
         self.site.wait("the new key to take over", |site| {
+            modes::leave_direct_mode_if_asked(site);
             let keys = site.keys(1)?;
             let mut active = keys.iter().filter(|key| key.is_active);
             match active.find(|key| !site.seals.uses(&key.kind, &key.label)) {
@@ -244,6 +249,31 @@ impl Operator {
         }
         (self.site.seals.enabled, self.site.seals.disabled) = (Vec::from_iter(to), from);
         self.roll_out()
+    }
+
+    /// The conversion is left to run during the next steps.
+    fn change_mode(&mut self) -> Outcome {
+        let mode = *MODES.choose(&mut self.random).unwrap();
+        let (path, body) = modes::requests(mode)
+            .choose(&mut self.random)
+            .unwrap()
+            .clone();
+        println!("    {body}");
+        let (response, _) = self.send_and_maybe_kill(&path, body.to_string().as_bytes())?;
+        if mode == "envelope" || response.is_none_or(|response| response.status != 204) {
+            return Ok(());
+        }
+        let keys = self.site.wait("the seal keys", |site| site.keys(1))?;
+        match keys
+            .iter()
+            .find(|key| key.is_active && key.kind != "pkcs11")
+        {
+            Some(key) => Err(Failure::Violation(format!(
+                "{mode} mode was accepted although the {} key {} is active",
+                key.kind, key.label
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn rekey(&mut self) -> Outcome {

@@ -9,7 +9,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{
-    Failure, Outcome,
+    Failure, Outcome, modes,
     seals::{Kind, Seals, static_id},
 };
 use crate::{Cluster, Options, Response, hsm::KEY_LABEL, logs, run};
@@ -286,6 +286,7 @@ impl Site {
                     site.enter_shares(node, false);
                 }
             }
+            modes::leave_direct_mode_if_asked(site);
             site.destroy_keys(1);
             let rewrap = site.get(1, "sys/sealwrap/rewrap")?;
             if rewrap["data"]["fully_wrapped"] != true {
