@@ -166,6 +166,7 @@ fn the_tutorial_works_as_it_is_written() {
             machine::softhsm_module().to_str().unwrap(),
         )
         .replace("strongroom server", "\"$SERVER\" server")
+        .replace("strongroom operator seal", "\"$SERVER\" operator seal")
         .replace("strongroom ", "\"$CLIENT\" ");
     let script = format!("trap 'jobs -pr | xargs -r kill; cat server.log >&2' EXIT\n{lines}");
     let server = machine::server(BINARY.as_ref());
