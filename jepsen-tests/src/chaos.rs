@@ -51,6 +51,20 @@ impl Chaos {
         }
     }
 
+    /// As [`Chaos::configure`], and records every call for [`Chaos::calls`].
+    pub fn configure_with_log(&self, config: &mut NodeConfig) {
+        self.configure(config);
+        let log = self.log().display().to_string();
+        config.environment.push(("CHAOS_LOG".to_owned(), log));
+    }
+
+    /// The names of the PKCS#11 functions called so far, in order.
+    #[must_use]
+    pub fn calls(&self) -> Vec<String> {
+        let log = fs::read_to_string(self.log()).expect("the log of HSM calls");
+        log.lines().map(str::to_owned).collect()
+    }
+
     /// What it does from now on; `chaos.c` says what there is, the empty order is nothing out of the ordinary.
     pub fn order(&self, order: &str) {
         let temporary = self.dir.join("chaos.tmp");
@@ -60,6 +74,10 @@ impl Chaos {
 
     fn module(&self) -> PathBuf {
         self.dir.join("chaos.so")
+    }
+
+    fn log(&self) -> PathBuf {
+        self.dir.join("chaos.log")
     }
 
     fn control(&self) -> PathBuf {

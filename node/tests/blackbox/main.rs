@@ -19,6 +19,7 @@ mod cut_off;
 mod database;
 mod development;
 mod diagnose;
+mod direct_wrap;
 mod disk;
 mod failover;
 mod feature_level;
