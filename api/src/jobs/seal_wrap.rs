@@ -129,6 +129,9 @@ impl Converter {
         }
         let limit = if self.thwarted { 1 } else { TOGETHER };
         let (mut batch, mut bytes, mut last) = (Batch::default(), 0, None);
+        // Each direct value takes an HSM call: a slow HSM must leave time to commit what was read.
+        let began = Instant::now();
+        let budget = deadline.saturating_duration_since(began) / 4;
         for key in storage
             .keys_after(&mount.folder(), self.after.as_deref(), limit)
             .await?
@@ -157,6 +160,9 @@ impl Converter {
                 batch.put(path, std::mem::take(&mut *entry.value), mount.data_layer());
             }
             last = Some(key);
+            if began.elapsed() >= budget {
+                break;
+            }
         }
         self.thwarted = false;
         if batch.changes() {

@@ -185,3 +185,18 @@ async fn a_mode_that_cannot_apply_is_refused() {
     refused("sys/mounts/t/tune", token, mode("default"), "sudo").await;
     refused("sys/mounts/other", token, mode("envelope"), "sudo").await;
 }
+
+#[tokio::test]
+async fn a_step_that_runs_out_of_time_commits_what_it_has_read() {
+    let lab = lab().await;
+    mount(&lab, "d", "direct-uncached").await;
+    lab.set("d/b", json!({ "v": 2 })).await;
+    lab.set("sys/mounts/d/tune", json!({ "seal_wrap_mode": "envelope" }))
+        .await;
+    let (core, mut converter) = (lab.nodes[0].core().unwrap(), Converter::default());
+    // The test store commits after the deadline too.
+    for expected in [[1, 1], [2, 0]] {
+        assert!(converter.step(&core, false, Instant::now()).await.unwrap());
+        assert_eq!(forms(&lab), expected);
+    }
+}
