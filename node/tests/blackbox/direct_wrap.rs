@@ -453,7 +453,7 @@ fn assert_refused(cluster: &Cluster, reason: &str) {
 
 #[test]
 fn direct_mode_is_refused_with_the_reason() {
-    let rsa = "mechanism = \"CKM_RSA_PKCS_OAEP\"";
+    let rsa = "mechanism = \"CKM_RSA_PKCS_OAEP\"\n  rsa_oaep_hash = \"sha1\"";
     let break_glass = "-break-glass-shares=1 -break-glass-threshold=1";
     for (reason, flags) in [
         ("break-glass", break_glass),
