@@ -454,7 +454,7 @@ fn assert_refused(cluster: &Cluster, reason: &str) {
 #[test]
 fn direct_mode_is_refused_with_the_reason() {
     let rsa = "mechanism = \"CKM_RSA_PKCS_OAEP\"\n  rsa_oaep_hash = \"sha1\"";
-    let break_glass = "-break-glass-shares=1 -break-glass-threshold=1";
+    let break_glass = "-break-glass-shares=2 -break-glass-threshold=2";
     for (reason, flags) in [
         ("break-glass", break_glass),
         ("feature level", "-feature-level=1"),
