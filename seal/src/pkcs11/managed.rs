@@ -30,7 +30,7 @@ use super::{
     config::{Helper, HsmConfig, SealToken, TokenFilter},
     helper::client::Isolated,
     keys::managed::{aes, operation::Operation},
-    login::guard,
+    login::{guard, rejected},
 };
 use crate::{
     config::SealConfig,
@@ -63,6 +63,8 @@ pub struct Library {
     pub max_parallel: usize,
     /// The folder of its PIN guards; made when needed.
     pub guards: PathBuf,
+    /// The folder of the seals' PIN guards, where all of a node's logins share the rejected PINs.
+    pub data_dir: PathBuf,
 }
 
 /// Which token is meant.
@@ -320,7 +322,11 @@ impl ManagedKeys {
             call_deadline: CALL_DEADLINE,
             pin_guard: folder.join(GUARD_FILE),
             ignore_pin_flags: false,
-            client_pin: Some(ClientPin { is_new, seals }),
+            client_pin: Some(ClientPin {
+                is_new,
+                seals,
+                data_dir: library.data_dir.clone(),
+            }),
             // These two are handed over by themselves.
             pin: SecretString::default(),
             helper: None,
@@ -347,6 +353,7 @@ pub fn reset_guards(library: &Library) -> io::Result<bool> {
     if !library.guards.try_exists()? {
         return Ok(false);
     }
+    rejected::clear(&library.data_dir)?;
     for folder in fs::read_dir(&library.guards)? {
         guard::reset(&folder?.path().join(GUARD_FILE))?;
     }

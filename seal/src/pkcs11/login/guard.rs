@@ -12,6 +12,7 @@
 //! - A refused PIN is not tried again. A login without a known outcome (the process died, or the HSM answered with a code that only
 //!   its vendor knows) is followed by one more at most, and only if the token says that no wrong PIN was counted. Then an operator
 //!   decides ([`reset`]).
+//! - Nor is it tried under another guard of this node: they share a record for each token (`rejected`).
 //! - Logins that fail for any other reason are repeated after growing pauses: some modules answer a wrong PIN like an outage.
 //! - What this process knows counts for more than the file, which may have become unwritable; only a reset counts for more.
 //!
@@ -34,6 +35,7 @@ use cryptoki::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::rejected;
 use crate::{
     error::{Class, HsmError, brief, class, misconfigured, to_error, unavailable},
     secret::{SecretString, fill_random},
@@ -133,7 +135,7 @@ fn verdict(record: Record, flags: Flags) -> Result<(), Objection> {
 
 /// What a login's answer says about the PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
+pub(super) enum Outcome {
     Accepted,
     Refused,
     /// The token takes none: this one need not be wrong.
@@ -146,7 +148,7 @@ enum Outcome {
     Unknown,
 }
 
-fn outcome(answer: &Result<(), Pkcs11Error>) -> Outcome {
+pub(super) fn outcome(answer: &Result<(), Pkcs11Error>) -> Outcome {
     use Pkcs11Error::Pkcs11;
     match answer {
         // The login belongs to the whole process.
@@ -170,7 +172,7 @@ fn outcome(answer: &Result<(), Pkcs11Error>) -> Outcome {
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct File {
+pub(super) struct File {
     format: u32,
     salt: String,
     refused: Vec<String>,
@@ -193,6 +195,7 @@ pub fn reset(path: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let _alone = wait_for_turn(path, LOCK_TIMEOUT)?;
+    rejected::clear(folder(path))?;
     // Whatever it held, even if it cannot be parsed: this is the operator's way out.
     let mut file = File::new()?;
     file.retry = true;
@@ -228,12 +231,10 @@ pub(crate) fn inform(
         return Ok(());
     }
     let _alone = wait_for_turn(path, LOCK_TIMEOUT)?;
-    let mut file = File::load(path)?.map_or_else(File::new, Ok)?;
-    file.refuse(file.tag(token, pin)?);
-    file.save(path)
+    File::add_refusal(path, token, pin)
 }
 
-fn folder(path: &Path) -> &Path {
+pub(super) fn folder(path: &Path) -> &Path {
     match path.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
@@ -254,7 +255,7 @@ fn lock(path: &Path) -> io::Result<fs::File> {
 }
 
 /// Takes the lock, waiting up to `timeout` for its holder.
-fn wait_for_turn(path: &Path, timeout: Duration) -> io::Result<Turn> {
+pub(super) fn wait_for_turn(path: &Path, timeout: Duration) -> io::Result<Turn> {
     let (began, mut has_waited) = (Instant::now(), false);
     loop {
         match lock(path) {
@@ -282,7 +283,7 @@ impl File {
         })
     }
 
-    fn load(path: &Path) -> io::Result<Option<Self>> {
+    pub(super) fn load(path: &Path) -> io::Result<Option<Self>> {
         let length = match fs::metadata(path) {
             Ok(metadata) => metadata.len(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -330,9 +331,20 @@ impl File {
         Ok(hex::encode(hash.get(..TAG_LEN).unwrap_or_default()))
     }
 
-    fn record(&self, token: &str, pin: &SecretString) -> io::Result<Record> {
+    /// Adds `pin` to the file at `path`, whose lock the caller holds.
+    pub(super) fn add_refusal(path: &Path, token: &str, pin: &SecretString) -> io::Result<()> {
+        let mut file = Self::load(path)?.map_or_else(Self::new, Ok)?;
+        file.refuse(file.tag(token, pin)?);
+        file.save(path)
+    }
+
+    pub(super) fn has_refused(&self, token: &str, pin: &SecretString) -> io::Result<bool> {
         // Its hash is slow.
-        if !self.refused.is_empty() && self.refused.contains(&self.tag(token, pin)?) {
+        Ok(!self.refused.is_empty() && self.refused.contains(&self.tag(token, pin)?))
+    }
+
+    fn record(&self, token: &str, pin: &SecretString) -> io::Result<Record> {
+        if self.has_refused(token, pin)? {
             return Ok(Record::Refused);
         }
         Ok(match self.unsettled {
@@ -367,6 +379,10 @@ pub(crate) struct PinGuard {
     path: PathBuf,
     /// What the file says, or should.
     known: Option<File>,
+    /// Whether `known` was written, so that a difference in the file is another process's doing.
+    is_saved: bool,
+    /// Whether a login of this process has succeeded.
+    pub(super) has_logged_in: bool,
     /// No login before that time, and why.
     held: Option<(Instant, HsmError)>,
     /// Logins in a row that a locked token has answered.
@@ -402,6 +418,8 @@ impl PinGuard {
         Self {
             path,
             known: None,
+            is_saved: false,
+            has_logged_in: false,
             held: None,
             locked: 0,
             backoff: 0,
@@ -415,13 +433,21 @@ impl PinGuard {
     /// # Errors
     /// It takes longer, or the guard's folder cannot be used.
     pub(crate) fn turn(&self, patience: Duration) -> Result<Turn, HsmError> {
-        wait_for_turn(&self.path, patience).map_err(|error| {
-            if error.kind() == io::ErrorKind::WouldBlock {
-                unavailable(error.to_string())
-            } else {
-                self.unusable(&error)
-            }
-        })
+        wait_for_turn(&self.path, patience).map_err(|error| self.no_turn(&error))
+    }
+
+    pub(super) fn no_turn(&self, error: &io::Error) -> HsmError {
+        if error.kind() == io::ErrorKind::WouldBlock {
+            unavailable(error.to_string())
+        } else {
+            self.unusable(error)
+        }
+    }
+
+    /// The error for a PIN that the token has rejected, under whichever guard. `is_client`: it is a registered managed key's.
+    pub(super) fn already_rejected(&mut self, is_client: bool) -> HsmError {
+        self.new_pins = is_client.then_some(false);
+        self.object(Objection::Refused)
     }
 
     /// Writes down that a login begins, durably, if nothing speaks against trying `pin` at `token` (serial and label).
@@ -483,19 +509,24 @@ impl PinGuard {
         let stored = File::load(&self.path)?;
         let is_new = |stored: &File| {
             let known = self.known.as_ref();
-            known.is_some_and(|known| stored.retry && stored.salt != known.salt)
+            // Not by `retry`: another process may have used it up.
+            known.is_some_and(|known| stored.salt != known.salt)
         };
         if stored.as_ref().is_some_and(is_new) {
             *self = Self {
                 new_pins: self.new_pins,
+                has_logged_in: self.has_logged_in,
                 ..Self::new(std::mem::take(&mut self.path))
             };
         }
         match (&self.known, stored) {
             (Some(known), stored) => {
-                // Another process of this node may have been refused meanwhile.
+                // Another process of this node may have been refused meanwhile, or have died in a login.
                 let mut known = known.clone();
-                if let Some(stored) = stored.filter(|stored| stored.salt == known.salt) {
+                if let Some(stored) = stored {
+                    if self.is_saved {
+                        (known.unsettled, known.retry) = (stored.unsettled, stored.retry);
+                    }
                     stored.refused.into_iter().for_each(|tag| known.refuse(tag));
                 }
                 Ok(known)
@@ -616,7 +647,9 @@ impl Login<'_> {
         }
         let after = self.after(outcome);
         let guard = self.guard;
-        if let Err(error) = after.save(&guard.path) {
+        let saved = after.save(&guard.path);
+        guard.is_saved = saved.is_ok();
+        if let Err(error) = saved {
             tracing::error!(%error, ?outcome, "failed to record the outcome of a login in the PIN guard");
         }
         let is_last = after.unsettled >= MAX_UNSETTLED;
@@ -626,6 +659,7 @@ impl Login<'_> {
         }
         if outcome == Outcome::Accepted {
             guard.backoff = 0;
+            guard.has_logged_in = true;
         }
         let Err(error) = answer else { return Ok(()) };
         guard.code = format!(" ({})", brief(&error));
@@ -848,7 +882,8 @@ mod tests {
             let text = refusal(&mut guard, "1111", Flags::Good);
             assert!(text.contains("seal-reset-pin-guard"), "{text}");
             let pin = SecretString::from("1111");
-            assert!(guard.begin_now("other", &pin, Flags::CountLow).is_ok());
+            let login = guard.begin_now("other", &pin, Flags::CountLow).unwrap();
+            assert!(login.settle(answer(RvError::DeviceRemoved)).is_err());
         }
     }
 
@@ -883,6 +918,24 @@ mod tests {
             log_in(&mut again(&guard), "1", Flags::Good, OK),
             Some(Ok(()))
         );
+    }
+
+    #[test]
+    fn a_running_process_counts_the_logins_of_others() {
+        let (_dir, mut running) = guard();
+        assert_eq!(log_in(&mut running, "1", Flags::Good, OK), Some(Ok(())));
+        let pin = SecretString::from("1");
+        for _ in 0..2 {
+            let mut dying = again(&running);
+            drop(dying.begin_now("token", &pin, Flags::Good).unwrap());
+        }
+        assert!(refusal(&mut running, "1", Flags::Good).contains("unknown"));
+
+        // A reset allows one attempt, not one for each process.
+        assert!(reset(&running.path).unwrap());
+        let wrong = answer(RvError::PinIncorrect);
+        assert!(log_in(&mut again(&running), "1", Flags::Good, wrong).is_some());
+        assert!(refusal(&mut running, "1", Flags::Good).contains("rejected"));
     }
 
     #[test]

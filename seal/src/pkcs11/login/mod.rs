@@ -2,5 +2,6 @@
 
 pub mod guard;
 pub(crate) mod library;
+pub(crate) mod rejected;
 pub(crate) mod session;
 pub(crate) mod token;
