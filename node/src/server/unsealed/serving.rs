@@ -5,6 +5,7 @@
 //!
 //! Invariants
 //! - A core is used only with data of the restore count it was made for; what it writes is refused by apply otherwise.
+//! - Once a restore's seal keys are open, nobody opens those of the replaced data, whose version numbers may be the same.
 //! - While the HSM does not open the new keys the node waits, with back-off, and says so in `seal-status`.
 //! - `seal.json` follows the keys in the state.
 
@@ -63,8 +64,7 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
                     // The copy in the state is newer, so that the next start does without.
                     tracing::error!(error = %chain(&error), "the new seal data could not be written to disk");
                 }
-                bundle = Arc::new(newer);
-                running.bundle.store(Arc::clone(&bundle));
+                bundle = newer;
                 running.keys_are_old.store(false, Ordering::Relaxed);
                 opened
             }
@@ -146,11 +146,11 @@ async fn caught_up(running: &Running, restores: u64) -> bool {
 }
 
 /// The keys in the state, opened by the HSM; waits for as long as that takes.
-async fn open_newest(shared: &Shared, running: &Running) -> (SealBundle, Keyring) {
+async fn open_newest(shared: &Shared, running: &Running) -> (Arc<SealBundle>, Keyring) {
     let state = running.raft.state();
     let mut pause = FIRST_PAUSE;
     loop {
-        let why = match SealBundle::from_state(&state) {
+        let why = match SealBundle::from_state(&state).map(|found| found.map(Arc::new)) {
             Ok(Some(bundle)) => match open_restored(shared, running, &bundle).await {
                 Ok(keyring) => {
                     running.trouble.store(None);
@@ -178,7 +178,7 @@ async fn open_newest(shared: &Shared, running: &Running) -> (SealBundle, Keyring
 async fn open_restored(
     shared: &Shared,
     running: &Running,
-    bundle: &SealBundle,
+    bundle: &Arc<SealBundle>,
 ) -> Result<Keyring, String> {
     let _turn = running.keys_turn.lock().await;
     let opened = shared.hsm.open_restored(&bundle.config).await;
@@ -186,6 +186,8 @@ async fn open_restored(
     let keyring = bundle.open(&shared.hsm).await.map_err(failed)?;
     running.identity.renew(&keyring).map_err(failed)?;
     shared.restorer.unseal_keys.cancel();
+    // During the turn: whoever has the next one may open the keys of `running.bundle`.
+    running.bundle.store(Arc::clone(bundle));
     Ok(keyring)
 }
 
