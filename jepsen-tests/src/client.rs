@@ -191,6 +191,33 @@ impl Client {
         let _ = connection.stream.flush();
     }
 
+    /// GET `/v1/PATH`, and calls `pause` after the first byte of the response.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    ///
+    /// # Panics
+    /// If the response does not begin.
+    pub fn get_with_pause(
+        &self,
+        path: &str,
+        pause: impl FnOnce(),
+    ) -> Result<Response, RequestError> {
+        let head = self.head("GET", format!("/v1/{path}").as_bytes(), 0, "close");
+        let mut connection = Connection::open(self)?;
+        let mut first = [0];
+        connection
+            .send(&head)
+            .and_then(|()| connection.stream.sock.set_read_timeout(Some(self.timeout)))
+            .and_then(|()| connection.stream.read_exact(&mut first))
+            .expect("a response");
+        connection.read.extend(first);
+        pause();
+        connection.deadline = Instant::now() + self.timeout;
+        let response = connection.receive("GET");
+        response.map_err(|error| RequestError::Unknown(error.to_string()))
+    }
+
     fn head(&self, method: &str, path: &[u8], length: usize, connection: &str) -> Vec<u8> {
         let mut head = Vec::with_capacity(256);
         head.extend_from_slice(method.as_bytes());

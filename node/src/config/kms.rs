@@ -76,6 +76,7 @@ fn library(
     let data_dir = data_dir.ok_or("kms_library needs storage \"raft\", to record rejected PINs")?;
     Ok(Library {
         guards: data_dir.join(GUARDS).join(&name),
+        data_dir: data_dir.to_owned(),
         name,
         path: path.value.into(),
         module_parameters: module_parameters.map(|text| text.value),

@@ -41,6 +41,7 @@ mod namespaces;
 mod recovery;
 mod rekey;
 mod replace;
+mod restore_foreign;
 mod restore_memory;
 mod restore_proof;
 mod rotation;

@@ -28,6 +28,8 @@ pub struct ClientPin {
     /// No token has accepted it yet.
     pub(crate) is_new: bool,
     pub(super) seals: Vec<SealToken>,
+    /// See [`Library::data_dir`](super::managed::Library::data_dir).
+    pub(super) data_dir: PathBuf,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -22,7 +22,11 @@ use crate::{
 
 /// A handle to the seal keys; all clones share them. An HSM's supervisor ends when the last one is dropped.
 #[derive(Clone)]
-pub struct Hsm(pub(super) Arc<Keys>);
+pub struct Hsm(
+    pub(super) Arc<Keys>,
+    /// See [`Hsm::bound_to`].
+    Option<Arc<SealConfig>>,
+);
 
 /// Where seal keys are.
 pub(super) struct Keys {
@@ -101,7 +105,7 @@ impl Hsm {
                 Place::Kept(Keeper::Shares(RwLock::default()).into()),
             ));
         }
-        Self(Arc::new(Keys {
+        let keys = Keys {
             backends: RwLock::new(backends.into()),
             soft: SoftKeys::default(),
             opened: RwLock::default(),
@@ -112,7 +116,24 @@ impl Hsm {
             may_move: AtomicBool::new(false),
             stale: std::sync::Mutex::default(),
             snapshot_key: std::sync::Mutex::default(),
-        }))
+        };
+        Self(Arc::new(keys), None)
+    }
+
+    /// A handle for the data that has `config`. It follows rotations, and has no keys while a restore has opened others under the
+    /// same version numbers.
+    #[must_use]
+    pub fn bound_to(&self, config: &SealConfig) -> Self {
+        Self(Arc::clone(&self.0), Some(Arc::new(config.clone())))
+    }
+
+    /// Whether this handle may use the keys of `opened`.
+    pub(super) fn may_use(&self, opened: &SealConfig) -> bool {
+        let mut bound = self.1.iter().flat_map(|config| config.keys());
+        bound.all(|own| {
+            let same_version = opened.key(own.version);
+            same_version.is_none_or(|key| key.fingerprint == own.fingerprint)
+        })
     }
 
     /// Follows the connection to the first HSM, if there is one.

@@ -226,6 +226,7 @@ impl Hsm {
             .read()
             .unwrap_or_else(PoisonError::into_inner)
             .clone()
+            .filter(|opened| self.may_use(&opened.config))
     }
 
     fn set_opened(&self, opened: Option<Opened>) {

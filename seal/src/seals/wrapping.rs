@@ -274,10 +274,11 @@ impl Hsm {
             key.and_then(|key| work(&key).map_err(to_error))
         } else {
             let call = async {
-                self.backend_of(part)?
-                    .module_for(part)?
-                    .with(which, work)
-                    .await
+                let backend = self.backend_of(part)?;
+                let outcome = backend.module_for(part)?.with(which, work).await;
+                // A worker finds the key by its version, which a restore may have given to another key while the call was queued.
+                backend.module_for(part)?;
+                outcome
             };
             call.await
         };

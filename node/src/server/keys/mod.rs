@@ -54,7 +54,7 @@ impl Keys {
         let in_use = in_use(&keyring, bundle);
         Self {
             barrier: Arc::new(Barrier::new(keyring)),
-            wrapper: Arc::new(SealWrapper::new(hsm.clone())),
+            wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
             raft,
             in_use: watch::Sender::new(in_use),
             wanted: Notify::new(),

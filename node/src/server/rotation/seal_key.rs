@@ -320,6 +320,10 @@ async fn take_over(
     let hsm = &shared.hsm;
     let change = {
         let _turn = running.keys_turn.lock().await;
+        // Opening the keys in `rows` would put them in the place of the restored ones.
+        if !served.is_on(&running.raft.state()) {
+            return Err("a restore has replaced the data".to_owned());
+        }
         let after = hsm
             .keep_older(&after, clock::now_ms())
             .await

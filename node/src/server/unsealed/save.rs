@@ -4,6 +4,7 @@
 //! - Memory does not grow with the data: a held checkpoint is read twice (tar wants to know the length before), and what
 //!   the reader has not taken yet is bounded.
 //! - Nothing is sent before the HSM has shown that it can seal the checksums.
+//! - They are never sealed by another cluster's key: a forced restore makes a save in progress fail.
 //! - Packing takes half a processor at most for each snapshot, so that requests keep theirs.
 //! - A client that takes nothing for [`STALL`] is given up, and the checkpoint with it.
 
@@ -62,7 +63,8 @@ impl Snapshot {
         let slot = Arc::clone(&running.saves)
             .try_acquire_owned()
             .map_err(|_| unavailable("too many snapshots are being taken; try again".to_owned()))?;
-        let hsm = &shared.hsm;
+        let bundle = running.bundle.load_full();
+        let hsm = shared.hsm.bound_to(&bundle.config);
         hsm.wrap_core_by_any(SUMS_PATH, b"probe")
             .await
             .map_err(|error| unavailable(chain(&error)))?;
@@ -85,10 +87,15 @@ impl Snapshot {
             .await
             .map_err(|error| unavailable(error.to_string()))?
             .map_err(unavailable)?;
+        if running.raft.state().restores() != bundle.restores {
+            return Err(unavailable(
+                "a restore is replacing the data; try again".to_owned(),
+            ));
+        }
         Ok(Self {
             checkpoint,
             meta,
-            hsm: hsm.clone(),
+            hsm,
             _slot: slot,
         })
     }
