@@ -264,6 +264,8 @@ ensure_container_runtime() {
 
 # What it takes to compile (RocksDB: a C++ compiler and libclang), and to have an HSM in software.
 BUILD_PACKAGES=(ca-certificates curl build-essential clang libclang-dev cmake pkg-config jq)
+# What the FIPS module of AWS-LC needs besides.
+FIPS_PACKAGES=(golang-go perl)
 RUN_PACKAGES=(softhsm2 opensc haproxy openssl)
 CONTAINER_PACKAGES=(buildah podman runc uidmap)
 

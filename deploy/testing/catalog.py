@@ -61,6 +61,7 @@ STAGES = (
     Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, full=True, alone=True),
     Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, full=True, alone=True),
     Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, full=True, alone=True),
+    Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, full=True, alone=True),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, full=True),
     Stage("clients", CLIENTS, "Terraform and Vault's agent, proxy and CLI against three nodes; needs conda-forge", BUILD, full=True),
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", full=True, alone=True),

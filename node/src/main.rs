@@ -24,12 +24,19 @@ mod telemetry;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+const _: () = assert!(
+    cfg!(feature = "fips") == strongroom_kit::fips::ENABLED,
+    "enable the feature `fips` on `strongroom`, not on a library"
+);
+
 fn main() {
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    if let Err(why) = strongroom_kit::fips::check_mode(&provider) {
+        eprintln!("{why}");
+        leave(1);
+    }
     // Both of our users of TLS, client and server, take the process's default provider. It fails only if there is one.
-    if rustls::crypto::aws_lc_rs::default_provider()
-        .install_default()
-        .is_err()
-    {
+    if provider.install_default().is_err() {
         eprintln!("the cryptography provider was set twice");
         leave(1);
     }

@@ -6,18 +6,12 @@
 
 use std::fmt;
 
-use aes_gcm::{
-    Aes256Gcm, KeyInit,
-    aead::{AeadInOut, Tag},
-};
-use hkdf::Hkdf;
-use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use crate::{
     envelope::{Body, NONCE_LEN},
-    gcm,
     nonce::Nonces,
+    primitives::{Aes256Gcm, hkdf_sha256},
     secret::{RandomError, random_array},
 };
 
@@ -66,9 +60,9 @@ impl DataKey {
     ) -> Option<Vec<u8>> {
         let about = [purpose.tag(), path.as_bytes(), plaintext];
         let nonce: [u8; NONCE_LEN] = Nonces::of(self.bytes()).next(&about);
-        let cipher = self.cipher(&nonce, purpose, path)?;
-        gcm::encrypt(
-            &cipher,
+        let key = self.cipher(&nonce, purpose, path)?;
+        Aes256Gcm::encrypt_once(
+            &key,
             prefix,
             &nonce,
             &bind(prefix, purpose, path),
@@ -83,24 +77,19 @@ impl DataKey {
         purpose: Purpose,
         path: &str,
     ) -> Option<Zeroizing<Vec<u8>>> {
-        let mut plaintext = Zeroizing::new(envelope.ciphertext.to_vec());
-        self.cipher(envelope.nonce, purpose, path)?
-            .decrypt_inout_detached(
-                &(*envelope.nonce).into(),
-                &bind(envelope.prefix, purpose, path),
-                plaintext.as_mut_slice().into(),
-                &Tag::<Aes256Gcm>::from(*envelope.tag),
-            )
-            .ok()?;
-        Some(plaintext)
+        let key = self.cipher(envelope.nonce, purpose, path)?;
+        let aad = bind(envelope.prefix, purpose, path);
+        Aes256Gcm::new(&key).decrypt(envelope.nonce, &aad, envelope.ciphertext, envelope.tag)
     }
 
-    fn cipher(&self, nonce: &[u8; NONCE_LEN], purpose: Purpose, path: &str) -> Option<Aes256Gcm> {
-        let mut key = Zeroizing::new([0; 32]);
-        Hkdf::<Sha256>::new(Some(nonce), self.bytes())
-            .expand_multi_info(&[purpose.tag(), &[0], path.as_bytes()], key.as_mut_slice())
-            .ok()?;
-        Some(Aes256Gcm::new((&*key).into()))
+    /// The cipher key of one value.
+    fn cipher(
+        &self,
+        nonce: &[u8; NONCE_LEN],
+        purpose: Purpose,
+        path: &str,
+    ) -> Option<Zeroizing<[u8; 32]>> {
+        hkdf_sha256(nonce, self.bytes(), &[purpose.tag(), &[0], path.as_bytes()])
     }
 }
 

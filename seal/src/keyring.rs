@@ -10,15 +10,12 @@
 
 use std::fmt;
 
-use aes_gcm::{
-    Aes256Gcm, KeyInit,
-    aead::{Aead, Payload},
-};
 use prost::Message as _;
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::{
     nonce::Nonces,
+    primitives::Aes256Gcm,
     secret::{RandomError, random_array},
 };
 
@@ -273,21 +270,10 @@ impl Keyring {
         message
             .encode(&mut *plaintext)
             .map_err(|_| KeyringError::Damaged)?;
-        let nonce: [u8; NONCE_LEN] = Nonces::of(root_key.as_ref()).next(&[&plaintext]);
-        let sealed = cipher(root_key)
-            .encrypt(
-                &nonce.into(),
-                Payload {
-                    msg: &plaintext,
-                    aad: &associated_data(),
-                },
-            )
-            .map_err(|_| KeyringError::Damaged)?;
-        let mut out = Vec::with_capacity(1 + NONCE_LEN + sealed.len());
-        out.push(FORMAT);
-        out.extend_from_slice(&nonce);
-        out.extend_from_slice(&sealed);
-        Ok(out)
+        let nonce = || Nonces::of(root_key.as_ref()).next(&[&plaintext]);
+        cipher(root_key)
+            .encrypt(&[FORMAT], nonce, &associated_data(), &plaintext)
+            .ok_or(KeyringError::Damaged)
     }
 
     /// Opens what [`Keyring::encrypt`] gave.
@@ -305,16 +291,10 @@ impl Keyring {
         let (nonce, sealed) = rest
             .split_first_chunk::<NONCE_LEN>()
             .ok_or(KeyringError::Damaged)?;
+        let (ciphertext, tag) = sealed.split_last_chunk().ok_or(KeyringError::Damaged)?;
         let plaintext = cipher(root_key)
-            .decrypt(
-                &(*nonce).into(),
-                Payload {
-                    msg: sealed,
-                    aad: &associated_data(),
-                },
-            )
-            .map(Zeroizing::new)
-            .map_err(|_| KeyringError::Damaged)?;
+            .decrypt(nonce, &associated_data(), ciphertext, tag)
+            .ok_or(KeyringError::Damaged)?;
         Self::decode(&plaintext)
     }
 
@@ -401,7 +381,7 @@ impl fmt::Debug for Keyring {
 }
 
 fn cipher(root_key: &RootKey) -> Aes256Gcm {
-    Aes256Gcm::new((&*root_key.0).into())
+    Aes256Gcm::new(&root_key.0)
 }
 
 fn associated_data() -> Vec<u8> {

@@ -25,7 +25,6 @@ mod datakey;
 pub mod entropy;
 mod envelope;
 mod error;
-mod gcm;
 pub mod hsm;
 pub mod inspect;
 pub mod keyring;
@@ -34,6 +33,7 @@ pub mod needs;
 mod nonce;
 pub mod physical;
 mod pkcs11;
+mod primitives;
 mod seals;
 pub mod secret;
 pub mod shares;
@@ -42,18 +42,15 @@ mod software;
 mod sync;
 pub mod wrap;
 
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
 use subtle::ConstantTimeEq;
+
+use primitives::HmacSha256;
 
 /// HMAC-SHA256 over `parts`, each preceded by its length (u64 BE), so that no two lists of parts collide.
 #[must_use]
 pub fn hmac_sha256(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
-    hmac_parts(hmac_keyed(key), parts)
+    hmac_parts(HmacSha256::new(key), parts)
 }
-
-/// HMAC-SHA256 that has taken in its key and nothing else. Wiped on drop.
-pub(crate) type HmacSha256 = Hmac<Sha256>;
 
 /// As [`hmac_sha256`], with the key already taken in.
 pub(crate) fn hmac_parts(mut mac: HmacSha256, parts: &[&[u8]]) -> [u8; 32] {
@@ -62,7 +59,7 @@ pub(crate) fn hmac_parts(mut mac: HmacSha256, parts: &[&[u8]]) -> [u8; 32] {
         mac.update(&len.to_be_bytes());
         mac.update(part);
     }
-    mac.finalize().into_bytes().into()
+    mac.finalize()
 }
 
 /// Whether `a` and `b` are equal, in time that depends only on their lengths.
@@ -71,24 +68,12 @@ pub fn constant_time_eq(a: &[u8], b: &[u8]) -> bool {
     a.ct_eq(b).into()
 }
 
-#[expect(clippy::expect_used, reason = "HMAC takes a key of any length")]
-pub(crate) fn hmac_keyed(key: &[u8]) -> HmacSha256 {
-    <HmacSha256 as KeyInit>::new_from_slice(key).expect("any length")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn hmac_is_hmac_and_parts_do_not_collide() {
-        // RFC 4231 test case 2, on the primitive.
-        let mut mac = hmac_keyed(b"Jefe");
-        mac.update(b"what do ya want for nothing?");
-        assert_eq!(
-            hex::encode(mac.finalize().into_bytes()),
-            "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
-        );
+    fn hmac_parts_do_not_collide() {
         let all = [
             hmac_sha256(b"k", &[b"ab", b"c"]),
             hmac_sha256(b"k", &[b"a", b"bc"]),

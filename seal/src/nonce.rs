@@ -6,14 +6,18 @@
 //! and everything that is encrypted and authenticated. A number that comes again makes another nonce for another value;
 //! for the same value at the same path it gives the same ciphertext, which tells no more than that.
 //!
-//! With a generator that works this is as good as a random nonce, and the same limits hold.
+//! With a generator that works this is as good as a random nonce, and the same limits hold. In the `fips` build only envelopes
+//! use these nonces; the module generates the others.
 //!
 //! Source: the synthetic IV of Rogaway and Shrimpton, "Deterministic Authenticated-Encryption" (2006), here with randomness.
 
 use rand::Rng;
 use zeroize::Zeroizing;
 
-use crate::{HmacSha256, hmac_keyed, hmac_parts, hmac_sha256};
+use crate::{
+    hmac_parts, hmac_sha256,
+    primitives::{self, HmacSha256},
+};
 
 /// What nonces under one encryption key are made with. Wiped on drop.
 pub(crate) struct Nonces(HmacSha256);
@@ -22,21 +26,21 @@ impl Nonces {
     /// For nonces of `key`, which may be any secret.
     pub(crate) fn of(key: &[u8]) -> Self {
         let own = Zeroizing::new(hmac_sha256(key, &[b"strongroom-nonce/1"]));
-        Self(hmac_keyed(own.as_slice()))
+        Self(HmacSha256::new(own.as_slice()))
     }
 
     /// The nonce for encrypting `about`: plaintext and associated data.
     pub(crate) fn next<const N: usize>(&self, about: &[&[u8]]) -> [u8; N] {
         // From user space: a system call for each value would cost as much as the rest.
         let mut random = Zeroizing::new([0; 32]);
-        rand::rng().fill_bytes(&mut *random);
+        primitives::rng().fill_bytes(&mut *random);
         self.with(&random, about)
     }
 
     fn with<const N: usize>(&self, random: &[u8; 32], about: &[&[u8]]) -> [u8; N] {
         const { assert!(N <= 32, "longer than the HMAC") };
         let mut mac = self.0.clone();
-        hmac::Mac::update(&mut mac, random);
+        mac.update(random);
         let made = hmac_parts(mac, about);
         std::array::from_fn(|at| made.get(at).copied().unwrap_or_default())
     }

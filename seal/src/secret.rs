@@ -9,12 +9,13 @@ use zeroize::Zeroizing;
 #[error("the operating system's random number generator failed")]
 pub struct RandomError;
 
-/// Fills `out` from the operating system's generator, and an HSM's if there is [entropy augmentation](crate::entropy).
+/// Fills `out` from the operating system's generator (in the `fips` build, the module's), and an HSM's if there is
+/// [entropy augmentation](crate::entropy).
 ///
 /// # Errors
 /// `RandomError` when it has none; happens only on a broken system.
 pub fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {
-    getrandom::fill(out).map_err(|_| RandomError)?;
+    crate::primitives::fill_random(out)?;
     crate::entropy::mix(out);
     Ok(())
 }

@@ -65,8 +65,9 @@ pub fn split(
             .collect::<Vec<_>>(),
     );
     // All 255 points are computed and a random choice is kept, so that x is random as in Vault.
-    let mut points: Vec<Share> = Sharks(threshold).dealer(&mapped).collect();
-    let (chosen, _) = points.partial_shuffle(&mut rand::rng(), usize::from(shares));
+    let mut rng = crate::primitives::rng();
+    let mut points: Vec<Share> = Sharks(threshold).dealer_rng(&mapped, &mut rng).collect();
+    let (chosen, _) = points.partial_shuffle(&mut rng, usize::from(shares));
     Ok(chosen
         .iter()
         .map(|share| {

@@ -1,9 +1,16 @@
-//! Whether this is the `fips` build, and which algorithms run outside the HSM and the FIPS module.
+//! Whether this is the `fips` build, what it refuses, and which algorithms run outside the HSM and the FIPS module.
+
+mod algorithms;
+
+use crate::Failure;
 
 /// Whether this build uses the FIPS module of AWS-LC.
 pub const ENABLED: bool = cfg!(feature = "fips");
 
-/// A cryptographic algorithm that runs in the server's own memory, outside the FIPS module.
+/// 112 bits (NIST SP 800-131A).
+const MIN_HMAC_KEY_LEN: usize = 14;
+
+/// A cryptographic algorithm that runs in the server's own memory, outside the FIPS module or its approved services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Algorithm {
     /// Its standard name.
@@ -14,12 +21,83 @@ pub struct Algorithm {
     pub used_by: &'static [&'static str],
 }
 
-/// The algorithms that this build runs outside the HSM and the FIPS module.
+/// The algorithms that this build runs outside the HSM and the FIPS module's approved services.
 #[must_use]
 pub fn outside_module() -> Vec<Algorithm> {
-    vec![Algorithm {
-        name: "AES-SIV",
-        purpose: "encryption of stored names",
-        used_by: &[],
-    }]
+    let own = if ENABLED {
+        algorithms::FIPS_BUILD
+    } else {
+        algorithms::DEFAULT_BUILD
+    };
+    [own, algorithms::BOTH_BUILDS].concat()
+}
+
+/// The name and version of the FIPS module. `None` in the default build.
+#[must_use]
+pub fn module() -> Option<String> {
+    ENABLED.then(|| format!("AWS-LC FIPS {}", aws_lc_rs::awslc_version()))
+}
+
+/// In the `fips` build, checks that the module is in FIPS mode and that TLS uses only its approved algorithms.
+pub fn check_mode(tls: &rustls::crypto::CryptoProvider) -> Result<(), &'static str> {
+    if ENABLED && aws_lc_rs::try_fips_mode().is_err() {
+        return Err("this is a FIPS build, but the AWS-LC module is not in FIPS mode");
+    }
+    if ENABLED && !tls.fips() {
+        return Err("this is a FIPS build, but the TLS provider is not in FIPS mode");
+    }
+    Ok(())
+}
+
+/// In the `fips` build, refuses to create `what`, such as "a key of type x".
+pub fn refuse(what: &str) -> Result<(), Failure> {
+    refusal(what).map_or(Ok(()), |why| Err(Failure::BadRequest(why)))
+}
+
+/// The message of [`refuse`]. `None` in the default build.
+#[must_use]
+pub fn refusal(what: &str) -> Option<String> {
+    ENABLED.then(|| {
+        format!("{what} is not approved under FIPS 140-3, and this server runs in FIPS mode")
+    })
+}
+
+/// In the `fips` build, refuses a new HMAC key of `len` bytes if that is too short.
+pub fn check_hmac_key(len: usize) -> Result<(), Failure> {
+    if len < MIN_HMAC_KEY_LEN {
+        refuse(&format!(
+            "an HMAC key of fewer than {MIN_HMAC_KEY_LEN} bytes"
+        ))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_fips_build_has_a_module_and_refuses() {
+        assert_eq!(aws_lc_rs::try_fips_mode().is_ok(), ENABLED);
+        assert_eq!(module().is_some(), ENABLED);
+        assert_eq!(check_hmac_key(13).is_err(), ENABLED);
+        assert!(check_hmac_key(14).is_ok());
+        let mut tls = rustls::crypto::aws_lc_rs::default_provider();
+        assert_eq!(check_mode(&tls), Ok(()));
+        tls.kx_groups
+            .push(rustls::crypto::aws_lc_rs::kx_group::X25519);
+        assert_eq!(check_mode(&tls).is_err(), ENABLED);
+    }
+
+    #[test]
+    fn the_manual_lists_what_the_fips_build_leaves_outside() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/hsm/fips.md");
+        let manual = std::fs::read_to_string(path).unwrap();
+        for Algorithm { name, purpose, .. } in
+            [algorithms::FIPS_BUILD, algorithms::BOTH_BUILDS].concat()
+        {
+            let row = format!("| {name} | {purpose} |");
+            assert!(manual.contains(&row), "missing: {row}");
+        }
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::Failure;
+use super::{Failure, crypto};
 
 const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
@@ -36,7 +36,7 @@ pub(crate) fn is_augmented() -> bool {
 }
 
 pub(crate) fn fill(bytes: &mut [u8]) -> Result<(), RandomError> {
-    getrandom::fill(bytes).map_err(|_| RandomError)?;
+    crypto::fill_random(bytes)?;
     if let Some(mix) = AUGMENTATION.get() {
         mix(bytes);
     }

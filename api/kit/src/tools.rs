@@ -5,10 +5,8 @@ mod drbg;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha224, Sha256, Sha384, Sha512};
-use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
 
-use super::{Answer, Cx, Data, Failure, Secret, aside::aside, encoding, made};
+use super::{Answer, Cx, Data, Failure, Secret, aside::aside, crypto, encoding, made};
 
 /// Bytes, if nobody says how many.
 const USUAL: i64 = 32;
@@ -153,15 +151,5 @@ pub async fn hash(_: Cx<'_, impl Sync>, asked: ToHash) -> Result<Data<Hash>, Fai
 /// The hash of `input` by an algorithm of the names above; `None`: there is no such.
 #[must_use]
 pub fn digest(algorithm: &str, input: &[u8]) -> Option<Vec<u8>> {
-    Some(match algorithm {
-        "sha2-224" => Sha224::digest(input).to_vec(),
-        "sha2-256" => Sha256::digest(input).to_vec(),
-        "sha2-384" => Sha384::digest(input).to_vec(),
-        "sha2-512" => Sha512::digest(input).to_vec(),
-        "sha3-224" => Sha3_224::digest(input).to_vec(),
-        "sha3-256" => Sha3_256::digest(input).to_vec(),
-        "sha3-384" => Sha3_384::digest(input).to_vec(),
-        "sha3-512" => Sha3_512::digest(input).to_vec(),
-        _ => return None,
-    })
+    crypto::digest(algorithm, input)
 }

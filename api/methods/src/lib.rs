@@ -13,9 +13,7 @@
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
-use hmac::{Hmac, KeyInit, Mac};
-use sha2::Sha256;
-use strongroom_kit::{Endpoints, Failure, fields::Texts, made};
+use strongroom_kit::{Endpoints, Failure, crypto::HmacSha256, fields::Texts, made};
 
 /// For settings whose `token_*` fields had other names once: see [`Change::renamed`](strongroom_kit::Change::renamed).
 macro_rules! renamed {
@@ -91,13 +89,9 @@ fn texts<const N: usize>(pairs: [(&str, &str); N]) -> Texts {
 
 /// An HMAC of `text` as a UUID, which keeps 122 bits of it. Spaces around `text` do not count, as in Vault.
 fn hmac(key: &str, text: &str) -> Result<String, Failure> {
-    let internal = |why: &str| Failure::Internal(why.to_owned());
-    let mac = Hmac::<Sha256>::new_from_slice(key.as_bytes());
-    let mut mac = mac.map_err(|_| internal("a key has the wrong length"))?;
-    mac.update(text.trim().as_bytes());
-    let hash = mac.finalize().into_bytes();
+    let hash = HmacSha256::new(key.as_bytes()).sign(&[text.trim().as_bytes()]);
     let half = hash.first_chunk();
-    let half = half.ok_or_else(|| internal("a hash is too short"))?;
+    let half = half.ok_or_else(|| Failure::Internal("a hash is too short".to_owned()))?;
     Ok(made::uuid_of(*half))
 }
 

@@ -5,6 +5,7 @@
 use aws_lc_rs::{
     digest::{self, Digest, digest},
     encoding::{AsDer as _, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der},
+    rand::SystemRandom,
     rsa::{self, KeySize},
     signature::{
         self as s, EcdsaKeyPair, EcdsaSigningAlgorithm, EcdsaVerificationAlgorithm, Ed25519KeyPair,
@@ -14,6 +15,7 @@ use aws_lc_rs::{
 use strongroom_kit::{
     Cx, Failure,
     aside::aside,
+    fips,
     managed::{KeyType, ManagedKey, Reference},
 };
 use x509_parser::{
@@ -126,6 +128,11 @@ static CURVES: [Curve; 3] = [
 ];
 
 impl Curve {
+    /// Whether the FIPS module does the hashing too: only then is ECDSA an approved service.
+    fn hashes_in_module(&self, hash: Hash) -> bool {
+        fips::ENABLED && hash == self.hash
+    }
+
     /// ECDSA takes the first bits of a hash, as many as the curve has: so any hash can stand in the place of the curve's own.
     fn fitted(&self, hash: &'static digest::Algorithm, message: &[u8]) -> Result<Digest, Failure> {
         let hash = digest(hash, message);
@@ -460,10 +467,13 @@ impl PrivateKey {
                         (Hash::Sha512, true) => &s::RSA_PSS_SHA512,
                     };
                 let mut signature = vec![0; pair.public_modulus_len()];
-                let hashed = digest(hash.algorithm(), message);
-                pair.sign_digest(encoding, &hashed, &mut signature)
+                pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
                     .map_err(failed)?;
                 Ok(signature)
+            }
+            (Pair::Ec(curve, pair), Scheme::Ecdsa(hash)) if curve.hashes_in_module(hash) => {
+                let signed = pair.sign(&SystemRandom::new(), message);
+                Ok(signed.map_err(failed)?.as_ref().to_vec())
             }
             (Pair::Ec(curve, pair), Scheme::Ecdsa(hash)) => {
                 let signed = pair.sign_digest(&curve.fitted(hash.algorithm(), message)?);
@@ -522,6 +532,9 @@ pub(crate) fn verifies(
     }
     if let Some(curve) = curve_of(&public.algorithm) {
         let hash = Hash::ALL.into_iter().find(|hash| is(id, hash.with_ecdsa()));
+        if hash.is_some_and(|hash| curve.hashes_in_module(hash)) {
+            return check(curve.verifies);
+        }
         let hashed = hash.and_then(|hash| curve.fitted(hash.algorithm(), message).ok());
         return hashed.is_some_and(|hashed| {
             UnparsedPublicKey::new(curve.verifies, key)

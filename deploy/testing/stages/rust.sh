@@ -56,6 +56,20 @@ run_root_tests() {
 prepare_slow_tests() { prepare_tests; }
 run_slow_tests() { nextest --run-ignored only -E "not $(any_of "${ROOT_TESTS[@]}" "${NOT_TESTS[@]}") and not binary(oracle)"; }
 
+prepare_fips() {
+  ensure_packages "${RUN_PACKAGES[@]}" "${FIPS_PACKAGES[@]}"
+  need_compiler
+  need_nextest
+  ensure_rust_components
+}
+# In a build folder of its own, so that the default build stays as it is.
+run_fips() {
+  local filter='binary(fips) or test(/^(primitives|barrier|keyring|datakey|shares|crypto|fips|transit::known_answers)::/)'
+  export STRONGROOM_TEST_DEFAULT_BUILD=$STRONGROOM_BIN CARGO_TARGET_DIR=$CARGO_TARGET_DIR/fips
+  deploy/cargo clippy --locked --workspace --features strongroom/fips --lib --bins --test fips -- -D warnings
+  nextest --features strongroom/fips --lib --test fips -E "$filter"
+}
+
 prepare_oracle() {
   ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
   need_compiler

@@ -252,7 +252,9 @@ struct Version {}
 
 impl Run for Version {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        cx.print(&format!("{VERSION_LINE}\n"))
+        let module = strongroom_kit::fips::module();
+        let mode = module.map_or_else(String::new, |module| format!(", FIPS mode: {module}"));
+        cx.print(&format!("{VERSION_LINE}{mode}\n"))
     }
 }
 

@@ -5,7 +5,8 @@
 //! Invariants
 //! - Stored value: `term u32 BE | version u8 = 1 | nonce 12 | ciphertext | tag 16` (input + 33 bytes); associated data is
 //!   the first five bytes and the logical path. The first byte is 0, so no value looks like a seal-wrap envelope.
-//! - A nonce is random, and never repeats for another value even if the random generator does (`nonce`); one key encrypts at most [`MAX_ENCRYPTIONS`] values in the whole cluster, then
+//! - A nonce is random, and never repeats for another value even if the random generator does (`nonce`; in the `fips` build the
+//!   module generates it); one key encrypts at most [`MAX_ENCRYPTIONS`] values in the whole cluster, then
 //!   [`BarrierError::Exhausted`]. Who calls knows the cluster's count and hands it in. Source: NIST SP 800-38D §8.3.
 //! - Stored keys: see `names`.
 
@@ -13,10 +14,6 @@ mod names;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use aes_gcm::{
-    Aes256Gcm, KeyInit,
-    aead::{AeadInOut, Tag, inout::InOutBuf},
-};
 use zeroize::Zeroizing;
 
 use names::NameKey;
@@ -24,9 +21,9 @@ pub(crate) use names::{CORE, ENCRYPTED, LEAF, MAX_SEGMENT_LEN};
 pub use names::{Child, core_key};
 
 use crate::{
-    gcm,
     keyring::{Keyring, TERM_LIMIT, Term},
     nonce::Nonces,
+    primitives::{Aes256Gcm, HmacSha256},
 };
 
 /// Version byte of a stored value.
@@ -89,7 +86,7 @@ struct Inner {
     names: NameKey,
     hmac_key: Zeroizing<[u8; 32]>,
     /// Keyed states by purpose: there are a handful of purposes, and a token is looked up with every request.
-    hmacs: RwLock<Vec<(&'static str, crate::HmacSha256)>>,
+    hmacs: RwLock<Vec<(&'static str, HmacSha256)>>,
 }
 
 struct TermCipher {
@@ -177,11 +174,12 @@ impl Barrier {
         if inner.active.encryptions(puts) >= MAX_ENCRYPTIONS {
             return Err(BarrierError::Exhausted);
         }
-        let nonce: [u8; NONCE_LEN] = key.nonces.next(&[path.as_bytes(), plaintext]);
+        let nonce = || key.nonces.next(&[path.as_bytes(), plaintext]);
         let [a, b, c, d] = key.term.to_be_bytes();
         let header: [u8; HEADER_LEN] = [a, b, c, d, VERSION];
         let aad = associated_data(&header, path);
-        gcm::encrypt(&key.cipher, &header, &nonce, &aad, plaintext)
+        key.cipher
+            .encrypt(&header, nonce, &aad, plaintext)
             .ok_or(BarrierError::EncryptionFailed)
     }
 
@@ -195,18 +193,10 @@ impl Barrier {
         let key = inner
             .key(parts.term)
             .ok_or(BarrierError::UnknownTerm(parts.term))?;
-        let mut plaintext = Zeroizing::new(vec![0; parts.ciphertext.len()]);
-        let buffers = InOutBuf::new(parts.ciphertext, &mut plaintext);
-        let tag = Tag::<Aes256Gcm>::from(*parts.tag);
+        let aad = associated_data(parts.header, path);
         key.cipher
-            .decrypt_inout_detached(
-                &(*parts.nonce).into(),
-                &associated_data(parts.header, path),
-                buffers.map_err(|_| BarrierError::Damaged)?,
-                &tag,
-            )
-            .map_err(|_| BarrierError::Damaged)?;
-        Ok(plaintext)
+            .decrypt(parts.nonce, &aad, parts.ciphertext, parts.tag)
+            .ok_or(BarrierError::Damaged)
     }
 
     /// HMAC-SHA256 of `data` under a key that the keyring keeps for `purpose` alone.
@@ -250,7 +240,7 @@ impl Inner {
                 .iter()
                 .map(|key| TermCipher {
                     term: key.term,
-                    cipher: Aes256Gcm::new((&*key.key).into()),
+                    cipher: Aes256Gcm::new(&key.key),
                     nonces: Nonces::of(key.key.as_slice()),
                 })
                 .collect(),
@@ -266,7 +256,7 @@ impl Inner {
         }
     }
 
-    fn hmac_for(&self, purpose: &'static str) -> crate::HmacSha256 {
+    fn hmac_for(&self, purpose: &'static str) -> HmacSha256 {
         let known = self.hmacs.read().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, keyed)) = known.iter().find(|(name, _)| *name == purpose) {
             return keyed.clone();
@@ -276,7 +266,7 @@ impl Inner {
             self.hmac_key.as_slice(),
             &[b"strongroom-hmac/1", purpose.as_bytes()],
         ));
-        let keyed = crate::hmac_keyed(key.as_slice());
+        let keyed = HmacSha256::new(key.as_slice());
         let mut known = self.hmacs.write().unwrap_or_else(PoisonError::into_inner);
         if known.iter().all(|(name, _)| *name != purpose) {
             known.push((purpose, keyed.clone()));

@@ -2,10 +2,6 @@
 
 use std::sync::Arc;
 
-use aes_gcm::{
-    Aes256Gcm, KeyInit,
-    aead::{Aead, Payload},
-};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -13,6 +9,7 @@ use crate::{
     envelope::{GCM_IV_LEN, Sealed, SealedRef, Suite},
     error::{Fault, HsmError},
     nonce::Nonces,
+    primitives::Aes256Gcm,
     secret::SecretBytes,
 };
 
@@ -38,8 +35,7 @@ impl SoftKey {
     }
 
     fn cipher(&self) -> Aes256Gcm {
-        let key: &[u8; 32] = &self.key;
-        Aes256Gcm::new(key.into())
+        Aes256Gcm::new(&self.key)
     }
 }
 
@@ -57,27 +53,24 @@ impl Cipher for SoftKey {
     }
 
     fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
-        let nonces = Nonces::of(self.key.as_slice());
-        let iv: [u8; GCM_IV_LEN] = nonces.next(&[aad, plaintext]);
-        let payload = Payload {
-            msg: plaintext,
-            aad,
-        };
-        let ciphertext = self.cipher().encrypt(&iv.into(), payload);
+        let nonce = || Nonces::of(self.bytes()).next(&[aad, plaintext]);
+        let sealed = self.cipher().encrypt(&[], nonce, aad, plaintext);
+        let parts = sealed
+            .as_ref()
+            .and_then(|all| all.split_at_checked(GCM_IV_LEN));
+        let (iv, ciphertext) = parts.ok_or_else(|| blob::strange("core parameter"))?;
         Ok(Sealed {
             iv: iv.to_vec(),
-            ciphertext: ciphertext.map_err(|_| blob::strange("core parameter"))?,
+            ciphertext: ciphertext.to_vec(),
             mac: None,
         })
     }
 
     fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
         let iv: [u8; GCM_IV_LEN] = sealed.iv.try_into().map_err(|_| HsmError::Rejected)?;
-        let payload = Payload {
-            msg: sealed.ciphertext,
-            aad,
-        };
-        let plaintext = self.cipher().decrypt(&iv.into(), payload);
-        Ok(plaintext.map_err(|_| HsmError::Rejected)?.into())
+        let parts = sealed.ciphertext.split_last_chunk();
+        let (ciphertext, tag) = parts.ok_or(HsmError::Rejected)?;
+        let plaintext = self.cipher().decrypt(&iv, aad, ciphertext, tag);
+        Ok(plaintext.ok_or(HsmError::Rejected)?.into())
     }
 }

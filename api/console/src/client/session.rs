@@ -156,7 +156,11 @@ pub(crate) fn ours<'h>(headers: &'h HeaderMap, suffix: &str) -> impl Iterator<It
 /// Random bytes that name something sealed, and make its key.
 pub(crate) fn salt() -> Option<[u8; 16]> {
     let mut salt = [0; 16];
-    getrandom::fill(&mut salt).ok()?;
+    if aws_lc_rs::try_fips_mode().is_ok() {
+        aws_lc_rs::rand::fill(&mut salt).ok()?;
+    } else {
+        getrandom::fill(&mut salt).ok()?;
+    }
     Some(salt)
 }
 

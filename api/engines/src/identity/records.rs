@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
-    Failure, Kept, Text, Transaction, answer::text, fields::Texts, made, table::is_name,
+    Failure, Kept, Text, Transaction, answer::text, crypto::Sha256, fields::Texts, made,
+    table::is_name,
 };
 
 /// Somebody: a person or a program, whatever way they log in.

@@ -6,8 +6,7 @@ use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
-use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Secret, Transaction, made};
+use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Secret, Transaction, crypto::Sha256, made};
 
 use crate::check_name_with_at as check_name;
 

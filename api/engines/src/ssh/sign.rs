@@ -2,14 +2,13 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use ssh_key::{
     EcdsaCurve, PublicKey,
     certificate::{Builder, CertType},
     public::KeyData,
 };
 use strongroom_kit::{
-    Answer, Cx, Failure, Seconds, Secret, fields::Texts, made, managed::Reference,
+    Answer, Cx, Failure, Seconds, Secret, crypto::Sha256, fields::Texts, made, managed::Reference,
 };
 
 use crate::check_name_with_at as check_name;

@@ -13,7 +13,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Answer, Cx, Data, Endpoint, Endpoints, Failure, Kept, Seconds, Secret, Unsupported, delete,
-    encoding, list, made, names, read, write,
+    encoding, fips, list, made, names, read, write,
 };
 
 use crate::check_name_with_at as check_name;
@@ -295,6 +295,7 @@ async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure
     }
     let secret = codes::decode(ask.key.reveal());
     let secret = secret.ok_or_else(|| Failure::bad("invalid key value: illegal base32 data"))?;
+    fips::check_hmac_key(secret.len())?;
     let key = Key {
         // In the canonical form: version 0.1.0 reads no other.
         key: codes::encode(&secret).into(),

@@ -461,6 +461,7 @@ pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
         return Err(invalid());
     }
     let (mut key, versions) = whole.read()?;
+    key.check_approved()?;
     // Below that level it is the same key under its other type name.
     key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
     if let Some(mut old) = cx.store.get::<Key>(&name).await? {

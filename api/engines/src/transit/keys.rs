@@ -389,6 +389,9 @@ pub(super) async fn configure(cx: Cx<'_>, ask: Change) -> Result<Answer, Failure
     }
     if let Some(period) = ask.auto_rotate_period {
         check_period(period)?;
+        if period.0 > 0 && period != key.auto_rotate_period {
+            key.check_approved()?;
+        }
         key.auto_rotate_period = period;
     }
     key.deletion_allowed = ask.deletion_allowed.unwrap_or(key.deletion_allowed);

@@ -165,6 +165,20 @@ impl Kind {
         }
     }
 
+    /// Whether the FIPS module approves its algorithm.
+    pub(super) fn is_approved(self) -> bool {
+        match self.family() {
+            Family::Aead(_) => matches!(self, Self::Aes128 | Self::Aes256),
+            Family::XChaCha => false,
+            Family::Ed25519
+            | Family::Ec(_)
+            | Family::Rsa(_)
+            | Family::MlDsa(_)
+            | Family::MlKem(_)
+            | Family::Hmac => true,
+        }
+    }
+
     /// Whether a key is one secret that others can be derived from.
     pub(super) fn derives(self) -> bool {
         self.is_symmetric() || self == Self::Ed25519

@@ -5,10 +5,12 @@
 use std::sync::OnceLock;
 
 use aws_lc_rs::{
-    aead::{self, Aad, LessSafeKey, Nonce, UnboundKey},
+    aead::{self, Aad, LessSafeKey, Nonce, RandomizedNonceKey, UnboundKey},
     agreement, digest,
     encoding::{AsDer as _, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der},
-    hkdf, hmac as fast_hmac, rsa,
+    hkdf, hmac as fast_hmac,
+    rand::SystemRandom,
+    rsa,
     signature::{
         self as s, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, PqdsaKeyPair, UnparsedPublicKey,
     },
@@ -21,7 +23,7 @@ use chacha20poly1305::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
-use strongroom_kit::{Failure, aside::aside, made, pem, tools};
+use strongroom_kit::{Failure, aside::aside, crypto::HmacSha256, fips, made, pem, tools};
 use zeroize::Zeroizing;
 
 use super::{
@@ -37,7 +39,15 @@ pub(super) fn failed<E>(_: E) -> Failure {
     Failure::Internal("a cryptographic operation on a transit key failed".to_owned())
 }
 
+/// What RFC 5869 uses without a salt. The FIPS module does not approve an empty one, which gives the same keys.
+const NO_SALT: [u8; 32] = [0; 32];
+
 impl Curve {
+    /// Whether the FIPS module does the hashing too: only then is ECDSA an approved service.
+    fn hashes_in_module(&self, manner: &Manner) -> bool {
+        fips::ENABLED && !manner.prehashed && manner.hash == self.hash_name
+    }
+
     /// ECDSA takes the first bits of a hash, as many as the curve has: so any hash can stand in the place of the curve's own.
     fn fitted(&self, hash: &[u8]) -> Result<digest::Digest, Failure> {
         let len = self.hash.output_len();
@@ -172,7 +182,7 @@ impl<'k> Material<'k> {
         match self.derivation {
             Derivation::Hkdf => {
                 let info = [context];
-                let derived = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(&whole);
+                let derived = hkdf::Salt::new(hkdf::HKDF_SHA256, &NO_SALT).extract(&whole);
                 let derived = derived.expand(&info, Len(len)).map_err(failed)?;
                 derived.fill(&mut out).map_err(failed)?;
             }
@@ -225,17 +235,25 @@ impl<'k> Material<'k> {
         if let Family::MlKem(set) = self.kind.family() {
             return set.encrypt(&self.public_der()?, plaintext, data);
         }
+        if let Family::Aead(algorithm) = self.kind.family()
+            && fips::ENABLED
+            && self.kind.is_approved()
+            && !self.convergent
+        {
+            let key = self.secret(algorithm.key_len())?;
+            return seal_with_internal_nonce(algorithm, &key, plaintext, data);
+        }
         let (cipher, nonces) = self.cipher()?;
         let nonce = if self.convergent {
             // Associated data belongs into it: one nonce for two of them would give the key for the tags away.
             let mac = if data.is_empty() {
-                mac_of::<Hmac<Sha256>>(&nonces, &[plaintext])
+                HmacSha256::new(&nonces).sign(&[plaintext])
             } else {
                 // By another key, or a plaintext alone could be made to look like these parts.
                 let key = Zeroizing::new([nonces.as_slice(), b"associated data"].concat());
-                mac_of::<Hmac<Sha256>>(&key, &[&(data.len() as u64).to_be_bytes(), data, plaintext])
+                HmacSha256::new(&key).sign(&[&(data.len() as u64).to_be_bytes(), data, plaintext])
             };
-            mac.map(Zeroizing::new).ok_or(()).map_err(failed)?
+            Zeroizing::new(mac.to_vec())
         } else {
             made::bytes(cipher.nonce_len())?
         };
@@ -289,6 +307,10 @@ impl<'k> Material<'k> {
                     .pairs
                     .unwrap_or(&own)
                     .get(curve, manner.jws, self.key)?;
+                if curve.hashes_in_module(manner) {
+                    let signature = pair.sign(&SystemRandom::new(), message);
+                    return Ok(signature.map_err(failed)?.as_ref().to_vec());
+                }
                 let hash = curve.fitted(&manner.hash_of(message)?)?;
                 // Not moved: it has room for any kind of signature, kilobytes.
                 match &pair.sign_digest(&hash) {
@@ -296,7 +318,7 @@ impl<'k> Material<'k> {
                     Err(error) => Err(failed(error)),
                 }
             }
-            Family::Rsa(_) => rsa_signatures::sign(self.key, &manner.hash_of(message)?, manner),
+            Family::Rsa(_) => rsa_signatures::sign(self.key, message, manner),
             Family::Aead(_) | Family::XChaCha | Family::MlKem(_) | Family::Hmac => Err(failed(())),
         }
     }
@@ -321,12 +343,13 @@ impl<'k> Material<'k> {
             Family::Ec(curve) => {
                 let (_, verifies) = if manner.jws { curve.jws } else { curve.asn1 };
                 let public = UnparsedPublicKey::new(verifies, &public);
+                if curve.hashes_in_module(manner) {
+                    return Ok(public.verify(message, signature).is_ok());
+                }
                 let hash = curve.fitted(&manner.hash_of(message)?)?;
                 Ok(public.verify_digest(&hash, signature).is_ok())
             }
-            Family::Rsa(_) => {
-                rsa_signatures::verify(&public, &manner.hash_of(message)?, signature, manner)
-            }
+            Family::Rsa(_) => rsa_signatures::verify(&public, message, signature, manner),
             Family::Aead(_) | Family::XChaCha | Family::MlKem(_) | Family::Hmac => Err(failed(())),
         }
     }
@@ -438,7 +461,7 @@ impl<'k> Material<'k> {
         let own = own.map_err(failed)?;
         let peer = agreement::UnparsedPublicKey::new(curve.agreement, peer);
         let shared = agreement::agree(&own, peer, (), |shared| {
-            let derived = hkdf::Salt::new(hkdf::HKDF_SHA256, &[]).extract(shared);
+            let derived = hkdf::Salt::new(hkdf::HKDF_SHA256, &NO_SALT).extract(shared);
             let mut out = Zeroizing::new(vec![0; len]);
             let filled = derived
                 .expand(&[], Len(len))
@@ -458,6 +481,21 @@ pub(super) fn pkcs1(pkcs8: &[u8]) -> Result<&[u8], Failure> {
 
 /// Of all ciphers here.
 const TAG: usize = 16;
+
+/// Nonce, ciphertext and tag. AES-GCM is an approved service only if the FIPS module generates the nonce.
+fn seal_with_internal_nonce(
+    algorithm: &'static aead::Algorithm,
+    key: &[u8],
+    plaintext: &[u8],
+    data: &[u8],
+) -> Result<Vec<u8>, Failure> {
+    let key = RandomizedNonceKey::new(algorithm, key).map_err(failed)?;
+    let mut body = Zeroizing::new(plaintext.to_vec());
+    let sealed = key.seal_in_place_separate_tag(Aad::from(data), &mut body);
+    let (nonce, tag) = sealed.map_err(failed)?;
+    let nonce: &[u8; aead::NONCE_LEN] = nonce.as_ref();
+    Ok([nonce.as_slice(), body.as_slice(), tag.as_ref()].concat())
+}
 
 enum Cipher {
     Fast(LessSafeKey),
@@ -553,11 +591,16 @@ pub(super) const HMAC_SIZES: std::ops::RangeInclusive<usize> = 32..=512;
 /// An HMAC by the hash of this name; `None`: there is no such hash.
 pub(super) fn mac(algorithm: &str, key: &[u8], message: &[u8]) -> Option<Vec<u8>> {
     let parts = &[message];
+    let by_aws_lc = |algorithm| {
+        let key = fast_hmac::Key::new(algorithm, key);
+        Some(fast_hmac::sign(&key, message).as_ref().to_vec())
+    };
     match algorithm {
-        "sha1" => {
-            let key = fast_hmac::Key::new(fast_hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key);
-            Some(fast_hmac::sign(&key, message).as_ref().to_vec())
-        }
+        "sha1" => by_aws_lc(fast_hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY),
+        "sha2-224" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA224),
+        "sha2-256" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA256),
+        "sha2-384" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA384),
+        "sha2-512" if fips::ENABLED => by_aws_lc(fast_hmac::HMAC_SHA512),
         "sha2-224" => mac_of::<Hmac<Sha224>>(key, parts),
         "sha2-256" => mac_of::<Hmac<Sha256>>(key, parts),
         "sha2-384" => mac_of::<Hmac<Sha384>>(key, parts),

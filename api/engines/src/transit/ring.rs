@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Cx, Failure, Kept, Seconds, Secret, Transaction, aside::aside, encoding, made,
+    Cx, Failure, Kept, Seconds, Secret, Transaction, aside::aside, encoding, fips, made,
 };
 
 use super::{
@@ -144,6 +144,17 @@ impl Key {
         self.made.keys().next_back().copied().unwrap_or_default()
     }
 
+    /// The `fips` build adds no version to a key that is not approved.
+    pub(super) fn check_approved(&self) -> Result<(), Failure> {
+        if !self.kind.is_approved() {
+            fips::refuse(&format!("the key type {}", self.kind.name()))?;
+        }
+        if self.convergent {
+            fips::refuse("convergent encryption")?;
+        }
+        Ok(())
+    }
+
     /// Makes its next version. Stores both.
     pub(super) async fn rotate(&mut self, cx: Cx<'_>, name: &str) -> Result<(), Failure> {
         let size = usize::try_from(self.key_size).unwrap_or_default();
@@ -160,6 +171,7 @@ impl Key {
         key: Secret,
         public: String,
     ) -> Result<(), Failure> {
+        self.check_approved()?;
         let version = Version {
             key,
             hmac_key: encoded(&made::bytes(32)?),
@@ -282,7 +294,9 @@ impl Ring {
         let made = key.made.values().next_back().copied().unwrap_or_default();
         let period = key.auto_rotate_period.0.saturating_mul(1000);
         let is_allowed = !key.imported || key.allow_rotation;
-        if period > 0 && is_allowed && cx.request.now_ms >= made.saturating_add(period) {
+        let is_due = period > 0 && cx.request.now_ms >= made.saturating_add(period);
+        // A key that this build may not rotate stays usable.
+        if is_due && is_allowed && key.check_approved().is_ok() {
             Box::pin(Arc::make_mut(&mut ring.key).rotate(cx, name)).await?;
         }
         Ok(Some(ring))

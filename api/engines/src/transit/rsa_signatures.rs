@@ -1,12 +1,15 @@
 //! RSA signatures, with every hash that Vault takes for them.
 //!
 //! What the library that everything else is built on can sign, it signs. Its list of hashes is short, so the rest is done by another one, which
-//! also verifies: that takes no secret, and can tell how long a salt is.
+//! also verifies: that takes no secret, and can tell how long a salt is. The `fips` build verifies in the module where it can.
 
 use aws_lc_rs::{
     digest::{self, Digest},
+    rand::SystemRandom,
     rsa::KeyPair,
-    signature::{self as s, RsaPssSaltLength, RsaSignatureEncoding},
+    signature::{
+        self as s, RsaParameters, RsaPssSaltLength, RsaSignatureEncoding, UnparsedPublicKey,
+    },
 };
 use rsa::{
     Pkcs1v15Sign, PrivateKey, Pss, PublicKey,
@@ -19,7 +22,7 @@ use sha2::{
     digest::{Digest as Hash, FixedOutputReset, const_oid::AssociatedOid},
 };
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
-use strongroom_kit::Failure;
+use strongroom_kit::{Failure, fips};
 
 use super::material::{Manner, failed};
 
@@ -41,6 +44,9 @@ struct Fast {
     pkcs1: &'static RsaSignatureEncoding,
     pss: &'static RsaSignatureEncoding,
     pss_longest: &'static RsaSignatureEncoding,
+    verifies_pkcs1: &'static RsaParameters,
+    /// With a salt as long as the hash.
+    verifies_pss: &'static RsaParameters,
 }
 
 const LONGEST: RsaPssSaltLength = RsaPssSaltLength::Max;
@@ -52,6 +58,8 @@ static FAST: [Fast; 3] = [
         pkcs1: &s::RSA_PKCS1_SHA256,
         pss: &s::RSA_PSS_SHA256,
         pss_longest: &s::RSA_PSS_SHA256.with_pss_salt_length(LONGEST),
+        verifies_pkcs1: &s::RSA_PKCS1_2048_8192_SHA256,
+        verifies_pss: &s::RSA_PSS_2048_8192_SHA256,
     },
     Fast {
         name: "sha2-384",
@@ -59,6 +67,8 @@ static FAST: [Fast; 3] = [
         pkcs1: &s::RSA_PKCS1_SHA384,
         pss: &s::RSA_PSS_SHA384,
         pss_longest: &s::RSA_PSS_SHA384.with_pss_salt_length(LONGEST),
+        verifies_pkcs1: &s::RSA_PKCS1_2048_8192_SHA384,
+        verifies_pss: &s::RSA_PSS_2048_8192_SHA384,
     },
     Fast {
         name: "sha2-512",
@@ -66,6 +76,8 @@ static FAST: [Fast; 3] = [
         pkcs1: &s::RSA_PKCS1_SHA512,
         pss: &s::RSA_PSS_SHA512,
         pss_longest: &s::RSA_PSS_SHA512.with_pss_salt_length(LONGEST),
+        verifies_pkcs1: &s::RSA_PKCS1_2048_8192_SHA512,
+        verifies_pss: &s::RSA_PSS_2048_8192_SHA512,
     },
 ];
 
@@ -88,8 +100,9 @@ macro_rules! with_hash {
     };
 }
 
-/// Signs `hash` with a key in PKCS#8.
-pub(super) fn sign(key: &[u8], hash: &[u8], manner: &Manner) -> Result<Vec<u8>, Failure> {
+/// Signs `message` with a key in PKCS#8.
+pub(super) fn sign(key: &[u8], message: &[u8], manner: &Manner) -> Result<Vec<u8>, Failure> {
+    let hash: &[u8] = &manner.hash_of(message)?;
     let fast = FAST.iter().find(|fast| fast.name == manner.hash);
     let encoding = fast.and_then(|fast| match (manner.pkcs1, manner.salt) {
         (true, _) => Some((fast.hash, fast.pkcs1)),
@@ -106,8 +119,13 @@ pub(super) fn sign(key: &[u8], hash: &[u8], manner: &Manner) -> Result<Vec<u8>, 
         let hash = Digest::import_less_safe(hash, algorithm).map_err(|_| wrong())?;
         let pair = KeyPair::from_pkcs8(key).map_err(failed)?;
         let mut signature = vec![0; pair.public_modulus_len()];
-        pair.sign_digest(encoding, &hash, &mut signature)
-            .map_err(failed)?;
+        // An approved service only if the module does the hashing too.
+        let signed = if fips::ENABLED && !manner.prehashed {
+            pair.sign(encoding, &SystemRandom::new(), message, &mut signature)
+        } else {
+            pair.sign_digest(encoding, &hash, &mut signature)
+        };
+        signed.map_err(failed)?;
         return Ok(signature);
     }
     let key = PrivateKey::from_pkcs8_der(key).map_err(failed)?;
@@ -133,17 +151,44 @@ fn sign_with<D: Hash + FixedOutputReset + AssociatedOid>(
     key.sign(Pss::<D>::new_with_salt(salt), hash)
 }
 
-/// Whether `signature` is of `hash`, by a key in `SubjectPublicKeyInfo`.
+/// Whether `signature` is of `message`, by a key in `SubjectPublicKeyInfo`.
 pub(super) fn verify(
     key: &[u8],
-    hash: &[u8],
+    message: &[u8],
     signature: &[u8],
     manner: &Manner,
 ) -> Result<bool, Failure> {
+    if fips::ENABLED
+        && let Some(is_valid) = verify_in_module(key, message, signature, manner)
+    {
+        return Ok(is_valid);
+    }
+    let hash: &[u8] = &manner.hash_of(message)?;
     let key = PublicKey::from_public_key_der(key).map_err(failed)?;
     let plain = || key.verify(Pkcs1v15Sign::new_unprefixed(), hash, signature);
     let verified = with_hash!(manner, verify_with(&key, hash, signature, manner), plain());
     Ok(verified.is_ok())
+}
+
+/// `None`: the module cannot decide it.
+fn verify_in_module(key: &[u8], message: &[u8], signature: &[u8], manner: &Manner) -> Option<bool> {
+    let fast = FAST.iter().find(|fast| fast.name == manner.hash)?;
+    let verify = |parameters: &'static RsaParameters| {
+        let key = UnparsedPublicKey::new(parameters, key);
+        if manner.prehashed {
+            Digest::import_less_safe(message, fast.hash)
+                .is_ok_and(|hash| key.verify_digest(&hash, signature).is_ok())
+        } else {
+            key.verify(message, signature).is_ok()
+        }
+    };
+    match (manner.pkcs1, manner.salt) {
+        (true, _) => Some(verify(fast.verifies_pkcs1)),
+        (false, Salt::Hash) => Some(verify(fast.verifies_pss)),
+        // The salt may have another length.
+        (false, Salt::Auto) => verify(fast.verifies_pss).then_some(true),
+        (false, Salt::Bytes(_)) => None,
+    }
 }
 
 fn verify_with<D: Hash + FixedOutputReset + AssociatedOid>(

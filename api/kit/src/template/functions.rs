@@ -3,10 +3,9 @@
 use std::cmp::Ordering;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use sha2::{Digest as _, Sha256};
 
 use super::{MAX_MADE, check_length, timestamp};
-use crate::{Failure, made};
+use crate::{Failure, crypto::Sha256, made};
 
 /// The functions that Vault adds, and `printf`.
 #[rustfmt::skip]

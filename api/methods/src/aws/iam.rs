@@ -2,9 +2,9 @@
 
 use std::{sync::LazyLock, time::Duration};
 
-use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
     Cx, Secret,
+    crypto::Sha256,
     memory::{Ages, Memory},
 };
 

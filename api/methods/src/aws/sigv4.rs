@@ -4,8 +4,10 @@
 
 use aws_lc_rs::hmac;
 use jiff::Timestamp;
-use sha2::{Digest as _, Sha256};
-use strongroom_kit::remote::{Call, Response, Retry, Trust};
+use strongroom_kit::{
+    crypto::Sha256,
+    remote::{Call, Response, Retry, Trust},
+};
 use url::Url;
 use zeroize::Zeroizing;
 

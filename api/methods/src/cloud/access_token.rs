@@ -12,9 +12,10 @@ use std::{
 
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
-    Secret, encoding,
+    Secret,
+    crypto::Sha256,
+    encoding,
     memory::{Ages, Memory},
     remote::{Call, Retry, Trust},
 };

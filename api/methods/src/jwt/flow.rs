@@ -17,9 +17,9 @@ use std::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
     Answer, Cx, Data, Failure, Grant, Secret, Text, addresses,
+    crypto::Sha256,
     memory::{Ages, Memory},
     remote::{Call, CallError},
 };

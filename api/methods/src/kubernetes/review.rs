@@ -7,8 +7,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
+    crypto::Sha256,
     fields::Texts,
     memory::{Ages, Memory},
     remote::{Call, CallError, Response, Trust},

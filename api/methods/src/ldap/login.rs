@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
-use strongroom_kit::{Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses};
+use strongroom_kit::{Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses, crypto::Sha256};
 
 use super::{
     config::Settings,

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Data, Failure, Kept, Seconds, Secret, Transaction, made, store, table::is_name,
+    Answer, Cx, Data, Failure, Kept, Seconds, Secret, Transaction, fips, made, store,
+    table::is_name,
 };
 
 use super::enforcements;
@@ -215,6 +216,7 @@ impl Wanted {
         if !(1..=1024).contains(&self.key_size) {
             return refused("key_size must be greater than zero, and 1024 at most");
         }
+        fips::check_hmac_key(usize::try_from(self.key_size).unwrap_or_default())?;
         if !(0..=2048).contains(&self.qr_size) {
             return refused("qr_size must be greater than or equal to zero, and 2048 at most");
         }
@@ -356,6 +358,7 @@ async fn app_key(cx: Cx<'_>, method_id: &str, entity_id: &str) -> Result<Answer,
         ));
     }
     let size = usize::try_from(method.key_size).unwrap_or_default();
+    fips::check_hmac_key(size)?;
     let key = codes::encode(&made::bytes(size)?);
     let url = method.manner.url(&key, &method.issuer, &entity.id);
     let size = u32::try_from(method.qr_size).unwrap_or_default();

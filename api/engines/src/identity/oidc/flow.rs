@@ -17,8 +17,9 @@ use percent_encoding::percent_decode_str;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use sha2::{Digest as _, Sha256};
-use strongroom_kit::{Answer, Cx, Envelope, Failure, Kept, Secret, Transaction, answer, made};
+use strongroom_kit::{
+    Answer, Cx, Envelope, Failure, Kept, Secret, Transaction, answer, crypto::Sha256, made,
+};
 
 use super::{
     NamedKey, Unchecked,

@@ -2,8 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
-use strongroom_kit::{Cx, Data, Failure, Kept, Keys, encoding};
+use strongroom_kit::{Cx, Data, Failure, Kept, Keys, crypto::Sha256, encoding};
 
 use super::{
     role_tag::RoleTag,

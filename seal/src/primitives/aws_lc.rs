@@ -1,0 +1,138 @@
+//! The backend of the `fips` build. Its functions are documented in `rust_crypto.rs`.
+
+use std::convert::Infallible;
+
+use aws_lc_rs::{
+    aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, RandomizedNonceKey, UnboundKey},
+    hkdf, hmac,
+};
+use rand::{CryptoRng, TryCryptoRng, TryRng};
+use zeroize::Zeroizing;
+
+use super::{NONCE_LEN, TAG_LEN, begin};
+use crate::secret::RandomError;
+
+pub(crate) struct Aes256Gcm(RandomizedNonceKey);
+
+impl Aes256Gcm {
+    #[expect(clippy::expect_used, reason = "the key has the algorithm's length")]
+    pub(crate) fn new(key: &[u8; 32]) -> Self {
+        Self(RandomizedNonceKey::new(&AES_256_GCM, key).expect("32 bytes"))
+    }
+
+    /// The module generates the nonce: only then is encryption an approved service (FIPS 140-3 IG C.H).
+    pub(crate) fn encrypt(
+        &self,
+        header: &[u8],
+        _nonce: impl FnOnce() -> [u8; NONCE_LEN],
+        aad: &[u8],
+        plaintext: &[u8],
+    ) -> Option<Vec<u8>> {
+        let mut out = Zeroizing::new(begin(header, &[0; NONCE_LEN], plaintext.len()));
+        out.extend_from_slice(plaintext);
+        let (place, body) = out.get_mut(header.len()..)?.split_first_chunk_mut()?;
+        let sealed = self.0.seal_in_place_separate_tag(Aad::from(aad), body);
+        let (nonce, tag) = sealed.ok()?;
+        let nonce: &[u8; NONCE_LEN] = nonce.as_ref();
+        *place = *nonce;
+        out.extend_from_slice(tag.as_ref());
+        Some(std::mem::take(&mut *out))
+    }
+
+    /// Not an approved service, since the nonce comes from outside the module.
+    pub(crate) fn encrypt_once(
+        key: &[u8; 32],
+        header: &[u8],
+        nonce: &[u8; NONCE_LEN],
+        aad: &[u8],
+        plaintext: &[u8],
+    ) -> Option<Vec<u8>> {
+        let key = LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).ok()?);
+        let mut out = Zeroizing::new(begin(header, nonce, plaintext.len()));
+        let start = out.len();
+        out.extend_from_slice(plaintext);
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let tag = key.seal_in_place_separate_tag(nonce, Aad::from(aad), out.get_mut(start..)?);
+        out.extend_from_slice(tag.ok()?.as_ref());
+        Some(std::mem::take(&mut *out))
+    }
+
+    pub(crate) fn decrypt(
+        &self,
+        nonce: &[u8; NONCE_LEN],
+        aad: &[u8],
+        ciphertext: &[u8],
+        tag: &[u8; TAG_LEN],
+    ) -> Option<Zeroizing<Vec<u8>>> {
+        let mut body = Zeroizing::new([ciphertext, tag.as_slice()].concat());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        self.0
+            .open_in_place(nonce, Aad::from(aad), &mut body)
+            .ok()?;
+        body.truncate(ciphertext.len());
+        Some(body)
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct HmacSha256(hmac::Context);
+
+impl HmacSha256 {
+    pub(crate) fn new(key: &[u8]) -> Self {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+        Self(hmac::Context::with_key(&key))
+    }
+
+    pub(crate) fn update(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    pub(crate) fn finalize(self) -> [u8; 32] {
+        let mut out = [0; 32];
+        out.copy_from_slice(self.0.sign().as_ref());
+        out
+    }
+}
+
+pub(crate) fn hkdf_sha256(
+    salt: &[u8],
+    secret: &[u8],
+    info: &[&[u8]],
+) -> Option<Zeroizing<[u8; 32]>> {
+    let mut key = Zeroizing::new([0; 32]);
+    let extracted = hkdf::Salt::new(hkdf::HKDF_SHA256, salt).extract(secret);
+    let expanded = extracted.expand(info, &AES_256_GCM).ok()?;
+    expanded.fill(key.as_mut_slice()).ok()?;
+    Some(key)
+}
+
+pub(crate) fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {
+    aws_lc_rs::rand::fill(out).map_err(|_| RandomError)
+}
+
+pub(crate) fn rng() -> impl CryptoRng {
+    Drbg
+}
+
+/// The module's generator, for libraries that take one of `rand`.
+struct Drbg;
+
+impl TryRng for Drbg {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        rand::rand_core::utils::next_word_via_fill(self)
+    }
+
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        rand::rand_core::utils::next_word_via_fill(self)
+    }
+
+    #[expect(clippy::expect_used, reason = "AWS-LC aborts if its generator fails")]
+    fn try_fill_bytes(&mut self, out: &mut [u8]) -> Result<(), Infallible> {
+        fill_random(out).expect("random numbers");
+        Ok(())
+    }
+}
+
+impl TryCryptoRng for Drbg {}

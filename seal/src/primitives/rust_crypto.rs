@@ -1,0 +1,110 @@
+//! The backend of the default build.
+
+use aes_gcm::{
+    KeyInit,
+    aead::{AeadInOut, inout::InOutBuf},
+};
+use hkdf::Hkdf;
+use hmac::{Hmac, Mac};
+use rand::CryptoRng;
+use sha2::Sha256;
+use zeroize::Zeroizing;
+
+use super::{NONCE_LEN, TAG_LEN, begin};
+use crate::secret::RandomError;
+
+/// An expanded key. Wiped on drop.
+pub(crate) struct Aes256Gcm(aes_gcm::Aes256Gcm);
+
+impl Aes256Gcm {
+    pub(crate) fn new(key: &[u8; 32]) -> Self {
+        Self(aes_gcm::Aes256Gcm::new(key.into()))
+    }
+
+    /// Encrypts with a nonce from `nonce`, unless the backend generates its own. `None`: the plaintext is too long.
+    pub(crate) fn encrypt(
+        &self,
+        header: &[u8],
+        nonce: impl FnOnce() -> [u8; NONCE_LEN],
+        aad: &[u8],
+        plaintext: &[u8],
+    ) -> Option<Vec<u8>> {
+        let nonce = nonce();
+        let mut out = begin(header, &nonce, plaintext.len());
+        let start = out.len();
+        out.resize(start + plaintext.len(), 0);
+        let buffers = InOutBuf::new(plaintext, out.get_mut(start..)?).ok()?;
+        let tag = self.0.encrypt_inout_detached(&nonce.into(), aad, buffers);
+        out.extend_from_slice(&tag.ok()?);
+        Some(out)
+    }
+
+    /// Encrypts with exactly this nonce, for a key that is derived from it.
+    pub(crate) fn encrypt_once(
+        key: &[u8; 32],
+        header: &[u8],
+        nonce: &[u8; NONCE_LEN],
+        aad: &[u8],
+        plaintext: &[u8],
+    ) -> Option<Vec<u8>> {
+        Self::new(key).encrypt(header, || *nonce, aad, plaintext)
+    }
+
+    /// `None`: it does not authenticate.
+    pub(crate) fn decrypt(
+        &self,
+        nonce: &[u8; NONCE_LEN],
+        aad: &[u8],
+        ciphertext: &[u8],
+        tag: &[u8; TAG_LEN],
+    ) -> Option<Zeroizing<Vec<u8>>> {
+        let mut plaintext = Zeroizing::new(vec![0; ciphertext.len()]);
+        let buffers = InOutBuf::new(ciphertext, &mut plaintext).ok()?;
+        self.0
+            .decrypt_inout_detached(nonce.into(), aad, buffers, tag.into())
+            .ok()?;
+        Some(plaintext)
+    }
+}
+
+/// A keyed HMAC in progress. Wiped on drop.
+#[derive(Clone)]
+pub(crate) struct HmacSha256(Hmac<Sha256>);
+
+impl HmacSha256 {
+    #[expect(clippy::expect_used, reason = "HMAC takes a key of any length")]
+    pub(crate) fn new(key: &[u8]) -> Self {
+        Self(Hmac::new_from_slice(key).expect("any length"))
+    }
+
+    pub(crate) fn update(&mut self, data: &[u8]) {
+        self.0.update(data);
+    }
+
+    pub(crate) fn finalize(self) -> [u8; 32] {
+        self.0.finalize().into_bytes().into()
+    }
+}
+
+/// A 256-bit key by RFC 5869; the parts of `info` are concatenated.
+pub(crate) fn hkdf_sha256(
+    salt: &[u8],
+    secret: &[u8],
+    info: &[&[u8]],
+) -> Option<Zeroizing<[u8; 32]>> {
+    let mut key = Zeroizing::new([0; 32]);
+    Hkdf::<Sha256>::new(Some(salt), secret)
+        .expand_multi_info(info, key.as_mut_slice())
+        .ok()?;
+    Some(key)
+}
+
+/// From the kernel.
+pub(crate) fn fill_random(out: &mut [u8]) -> Result<(), RandomError> {
+    getrandom::fill(out).map_err(|_| RandomError)
+}
+
+/// A generator in user space, which the kernel seeds.
+pub(crate) fn rng() -> impl CryptoRng {
+    rand::rng()
+}
