@@ -7,7 +7,7 @@
 
 use std::io::Write as _;
 
-use sha2::{Digest, Sha256};
+use strongroom_kit::crypto::Sha256;
 
 use super::hash::{Digits, digits};
 
@@ -50,7 +50,7 @@ impl Link {
 }
 
 fn digest(text: &[u8]) -> Digits {
-    digits(&Sha256::digest(text).into())
+    digits(&Sha256::digest(text))
 }
 
 /// What a line says of itself.

@@ -1,8 +1,7 @@
 //! What a device writes instead of secrets: `hmac-sha256:` and the HMAC-SHA256 under the device's salt, as Vault does.
 
-use hmac::{Hmac, KeyInit, Mac};
 use memchr::{memchr, memchr2};
-use sha2::Sha256;
+use strongroom_kit::crypto::HmacSha256;
 
 use super::buffer::Buffer;
 
@@ -10,12 +9,11 @@ const PREFIX: &str = "hmac-sha256:";
 
 /// Keyed with a device's salt. Who has the salt can find out by trial what a hash stands for, if it is easy to guess.
 #[derive(Clone)]
-pub(super) struct Hasher(Hmac<Sha256>);
+pub(super) struct Hasher(HmacSha256);
 
 impl Hasher {
-    #[expect(clippy::expect_used, reason = "HMAC takes a key of any length")]
     pub(super) fn new(salt: &str) -> Self {
-        Self(<Hmac<Sha256> as KeyInit>::new_from_slice(salt.as_bytes()).expect("any length"))
+        Self(HmacSha256::new(salt.as_bytes()))
     }
 
     pub(super) fn hash(&self, secret: &[u8]) -> String {
@@ -31,9 +29,7 @@ impl Hasher {
     }
 
     fn digits(&self, secret: &[u8]) -> Digits {
-        let mut mac = self.0.clone();
-        mac.update(secret);
-        digits(&mac.finalize().into_bytes().into())
+        digits(&self.0.sign(&[secret]))
     }
 }
 

@@ -9,8 +9,7 @@ use base64::{Engine as _, prelude::BASE64_STANDARD};
 use http::HeaderMap;
 use quick_cache::sync::Cache;
 use serde::Serialize;
-use sha2::{Digest, Sha256};
-use strongroom_kit::{Fields, Operation, answer::object_text};
+use strongroom_kit::{Fields, Operation, answer::object_text, crypto::Sha256};
 use zeroize::Zeroizing;
 
 use super::{

@@ -104,6 +104,12 @@ pub struct SealStatus {
     /// Whether, with multiple seals, a seal that is not an HSM can decrypt all data on its own. Omitted if false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub opens_without_hsm: bool,
+    /// Whether the node is a FIPS build, whose cryptographic module is in FIPS mode. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub fips_mode: bool,
+    /// The name and version of the FIPS module. Omitted unless the node is in FIPS mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fips_module: Option<String>,
     /// Human-readable reasons why the node is sealed or its seal is unhealthy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

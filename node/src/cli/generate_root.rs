@@ -5,7 +5,6 @@
 
 use clap::Args;
 use http::Method;
-use rand::{RngExt as _, distr::Alphanumeric};
 use serde_json::{Value, json};
 use strongroom_kit::encoding;
 use zeroize::Zeroizing;
@@ -102,8 +101,8 @@ fn generate_password(cx: &mut Context<'_>) -> Result<(), Failure> {
     let length = length.filter(|length| (1..=1024).contains(length));
     let length = length
         .ok_or_else(|| Failure::Remote("the server did not return the OTP length".to_owned()))?;
-    let password = rand::rng().sample_iter(Alphanumeric).take(length);
-    let password: String = password.map(char::from).collect();
+    let password = strongroom_kit::made::base62(length);
+    let password = password.map_err(|error| Failure::Local(error.to_string()))?;
     print_one(cx, "otp", &password)
 }
 

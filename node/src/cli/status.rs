@@ -30,6 +30,8 @@ const SEAL_FIELDS: &[&str] = &[
     "recovery_seal_type",
     "storage_type",
     "removed_from_cluster",
+    "fips_mode",
+    "fips_module",
     "warnings",
 ];
 const LEADER_FIELDS: &[&str] = &[
@@ -150,6 +152,8 @@ fn rows(seal: &Value, leader: &Value) -> Vec<(String, String)> {
     for (name, key) in [
         ("Build Date", "build_date"),
         ("Commit Date", "commit_date"),
+        ("FIPS Mode", "fips_mode"),
+        ("FIPS Module", "fips_module"),
         ("Storage Type", "storage_type"),
         ("Cluster Name", "cluster_name"),
         ("Cluster ID", "cluster_id"),

@@ -10,10 +10,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 use strongroom_kit::{
-    Answer, Data, Endpoint, Failure, Keys, Rights, Secret, Unsupported, Where, Who, delete,
-    encoding, fields::Texts, list, made, patch, read, store::warning, write,
+    Answer, Data, Endpoint, Failure, Keys, Rights, Secret, Unsupported, Where, Who, crypto::Sha256,
+    delete, encoding, fields::Texts, list, made, patch, read, store::warning, write,
 };
 
 use crate::{

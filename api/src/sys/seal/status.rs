@@ -344,6 +344,11 @@ fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<()
             "parameters break_glass_shares not applicable to seal type {seal_type}"
         ));
     }
+    if wanted.break_glass()?.is_some()
+        && let Some(why) = strongroom_kit::fips::refusal("a break-glass key (X25519)")
+    {
+        return Err(why);
+    }
     let is_given = |value: Option<u32>| value.unwrap_or(0) > 0;
     let any = |keys: &Option<Vec<String>>| keys.as_ref().is_some_and(|keys| !keys.is_empty());
     let of_unseal_key = [

@@ -822,6 +822,8 @@ impl Node for TestNode {
             recovery_seal_type: "shamir".to_owned(),
             storage_type: "raft".to_owned(),
             opens_without_hsm: false,
+            fips_mode: false,
+            fips_module: None,
             removed_from_cluster: false,
             warnings: Vec::new(),
         }

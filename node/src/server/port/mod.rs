@@ -170,6 +170,8 @@ impl Node for NodePort {
                 .other_seals
                 .iter()
                 .any(|other| !other.disabled && other.seal.kind() != "pkcs11"),
+            fips_mode: strongroom_kit::fips::ENABLED,
+            fips_module: strongroom_kit::fips::module(),
             warnings: self.0.warnings(&phase),
         }
     }
