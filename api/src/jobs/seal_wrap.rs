@@ -5,7 +5,7 @@
 //! from the mount's start, which needs no HSM for what is done.
 //!
 //! Invariants
-//! - A mount that was ever changed reads values in every form, so no order of events makes one unreadable.
+//! - A mount that was ever changed reads values in every form that it has had, so no order of events makes one unreadable.
 //! - A value is replaced only if it still is the one that was read, and the mount is as it was.
 //! - When seal wrap is turned on, all values are converted: only the engine knows which of them are secrets.
 
@@ -88,6 +88,7 @@ impl Converter {
             if !self.convert(core, &table, mount, deadline).await? {
                 let done = Changed {
                     count: changed.count,
+                    always_wrapped: changed.always_wrapped,
                     ..Changed::default()
                 };
                 rewrite(core, mount, deadline, |mount| {

@@ -151,6 +151,23 @@ async fn a_direct_mount_rejects_an_envelope() {
 }
 
 #[tokio::test]
+async fn a_change_of_the_mode_does_not_admit_values_without_seal_wrap() {
+    let lab = lab().await;
+    mount(&lab, "d", "envelope").await;
+    let mode = json!({ "seal_wrap_mode": "direct-uncached" });
+    lab.set("sys/mounts/d/tune", mode).await;
+    assert_eq!(get(&lab, "d/a").await["v"], 1, "not converted yet");
+    convert(&lab, false).await;
+    for (_, value) in lab.cluster.state.lock().unwrap().map.values_mut() {
+        if value[0] == b'D' {
+            *value = value.slice(9..);
+        }
+    }
+    let read = lab.ask(0, "GET d/a", &lab.root, Value::Null).await;
+    assert_eq!(read.code(), 500, "{read:?}");
+}
+
+#[tokio::test]
 async fn a_mode_that_cannot_apply_is_refused() {
     let lab = Lab::new(1).await;
     let refused = async |path: &str, token: &str, body: Value, why: &str| {

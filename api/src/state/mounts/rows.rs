@@ -87,16 +87,23 @@ impl<'a> MountRows<'a> {
         })
     }
 
-    /// Reads a value that lacks the mount's layer, if that was changed after this request had read the mount table.
+    /// Reads a value that lacks the mount's layer, if the mount has had the other mode, or was changed after this request had read the
+    /// mount table.
     async fn read_after_change(
         &self,
         path: &str,
         key: &[u8],
     ) -> Result<Option<Entry>, StorageError> {
-        if !self.storage.has_changed(&self.mount.layer_source()).await? {
+        let layer = if self.storage.has_changed(&self.mount.layer_source()).await? {
+            None
+        } else if self.mount.seal_wrap_changed.is_none() {
             return Err(BarrierError::Damaged.into());
-        }
-        self.storage.read_with(path, key, None, false).await
+        } else if self.wrapped.is_direct() {
+            Some(Layer::SealWrapped)
+        } else {
+            Some(Layer::Direct { cached: false })
+        };
+        self.storage.read_with(path, key, layer, false).await
     }
 
     /// The same for a request that may have something committed before its end.
@@ -123,8 +130,9 @@ impl<'a> MountRows<'a> {
 #[async_trait]
 impl Rows for MountRows<'_> {
     async fn get(&self, path: &str, wrapped: bool) -> Result<Option<Stored>, ApiError> {
-        let is_unchanged = self.mount.seal_wrap_changed.is_none();
-        let layer = Some(self.layer(wrapped)).filter(|it| is_unchanged && *it != Layer::Barrier);
+        let changed = self.mount.seal_wrap_changed;
+        let is_required = changed.is_none_or(|it| it.always_wrapped);
+        let layer = Some(self.layer(wrapped)).filter(|it| is_required && *it != Layer::Barrier);
         let (path, is_cached) = (self.at(path), self.wrapped.is_cached());
         let key = self.storage.stored_key(&path)?;
         let found = match self.storage.read_with(&path, &key, layer, is_cached).await {

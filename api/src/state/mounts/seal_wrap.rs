@@ -84,6 +84,9 @@ pub(crate) struct Changed {
     /// Only the mode has changed: a value without seal wrap is no secret, and is not converted.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) only_mode: bool,
+    /// Only the mode has ever changed, so a secret without seal wrap is a forgery.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) always_wrapped: bool,
     /// Values that the HSM has encrypted directly may remain until the conversion ends.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) from_direct: bool,
@@ -149,6 +152,8 @@ impl Mount {
         if !new.has_form_of(old) {
             let was_wrapped = old != Layer::Barrier && (!earlier.converting || earlier.only_mode);
             changed.only_mode = was_wrapped && new != Layer::Barrier;
+            changed.always_wrapped =
+                changed.only_mode && before.seal_wrap_changed.is_none_or(|it| it.always_wrapped);
         }
         // Also while seal wrap is suspended, when the layer stays the same.
         let is_pending = changed.converting || changed.suspended;
@@ -172,6 +177,7 @@ impl Mount {
             converting: !suspended,
             suspended,
             only_mode: false,
+            always_wrapped: false,
             from_direct: earlier.from_direct,
         });
     }
