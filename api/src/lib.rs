@@ -38,6 +38,7 @@ pub mod ports {
     pub mod request_id;
     pub mod restore;
     mod seal;
+    mod seal_report;
     mod seal_wrap;
     mod snapshot;
     mod store;
@@ -47,8 +48,8 @@ pub mod ports {
 
     pub(crate) use self::request_id::RequestId;
     pub use self::{
-        barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_wrap::*,
-        snapshot::*, store::*, stream::*, timer::*,
+        barrier::*, cluster::*, diagnostics::*, join::*, kms::*, seal::*, seal_report::*,
+        seal_wrap::*, snapshot::*, store::*, stream::*, timer::*,
     };
     pub use crate::sys::Node;
 }

@@ -34,6 +34,7 @@ pub mod needs;
 mod nonce;
 pub mod physical;
 mod pkcs11;
+pub mod report;
 mod seals;
 pub mod secret;
 pub mod shares;

@@ -99,6 +99,7 @@ pub fn router() -> Router {
             "/ui/cluster/keys",
             get(cluster::keys).post(cluster::change_keys),
         )
+        .route("/ui/cluster/seal-report", get(cluster::seal_report))
         .route("/ui/cluster/upgrade", get(cluster::upgrade))
         .route("/ui/cluster/snapshots", get(cluster::snapshots))
         .route(

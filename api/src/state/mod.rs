@@ -16,6 +16,7 @@ pub(crate) mod rewrap;
 pub(crate) mod rights;
 pub mod rotation;
 pub mod seal_keys;
+pub(crate) mod seal_report;
 pub mod token;
 pub mod usage;
 pub(crate) mod web;

@@ -104,6 +104,11 @@ impl Storage {
         Ok(self.store.keys(&prefix, None, limit).await?)
     }
 
+    /// The bytes under a stored key, as they are stored.
+    pub(crate) async fn stored_value(&self, key: &[u8]) -> Result<Option<Bytes>, StorageError> {
+        Ok(self.store.get(key).await?.map(|stored| stored.value))
+    }
+
     /// Up to `limit` stored keys that sort after `after`, of everything under `folder` that is encrypted.
     pub(crate) async fn keys_after(
         &self,

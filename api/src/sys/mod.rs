@@ -76,6 +76,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         diagnostics::absent::endpoints(),
         cluster::versions::endpoints(),
         seal::seal_node::endpoints(),
+        seal::report::endpoints(),
         seal::rotate::endpoints(),
         seal::seal_keys::endpoints(),
         changing_mounts(access::web::endpoints()),

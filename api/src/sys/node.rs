@@ -157,6 +157,22 @@ pub trait Node: Send + Sync + 'static {
             counts,
         ))
     }
+    /// What the header of a stored value says. Does not ask the HSM.
+    fn value_header(&self, _stored: &[u8]) -> crate::ports::ValueHeader {
+        crate::ports::ValueHeader {
+            outer: crate::ports::Outer::Unrecognized,
+            version: 0,
+            parts: 0,
+        }
+    }
+    /// The seal keys, for the seal report. Asks the HSMs for their attributes only if given a time to wait until.
+    async fn seal_inventory(
+        &self,
+        _attributes_until: Option<Instant>,
+    ) -> Result<crate::ports::SealInventory, StorageError> {
+        let why = "this node cannot report on its seals";
+        Err(crate::ports::StoreError::Fatal(why.to_owned()).into())
+    }
     /// Fails if another member may be able to read the value under this stored key, which this node cannot.
     async fn confirm_unreadable(
         &self,

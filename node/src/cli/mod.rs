@@ -39,6 +39,7 @@ mod raft;
 mod rekey;
 mod replace;
 mod seal_keys;
+mod seal_report;
 mod secret;
 mod secrets;
 mod serve;

@@ -15,7 +15,7 @@ use super::{
     raft::{Raft, StepDown},
     rekey::{Rekey, RotateKeys},
     replace::Replace,
-    seal_keys, secret, serve,
+    seal_keys, seal_report, secret, serve,
     unseal::Unseal,
     upgrade::Upgrade,
 };
@@ -203,6 +203,12 @@ pub(crate) enum SealKey {
     /// destroyable. Snapshots that were saved manually are not checked: "operator raft snapshot inspect" lists the keys that one needs.
     #[command(after_help = "Example:\n  $ strongroom operator seal may-destroy strongroom-2025")]
     MayDestroy(OnServer<seal_keys::MayDestroy>),
+    /// Report which layer, mechanism and key protect the stored data.
+    ///
+    /// The report covers the cluster's own keys and every mount in every namespace, the attributes of the keys in the HSM, and the algorithms
+    /// that run outside it. The exit code is 0 without findings, 3 if a value lacks protection that it should have, and 1 or 2 for an error.
+    #[command(after_help = "Example:\n  $ strongroom operator seal report -format=json")]
+    Report(OnServer<WithFormat<seal_report::Report>>),
 }
 
 impl Run for Seal {
@@ -212,6 +218,7 @@ impl Run for Seal {
             Some(SealKey::Cancel(command)) => return command.run(cx),
             Some(SealKey::Keys(command)) => return command.run(cx),
             Some(SealKey::MayDestroy(command)) => return command.run(cx),
+            Some(SealKey::Report(command)) => return command.run(cx),
             None => {}
         }
         cx.api()?

@@ -7,7 +7,10 @@ use tokio::sync::watch;
 use super::{
     config::HsmConfig,
     helper::client::Isolated,
-    keys::make::{self, Wanted},
+    keys::{
+        attributes::KeyAttributes,
+        make::{self, Wanted},
+    },
     supervisor::local::Local,
 };
 use crate::{
@@ -140,6 +143,13 @@ impl Module {
             make::check_replaceable(key)?;
         }
         Ok(Some(intent))
+    }
+
+    pub(crate) async fn attributes(&self, version: u32) -> Result<KeyAttributes, HsmError> {
+        match &self.host {
+            Host::Local(local) => local.attributes(version).await,
+            Host::Helper(helper) => helper.attributes(version).await,
+        }
     }
 
     /// Versions of the keys that were found.

@@ -3,6 +3,7 @@
 //! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are in `open` (finding keys, health),
 //! `wrapping` (using them), `change` (new ones), `reload` (other seals), `cold` (a snapshot's keys) and `break_glass`.
 
+mod attributes;
 mod backend;
 mod break_glass;
 mod change;

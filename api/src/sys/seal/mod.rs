@@ -1,5 +1,6 @@
 //! Initialization, sealing, health, and the replacement of keys and shares.
 
+pub(super) mod report;
 pub(super) mod rotate;
 pub(super) mod seal_keys;
 pub(super) mod seal_node;

@@ -3,6 +3,7 @@
 mod gather;
 mod integrity;
 pub(crate) mod member_calls;
+mod seal_report;
 pub(crate) mod unseal;
 mod vitals;
 
@@ -408,6 +409,17 @@ impl Node for NodePort {
     ) -> Result<Vec<PhysicalKey>, StorageError> {
         let running = self.0.running().ok_or(StoreError::Superseded)?;
         inventory::physical_keys(&self.0, &running, counts, deadline).await
+    }
+
+    fn value_header(&self, stored: &[u8]) -> strongroom_api::ports::ValueHeader {
+        seal_report::header(stored)
+    }
+
+    async fn seal_inventory(
+        &self,
+        attributes_until: Option<Instant>,
+    ) -> Result<strongroom_api::ports::SealInventory, StorageError> {
+        seal_report::inventory(&self.0, attributes_until).await
     }
 
     async fn confirm_unreadable(&self, key: &[u8], deadline: Instant) -> Result<(), ClusterError> {

@@ -21,6 +21,7 @@ use crate::{
     pkcs11::{
         config::{Helper, HsmConfig},
         keys::{
+            attributes::KeyAttributes,
             crypto::{self, KeyShape},
             make::{SLOW, Wanted},
             managed::operation::Operation,
@@ -151,6 +152,13 @@ impl Isolated {
             work(&key).map_err(to_error)
         })
         .await
+    }
+
+    pub(crate) async fn attributes(&self, version: u32) -> Result<KeyAttributes, HsmError> {
+        match self.ask(1, Request::Attributes(version)).await? {
+            Answer::Attributes(attributes) => Ok(attributes),
+            _ => Err(mismatched()),
+        }
     }
 
     pub(crate) async fn mark_stale(&self) -> Result<(), HsmError> {

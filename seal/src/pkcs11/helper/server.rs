@@ -120,6 +120,7 @@ async fn carry_out(
             module.open(&keys.clone().config(), again).await?;
             Answer::Opened(keys)
         }
+        Request::Attributes(version) => Answer::Attributes(module.attributes(version).await?),
         Request::MarkStale => {
             module.mark_stale();
             Answer::Done

@@ -12,7 +12,9 @@ use crate::{
     config::{Recovery, SealConfig, SealKey},
     envelope::Sealed,
     error::{Health, HsmError},
-    pkcs11::keys::{crypto::KeyShape, make::Wanted, managed::operation::Operation},
+    pkcs11::keys::{
+        attributes::KeyAttributes, crypto::KeyShape, make::Wanted, managed::operation::Operation,
+    },
     secret::SecretBytes,
 };
 
@@ -53,6 +55,8 @@ pub(super) enum Request {
         again: bool,
     },
     MarkStale,
+    /// Of the pinned key of this version.
+    Attributes(u32),
     /// Locates a key that is not pinned, and checks its canary.
     Find {
         keys: Pinned,
@@ -79,6 +83,7 @@ pub(super) enum Answer {
     /// What the next helper must prove, too.
     Opened(Pinned),
     Done,
+    Attributes(KeyAttributes),
     Sealed(Sealed),
     /// The secret is the output.
     Managed,

@@ -1,5 +1,6 @@
 //! What is done with keys inside a logged-in context: finding, generating, testing and using them. Every call here may block.
 
+pub(crate) mod attributes;
 pub(crate) mod conn;
 pub(crate) mod crypto;
 pub(crate) mod find;

@@ -22,6 +22,7 @@ use crate::{
     pkcs11::{
         config::HsmConfig,
         keys::{
+            attributes::{self, KeyAttributes},
             conn::Conn,
             crypto::KeyShape,
             find,
@@ -143,6 +144,14 @@ impl Local {
                 trial::learn(conn, &key.handles)?;
             }
             work(&key.handles.in_session(session))
+        })
+        .await
+    }
+
+    pub(crate) async fn attributes(&self, version: u32) -> Result<KeyAttributes, HsmError> {
+        self.call(1, false, move |conn, session| {
+            let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
+            Ok(attributes::read(session, &key.handles))
         })
         .await
     }

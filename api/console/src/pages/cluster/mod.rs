@@ -7,6 +7,7 @@ mod leases;
 mod live;
 mod node;
 mod quotas;
+mod seal_report;
 mod snapshots;
 mod upgrade;
 
@@ -20,6 +21,7 @@ pub(crate) use self::{
     live::stream,
     node::{change as change_node, show as show_node},
     quotas::quotas,
+    seal_report::seal_report,
     snapshots::{save, snapshots},
     upgrade::upgrade,
 };
@@ -30,9 +32,10 @@ use crate::{
 
 /// Name and address of each page, and the paths at one of which it takes a right.
 #[rustfmt::skip]
-const PAGES: [(&str, &str, &[&str]); 7] = [
+const PAGES: [(&str, &str, &[&str]); 8] = [
     ("Health",       "/ui/cluster",           &["sys/nodes", "sys/storage/raft/autopilot/state"]),
     ("HSM and keys", "/ui/cluster/keys",      &["sys/sealwrap/rewrap"]),
+    (seal_report::TITLE, "/ui/cluster/seal-report", &[seal_report::PATH]),
     ("Snapshots",    "/ui/cluster/snapshots", &["sys/storage/raft/snapshot", "sys/storage/raft/snapshot-auto/config/"]),
     ("Audit",        "/ui/cluster/audit",     &["sys/audit"]),
     ("Leases",       "/ui/cluster/leases",    &["sys/leases/lookup/"]),

@@ -1,0 +1,100 @@
+//! What the seal report needs from the node: the headers of stored values, and the seal keys.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+/// The outermost encryption of a stored value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Outer {
+    /// No known header.
+    Unrecognized,
+    /// The barrier alone.
+    Barrier,
+    /// A data key that the seal key wraps.
+    Envelope,
+    /// The same, for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
+    EnvelopeOnly,
+    /// The seal key itself, in one call.
+    Whole,
+    /// The seal key itself, in chunks: direct seal wrap.
+    Direct,
+}
+
+/// What the header of a stored value says.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ValueHeader {
+    /// See [`Outer`].
+    pub outer: Outer,
+    /// The version of the seal key; for [`Outer::Barrier`], the key term.
+    pub version: u32,
+    /// Bit `n` is set if the `n`th encryption key of that version in [`SealInventory::keys`] has wrapped the value.
+    pub parts: u8,
+}
+
+/// The seal keys, and the headers of the values that a node unseals with.
+#[derive(Clone, Debug)]
+pub struct SealInventory {
+    /// In the order of the seal configuration.
+    pub keys: Vec<ReportedKey>,
+    /// The header of the root key.
+    pub root_key: ValueHeader,
+    /// The header of the keyring.
+    pub keyring: ValueHeader,
+    /// The header of the recovery key.
+    pub recovery_key: ValueHeader,
+    /// The number of barrier keys in the keyring.
+    pub barrier_keys: u64,
+    /// Whether the cluster has a break-glass key.
+    pub has_break_glass_key: bool,
+}
+
+/// One key of a seal.
+#[derive(Clone, Debug, Default, Serialize, JsonSchema)]
+pub struct ReportedKey {
+    /// The name of the seal.
+    pub seal: String,
+    /// The type of the seal, such as `pkcs11`.
+    #[serde(rename = "type")]
+    pub seal_type: &'static str,
+    /// The label of the key.
+    pub label: String,
+    /// The `CKA_ID` of a key in an HSM, in hex.
+    pub id: String,
+    /// The version of the seal key that this key belongs to.
+    pub version: u32,
+    /// `prepared`, `active` or `decrypt-only`.
+    pub state: &'static str,
+    /// `encryption` or `hmac`.
+    pub usage: &'static str,
+    /// The algorithm that the key is used with.
+    pub mechanism: &'static str,
+    /// Whether the key is in an HSM. Otherwise it is in the memory of every unsealed node.
+    pub in_hsm: bool,
+    /// The key's attributes as the HSM reports them. Null for a key that is not in an HSM.
+    pub attributes: Option<KeyAttributes>,
+    /// Why the HSM could not be asked for the attributes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+impl ReportedKey {
+    /// A value of [`ReportedKey::usage`].
+    pub const ENCRYPTION: &str = "encryption";
+    /// A value of [`ReportedKey::usage`].
+    pub const HMAC: &str = "hmac";
+}
+
+/// The PKCS#11 attributes of a key.
+#[derive(Clone, Copy, Debug, Default, Serialize, JsonSchema)]
+pub struct KeyAttributes {
+    /// `CKA_SENSITIVE`: the key cannot be read in plaintext. Null if unknown.
+    pub sensitive: Option<bool>,
+    /// `CKA_ALWAYS_SENSITIVE`: the key has always been sensitive. Null if unknown.
+    pub always_sensitive: Option<bool>,
+    /// `CKA_EXTRACTABLE`: the key can be exported under another key. Null if unknown.
+    pub extractable: Option<bool>,
+    /// `CKA_NEVER_EXTRACTABLE`: the key has never been extractable. Null if unknown.
+    pub never_extractable: Option<bool>,
+    /// `CKA_LOCAL`: the key was generated in the HSM. Null if unknown.
+    pub local: Option<bool>,
+}

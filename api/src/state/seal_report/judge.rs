@@ -1,0 +1,189 @@
+//! Describes the protection of values with the same header, and decides whether it is what they should have.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    ports::{Outer, ReportedKey, ValueHeader},
+    storage::Layer,
+};
+
+const IN_SOFTWARE: &str = "AES-256-GCM";
+
+/// Values of one kind that have the same protection.
+#[derive(Clone, Serialize, JsonSchema)]
+pub(crate) struct Group {
+    /// What the values are.
+    pub(super) contents: &'static str,
+    /// The number of values.
+    pub(super) values: u64,
+    /// The outermost layer: `barrier`, `envelope` (a data key that the seal key wraps), `direct` (the seal key itself) or `unrecognized`.
+    layer: &'static str,
+    /// The layer that the values should have.
+    required_layer: &'static str,
+    /// The algorithms of the outermost layer.
+    mechanism: String,
+    /// The seal keys that protect the values. Each can decrypt them on its own.
+    keys: Vec<KeyName>,
+    /// The term of the barrier key, if the barrier is the only layer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    barrier_key_term: Option<u32>,
+    /// Whether the values have all the protection that they should have.
+    ok: bool,
+}
+
+/// Identifies a seal key.
+#[derive(Clone, Serialize, JsonSchema)]
+struct KeyName {
+    /// The name of the seal.
+    seal: String,
+    /// The label of the key.
+    label: String,
+    /// The version of the seal key.
+    version: u32,
+}
+
+/// Protection that is missing.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Finding {
+    /// `missing_layer`, `missing_seal`, `unknown_key`, `unrecognized`, `converting`, `seal_wrap_disabled` or `unsupported_mount`.
+    pub(super) code: &'static str,
+    /// The full path of the mount, or the class of the parameter.
+    pub(super) subject: String,
+    /// The number of values that are affected. Null if the finding is about the mount as a whole.
+    pub(super) values: Option<u64>,
+    /// What is missing.
+    pub(super) message: String,
+}
+
+pub(super) fn layer_name(layer: Layer) -> &'static str {
+    match layer {
+        Layer::Barrier => "barrier",
+        Layer::SealWrapped => "envelope",
+        Layer::HsmSealed => "direct",
+    }
+}
+
+fn outer_name(outer: Outer) -> &'static str {
+    match outer {
+        Outer::Unrecognized => "unrecognized",
+        Outer::Barrier => "barrier",
+        Outer::Envelope | Outer::EnvelopeOnly => "envelope",
+        Outer::Whole | Outer::Direct => "direct",
+    }
+}
+
+fn suffices(outer: Outer, required: Layer) -> bool {
+    match required {
+        Layer::Barrier => outer != Outer::Unrecognized,
+        Layer::SealWrapped => outer > Outer::Barrier,
+        Layer::HsmSealed => outer == Outer::Whole,
+    }
+}
+
+/// Collects the findings of one response.
+pub(super) struct Judge<'a> {
+    pub(super) keys: &'a [ReportedKey],
+    pub(super) findings: Vec<Finding>,
+}
+
+impl Judge<'_> {
+    pub(super) fn group(
+        &mut self,
+        subject: &str,
+        contents: &'static str,
+        required: Layer,
+        (header, values): (ValueHeader, u64),
+    ) -> Group {
+        let required = match (required, header.outer) {
+            (Layer::HsmSealed, Outer::EnvelopeOnly) => Layer::SealWrapped,
+            _ => required,
+        };
+        let wrapping = self.parts(header.version).zip(0..u8::BITS);
+        let wrapping = wrapping.filter(|(_, at)| header.parts >> at & 1 == 1);
+        let wrapping: Vec<_> = wrapping.map(|(key, _)| key).collect();
+        let mechanisms = wrapping.iter().map(|key| match key.in_hsm {
+            true => key.mechanism.to_owned(),
+            false => format!("{} in memory", key.mechanism),
+        });
+        let mechanisms = Vec::from_iter(mechanisms.collect::<BTreeSet<_>>()).join(" and ");
+        let fault = self.fault(required, header, &wrapping);
+        let group = Group {
+            contents,
+            values,
+            layer: outer_name(header.outer),
+            required_layer: layer_name(required),
+            mechanism: match header.outer {
+                Outer::Barrier => IN_SOFTWARE.to_owned(),
+                _ if mechanisms.is_empty() => "unknown".to_owned(),
+                Outer::Envelope | Outer::EnvelopeOnly => {
+                    format!("{IN_SOFTWARE}, data key by {mechanisms}")
+                }
+                Outer::Unrecognized | Outer::Whole | Outer::Direct => mechanisms,
+            },
+            keys: (wrapping.iter())
+                .map(|key| KeyName {
+                    seal: key.seal.clone(),
+                    label: key.label.clone(),
+                    version: key.version,
+                })
+                .collect(),
+            barrier_key_term: (header.outer == Outer::Barrier).then_some(header.version),
+            ok: fault.is_none(),
+        };
+        self.findings.extend(fault.map(|(code, why)| Finding {
+            code,
+            subject: subject.to_owned(),
+            values: Some(values),
+            message: format!("{contents}: {why}"),
+        }));
+        group
+    }
+
+    fn encryption_keys(&self) -> impl Iterator<Item = &ReportedKey> {
+        let keys = self.keys.iter();
+        keys.filter(|key| key.usage == ReportedKey::ENCRYPTION)
+    }
+
+    fn parts(&self, version: u32) -> impl Iterator<Item = &ReportedKey> {
+        self.encryption_keys()
+            .filter(move |key| key.version == version)
+    }
+
+    /// The code and the text of a finding.
+    fn fault(
+        &self,
+        required: Layer,
+        header: ValueHeader,
+        wrapping: &[&ReportedKey],
+    ) -> Option<(&'static str, String)> {
+        let ValueHeader { outer, version, .. } = header;
+        if outer == Outer::Unrecognized {
+            let why = "damaged, or written by a newer version";
+            return Some(("unrecognized", why.to_owned()));
+        }
+        if !suffices(outer, required) {
+            let (found, required) = (outer_name(outer), layer_name(required));
+            let why = format!("the layer is `{found}` and should be `{required}`");
+            return Some(("missing_layer", why));
+        }
+        if outer == Outer::Barrier {
+            return None;
+        }
+        if self.parts(version).next().is_none() {
+            let why = format!("wrapped by seal key version {version}, which is not on record");
+            return Some(("unknown_key", why));
+        }
+        let is_missing = |active: &&ReportedKey| {
+            let is_same_seal =
+                |key: &&ReportedKey| key.seal == active.seal && key.seal_type == active.seal_type;
+            active.state == "active" && !wrapping.iter().any(is_same_seal)
+        };
+        let missing = self.encryption_keys().filter(is_missing);
+        let missing: Vec<_> = missing.map(|key| format!("`{}`", key.seal)).collect();
+        let why = format!("not wrapped by the seal {}", missing.join(" or "));
+        (!missing.is_empty()).then_some(("missing_seal", why))
+    }
+}

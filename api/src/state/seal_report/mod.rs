@@ -1,0 +1,344 @@
+//! The seal report: which layer and key protect every stored value, and where that is less than it should be.
+//!
+//! In: the mount table, the headers of stored values, the seal keys. Out: the report, in pages whose lists are concatenated.
+//!
+//! Invariants
+//! - No value is decrypted, and no name below a mount is reported.
+//! - A mount is in exactly one page, with its complete counts.
+//! - What a value should have follows from its path and its mount's settings, never from its header or from `disable_sealwrap`.
+
+mod judge;
+mod scan;
+mod secrets;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use strongroom_kit::fips;
+
+pub(crate) use self::scan::{Budget, Position};
+use self::{
+    judge::{Finding, Group, Judge, layer_name},
+    scan::{Class, Tally},
+    secrets::Secrets,
+};
+use super::mounts::{Mount, MountTable};
+use crate::{
+    ports::{Outer, ReportedKey, SealInventory, ValueHeader},
+    storage::{Layer, Storage, StorageError},
+};
+
+/// The folder of the mount table and other settings that belong to no mount.
+const CORE: &str = "core";
+/// Bounds the size of a response.
+const MOUNTS_PER_PAGE: usize = 500;
+
+/// One page of the seal report.
+#[derive(Default, Serialize, JsonSchema)]
+pub(crate) struct Page {
+    /// Whether this response is the whole report. Otherwise the report is the concatenation of the lists of all pages.
+    pub(crate) complete: bool,
+    /// The `cursor` of the next page. Null on the last page.
+    pub(crate) next_cursor: Option<String>,
+    /// Protection that is missing. Only a report without a finding on any page shows that every value has its layers.
+    findings: Vec<Finding>,
+    /// The cluster's own critical security parameters.
+    parameters: Vec<Parameter>,
+    /// The secrets engines and auth methods of all namespaces.
+    mounts: Vec<MountReport>,
+    /// The keys of all seals. Only on the last page.
+    keys: Vec<ReportedKey>,
+    /// Whether the responding node is the `fips` build.
+    fips: bool,
+    /// The algorithms that run outside the HSM and the FIPS module, for the mounts and seals that exist. Only on the last page.
+    algorithms: Vec<Algorithm>,
+    /// Limits of the protection that are no findings, such as a seal without an HSM. Only on the last page.
+    notes: Vec<String>,
+}
+
+/// A class of critical security parameter, or the part of it that has the same protection.
+#[derive(Serialize, JsonSchema)]
+struct Parameter {
+    /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens` or `tokens`.
+    class: &'static str,
+    #[serde(flatten)]
+    group: Group,
+}
+
+/// The protection of a mount's values.
+#[derive(Serialize, JsonSchema)]
+struct MountReport {
+    /// The full path of the mount, including its namespace.
+    path: String,
+    /// The path of the namespace. Empty for the root namespace.
+    namespace: String,
+    /// The type of the mount.
+    #[serde(rename = "type")]
+    kind: String,
+    /// The layer that the mount's secrets should have: `barrier`, `envelope` or `direct`.
+    required_layer: &'static str,
+    /// `converting`, `disabled` (by `disable_sealwrap`) or `removing`. Omitted otherwise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<&'static str>,
+    /// The mount's values, by kind and protection. Tokens are in `parameters`, and the other data of the token store in `sys/`.
+    groups: Vec<Group>,
+}
+
+/// An algorithm that runs outside the HSM and the FIPS module.
+#[derive(Serialize, JsonSchema)]
+struct Algorithm {
+    /// The name of the algorithm.
+    name: &'static str,
+    /// What it is used for.
+    purpose: &'static str,
+    /// The types of this cluster's mounts and seals that can use it. Empty if every cluster does.
+    used_by: Vec<&'static str>,
+}
+
+/// What a page has counted: the finished folders, and where to continue.
+pub(crate) struct Counted<'t> {
+    /// Without a mount: [`CORE`].
+    finished: Vec<(Option<&'t Mount>, Tally)>,
+    next: Option<Position>,
+}
+
+impl Counted<'_> {
+    pub(crate) fn is_last(&self) -> bool {
+        self.next.is_none()
+    }
+}
+
+/// Counts from `from` on, in the order of the folders, which a remount does not change.
+pub(crate) async fn count<'t>(
+    storage: &Storage,
+    table: &'t MountTable,
+    header: &(dyn Fn(&[u8]) -> ValueHeader + Sync),
+    mut from: Position,
+    mut budget: Budget,
+) -> Result<Counted<'t>, StorageError> {
+    let mut folders = BTreeMap::from([(CORE.to_owned(), None)]);
+    for mount in table.mounts.values() {
+        // The token store shares the folder of `sys/`; its own has nothing.
+        let folder = match mount.kind.as_str() {
+            "token" => format!("logical/{}", mount.uuid),
+            _ => mount.folder(),
+        };
+        folders.insert(folder, Some(&**mount));
+    }
+    let (mut finished, mut next) = (Vec::new(), None);
+    for (folder, mount) in folders.split_off(&from.folder) {
+        let mut position = match folder == from.folder {
+            true => std::mem::take(&mut from),
+            false => Position::start_of(folder),
+        };
+        let secrets = Secrets::of(mount.map_or("", |mount| &mount.kind));
+        let has_room = finished.is_empty() || (finished.len() < MOUNTS_PER_PAGE && budget.spend());
+        if !has_room
+            || !position
+                .count(storage, secrets, header, &mut budget)
+                .await?
+        {
+            next = Some(position);
+            break;
+        }
+        finished.push((mount, position.tally));
+    }
+    Ok(Counted { finished, next })
+}
+
+impl Page {
+    /// `seals` must be newer than `counted`, so that it has every key that a value names.
+    pub(crate) fn of(
+        storage: &Storage,
+        table: &MountTable,
+        counted: Counted<'_>,
+        seals: &SealInventory,
+    ) -> Self {
+        let mut page = Self {
+            next_cursor: counted.next.as_ref().map(|next| next.to_cursor(storage)),
+            fips: fips::ENABLED,
+            ..Self::default()
+        };
+        let mut judge = Judge {
+            keys: &seals.keys,
+            findings: Vec::new(),
+        };
+        if counted.is_last() {
+            page.add_core_keys(&mut judge, seals);
+            page.keys.clone_from(&seals.keys);
+            page.algorithms = algorithms(table, &seals.keys);
+            page.notes = notes(seals);
+        }
+        for (mount, tally) in counted.finished {
+            page.add_folder(&mut judge, mount, tally);
+        }
+        page.mounts.sort_by(|one, other| one.path.cmp(&other.path));
+        page.findings = judge.findings;
+        page
+    }
+
+    fn add_core_keys(&mut self, judge: &mut Judge<'_>, seals: &SealInventory) {
+        let mut stored = |class, contents, header| Parameter {
+            class,
+            group: judge.group(class, contents, Layer::HsmSealed, (header, 1)),
+        };
+        let root_key = stored("root_key", "root key", seals.root_key);
+        let recovery_key = stored("recovery_key", "recovery key", seals.recovery_key);
+        let keyring = stored("keyring", "keyring", seals.keyring);
+        let inside = [
+            ("barrier_keys", "barrier keys (in the keyring)"),
+            ("name_key", "name key (in the keyring)"),
+            ("hmac_key", "token HMAC key (in the keyring)"),
+            ("audit_salt", "audit salt (in the keyring)"),
+            ("cluster_ca", "cluster CA (in the keyring)"),
+        ];
+        let inside = inside.map(|(class, contents)| {
+            let mut group = keyring.group.clone();
+            group.contents = contents;
+            if class == "barrier_keys" {
+                group.values = seals.barrier_keys;
+            }
+            Parameter { class, group }
+        });
+        self.parameters.extend([root_key, recovery_key, keyring]);
+        self.parameters.extend(inside);
+    }
+
+    fn add_folder(&mut self, judge: &mut Judge<'_>, mount: Option<&Mount>, tally: Tally) {
+        let required = mount.map_or(Layer::Barrier, required_layer);
+        let secrets = Secrets::of(mount.map_or("", |mount| &mount.kind));
+        let mut groups = Vec::new();
+        for ((class, header), values) in merged(tally) {
+            let (class, contents, required) = match class {
+                Class::RootToken => (Some("root_tokens"), "root tokens", Layer::HsmSealed),
+                Class::Token => (Some("tokens"), "other tokens", Layer::Barrier),
+                Class::Secret => (None, secrets.name(), required),
+                Class::Other | Class::Unnamed => (None, "other data", Layer::Barrier),
+            };
+            let (subject, contents) = match (class, mount) {
+                (Some(class), _) => (class, contents),
+                (None, Some(mount)) => (mount.path.as_str(), contents),
+                (None, None) => ("settings", "mount table and cluster settings"),
+            };
+            let group = judge.group(subject, contents, required, (header, values));
+            match class.or(mount.is_none().then_some("settings")) {
+                Some(class) => self.parameters.push(Parameter { class, group }),
+                None => groups.push(group),
+            }
+        }
+        let Some(mount) = mount else { return };
+        judge.findings.extend(mount_finding(mount, required));
+        self.mounts.push(MountReport {
+            path: mount.path.clone(),
+            namespace: mount.namespace.path().to_owned(),
+            kind: mount.kind.clone(),
+            required_layer: layer_name(required),
+            state: (mount.tainted.then_some("removing")).or(mount.seal_wrap_state()),
+            groups,
+        });
+    }
+}
+
+/// Removes the distinctions that do not matter for a class.
+fn merged(tally: Tally) -> Tally {
+    let mut merged = Tally::new();
+    for ((class, mut header), values) in tally {
+        if class == Class::Unnamed {
+            header.outer = Outer::Unrecognized;
+        } else if class != Class::RootToken && header.outer == Outer::EnvelopeOnly {
+            header.outer = Outer::Envelope;
+        }
+        *merged.entry((class, header)).or_default() += values;
+    }
+    merged
+}
+
+/// The layer of the mount's secrets if `disable_sealwrap` were not set.
+fn required_layer(mount: &Mount) -> Layer {
+    let mut configured = mount.clone();
+    configured.seal_wrap_changed = None;
+    configured.data_layer()
+}
+
+fn mount_finding(mount: &Mount, required: Layer) -> Option<Finding> {
+    let (code, message) = match mount.seal_wrap_state() {
+        _ if !mount.is_supported() => (
+            "unsupported_mount",
+            "a newer version created or changed the mount, so this node cannot tell which values need seal wrap",
+        ),
+        _ if required == Layer::Barrier || mount.tainted => return None,
+        Some("disabled") => (
+            "seal_wrap_disabled",
+            "`disable_sealwrap` is set, so secrets are written without seal wrap",
+        ),
+        Some(_) => (
+            "converting",
+            "the leader has not finished converting the values after a change of seal wrap",
+        ),
+        None => return None,
+    };
+    Some(Finding {
+        code,
+        subject: mount.path.clone(),
+        values: None,
+        message: message.to_owned(),
+    })
+}
+
+fn algorithms(table: &MountTable, keys: &[ReportedKey]) -> Vec<Algorithm> {
+    let mut types: BTreeSet<_> = keys.iter().map(|key| key.seal_type).collect();
+    for mount in table.mounts.values() {
+        types.insert(&mount.kind);
+        types.extend(mount.engine().map(|engine| engine.name));
+    }
+    let in_use = fips::outside_module().into_iter().filter_map(|algorithm| {
+        let users = algorithm.used_by.iter().copied();
+        let used_by: Vec<_> = users.filter(|kind| types.contains(kind)).collect();
+        (algorithm.used_by.is_empty() || !used_by.is_empty()).then_some(Algorithm {
+            name: algorithm.name,
+            purpose: algorithm.purpose,
+            used_by,
+        })
+    });
+    in_use.collect()
+}
+
+fn notes(seals: &SealInventory) -> Vec<String> {
+    let mut notes = BTreeSet::new();
+    for key in &seals.keys {
+        let ReportedKey { seal, label, .. } = key;
+        let attributes = key.attributes.unwrap_or_default();
+        if !key.in_hsm && key.state == "active" {
+            notes.insert(format!(
+                "The seal `{seal}` has no HSM connection (PKCS#11): its seal key is in the memory of every unsealed node, and all of its layers are encrypted in software."
+            ));
+        }
+        if attributes.sensitive == Some(false) || attributes.extractable == Some(true) {
+            notes.insert(format!(
+                "The key `{label}` of the seal `{seal}` can leave the HSM: it is extractable or not sensitive."
+            ));
+        }
+        if let Some(error) = &key.error {
+            notes.insert(format!(
+                "The attributes of the key `{label}` of the seal `{seal}` are unknown: {error}."
+            ));
+        }
+    }
+    if [seals.root_key, seals.keyring]
+        .iter()
+        .any(|header| header.outer == Outer::EnvelopeOnly)
+    {
+        notes.insert(
+            "The seal key encrypts only a data key for a parameter that is longer than 8 KiB, and for every parameter if it is an RSA key."
+                .to_owned(),
+        );
+    }
+    if seals.has_break_glass_key {
+        notes.insert(
+            "The cluster has a break-glass key: its shares decrypt every layer without the seal."
+                .to_owned(),
+        );
+    }
+    notes.into_iter().collect()
+}

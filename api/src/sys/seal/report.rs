@@ -1,0 +1,62 @@
+//! `sys/sealwrap/report`: the seal report, for an assessor.
+
+use std::time::{Duration, Instant};
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use strongroom_kit::{Data, Endpoint, Failure, read};
+
+use crate::{
+    state::seal_report::{self, Budget, Page, Position},
+    sys::{At, Sys},
+};
+
+const MAX_VALUES: usize = 100_000;
+/// How long one request counts.
+const MAX_TIME: Duration = Duration::from_secs(2);
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        read("sealwrap/report", report, "Reports the layer, mechanism and key that protect the cluster's keys and each mount's values").sudo(),
+    ]
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct ReportRequest {
+    /// The `next_cursor` of the previous page. Omit it for the first page.
+    #[serde(default)]
+    cursor: String,
+    /// The maximum number of stored values that one request examines, from 1 to 100,000. A request also stops after two seconds.
+    #[serde(default)]
+    #[schemars(extend("default" = 100_000))]
+    limit: Option<usize>,
+}
+
+async fn report(cx: At<'_>, request: ReportRequest) -> Result<Data<Page>, Failure> {
+    let values = request.limit.unwrap_or(MAX_VALUES);
+    if !(1..=MAX_VALUES).contains(&values) {
+        return Err(Failure::bad("limit must be from 1 to 100000"));
+    }
+    let sys = cx.engine;
+    let storage = sys.core()?.storage();
+    // Also for a client that accepts stale reads.
+    storage.linearize(sys.deadline).await?;
+    let from = match request.cursor.as_str() {
+        "" => Position::default(),
+        cursor => Position::from_cursor(storage, cursor)?,
+    };
+    let table = sys.mounts().await?;
+    let now = Instant::now();
+    let left = sys.deadline.saturating_duration_since(now);
+    let until = now + MAX_TIME.min(left / 4);
+    let header = |stored: &[u8]| sys.node.value_header(stored);
+    let counted = seal_report::count(storage, &table, &header, from, Budget { values, until });
+    let counted = counted.await?;
+    // An HSM that hangs makes the attributes unknown instead of failing the request.
+    let attributes_until = counted.is_last().then(|| until + left / 4);
+    let seals = sys.node.seal_inventory(attributes_until).await?;
+    let mut page = Page::of(storage, &table, counted, &seals);
+    page.complete = request.cursor.is_empty() && page.next_cursor.is_none();
+    Ok(Data(page))
+}
