@@ -95,10 +95,12 @@ pub fn seal_type(part: &SealKey) -> &'static str {
 /// The algorithm that `part` is used with.
 #[must_use]
 pub fn mechanism(part: &SealKey) -> &'static str {
-    match part.mechanism {
-        _ if part.kept.is_some() => "AES-256-GCM",
-        Mechanism::RsaOaep if part.hmac_label.is_some() => "CKM_RSA_PKCS_OAEP with CKM_SHA256_HMAC",
-        mechanism => mechanism.name(),
+    if part.kept.is_some() {
+        "AES-256-GCM"
+    } else if part.mechanism == Mechanism::RsaOaep && part.hmac_label.is_some() {
+        "CKM_RSA_PKCS_OAEP with CKM_SHA256_HMAC"
+    } else {
+        part.mechanism.name()
     }
 }
 

@@ -155,10 +155,10 @@ impl Isolated {
     }
 
     pub(crate) async fn attributes(&self, version: u32) -> Result<KeyAttributes, HsmError> {
-        match self.ask(1, Request::Attributes(version)).await? {
-            Answer::Attributes(attributes) => Ok(attributes),
-            _ => Err(mismatched()),
-        }
+        let Answer::Attributes(found) = self.ask(1, Request::Attributes(version)).await? else {
+            return Err(mismatched());
+        };
+        Ok(found)
     }
 
     pub(crate) async fn mark_stale(&self) -> Result<(), HsmError> {

@@ -20,13 +20,17 @@ pub(crate) fn read(session: &Session, key: &KeyHandles) -> KeyAttributes {
 
 fn of_object(session: &Session, object: ObjectHandle) -> Attributes {
     // One at a time: some modules fail a whole template for one attribute that they do not know.
-    let flag = |wanted| match session.get_attributes(object, &[wanted]).ok()?.first()? {
-        Attribute::Sensitive(value)
+    let flag = |wanted| {
+        let found = session.get_attributes(object, &[wanted]).ok()?;
+        let (Attribute::Sensitive(value)
         | Attribute::AlwaysSensitive(value)
         | Attribute::Extractable(value)
         | Attribute::NeverExtractable(value)
-        | Attribute::Local(value) => Some(*value),
-        _ => None,
+        | Attribute::Local(value)) = found.first()?
+        else {
+            return None;
+        };
+        Some(*value)
     };
     Attributes {
         sensitive: flag(AttributeType::Sensitive),
