@@ -11,6 +11,7 @@ use super::{
         attributes::KeyAttributes,
         make::{self, Wanted},
     },
+    lanes::Lanes,
     supervisor::local::Local,
 };
 use crate::{
@@ -28,6 +29,7 @@ pub(crate) struct Module {
     /// Without the PIN.
     config: Arc<HsmConfig>,
     host: Host,
+    lanes: Arc<Lanes>,
     /// `Some`: it shares the connection of another handle, and pins nothing there.
     view: Option<Arc<View>>,
 }
@@ -56,6 +58,7 @@ impl Module {
             }
         };
         Ok(Self {
+            lanes: Arc::new(Lanes::of(&config)),
             config,
             host,
             view: None,
@@ -83,6 +86,10 @@ impl Module {
 
     pub(crate) fn config(&self) -> &HsmConfig {
         &self.config
+    }
+
+    pub(crate) fn lanes(&self) -> &Lanes {
+        &self.lanes
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Health> {
