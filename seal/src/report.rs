@@ -6,6 +6,7 @@ use crate::{
     barrier,
     blob::MAX_WHOLE,
     config::{SealKey, kind_name},
+    direct,
     envelope::{self, Blob, Suite},
     mechanism::Mechanism,
     slots,
@@ -49,9 +50,15 @@ pub fn header(stored: &[u8]) -> Header {
     };
     if let Some(slots) = slots::parse(stored) {
         let filled = slots.seals.iter().filter(|slot| !slot.is_empty());
-        let weakest = filled
-            .map(|slot| envelope::parse(slot).map_or(Outer::Unrecognized, |blob| outer(&blob)))
-            .min();
+        let of_slot = |slot: &&[u8]| {
+            let outer = if slots.is_direct {
+                direct::parse(slot).map(|_| Outer::Direct)
+            } else {
+                envelope::parse(slot).map(|blob| outer(&blob))
+            };
+            outer.unwrap_or(Outer::Unrecognized)
+        };
+        let weakest = filled.map(of_slot).min();
         let outer = match weakest {
             Some(Outer::Unrecognized) => Outer::Unrecognized,
             _ if slots.body.is_some() => Outer::Envelope,
@@ -171,6 +178,8 @@ mod tests {
             (slotted(slots::WHOLE, &[whole(), oaep]), (Outer::EnvelopeOnly, 4, 0b11)),
             (slotted(slots::WHOLE, &[whole(), gcm(9)]), (Outer::Envelope, 4, 0b11)),
             (slotted(slots::WHOLE, &[whole(), vec![1]]), (Outer::Unrecognized, 4, 0b11)),
+            (slotted(slots::DIRECT, &[direct::encode(&[0; 16], &[whole(), whole()]).unwrap(), vec![]]), (Outer::Direct, 4, 0b01)),
+            (slotted(slots::DIRECT, &[whole()]), (Outer::Unrecognized, 4, 1)),
             (data_key, (Outer::Envelope, 4, 0b10)),
         ];
         for (at, (stored, expected)) in cases.into_iter().enumerate() {

@@ -159,6 +159,21 @@ async fn a_conversion_and_disable_sealwrap_are_findings() {
 }
 
 #[tokio::test]
+async fn an_envelope_in_a_direct_mount_is_a_finding() {
+    let lab = filled(1, 3).await;
+    let core = lab.nodes[0].core().unwrap();
+    core.storage().raise_feature_level(2);
+    lab.set("sys/sealwrap/config", json!({ "default_mode": "direct" }))
+        .await;
+    let envelopes = |count| json!(["missing_layer", "team/wrapped/", count]);
+    assert_eq!(findings(&lab, "team/wrapped/").await[0], envelopes(3));
+    convert(&lab, false).await;
+    assert_eq!(findings(&lab, "").await, json!([]));
+    tamper(&lab, "versions/hidden-name/0", |it| it[0] = b'W');
+    assert_eq!(findings(&lab, "").await, json!([envelopes(1)]));
+}
+
+#[tokio::test]
 async fn a_value_with_a_wrong_header_is_a_finding() {
     let lab = filled(1, 4).await;
     tamper(&lab, "versions/hidden-name/0", |it| drop(it.drain(..9)));

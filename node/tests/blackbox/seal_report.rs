@@ -55,6 +55,13 @@ fn the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped() {
     let table = cluster.strongroom(1, &COMMAND).ok().all();
     assert!(table.contains("No findings") && !table.contains("hidden-name"));
 
+    let direct = json!({ "type": "kv", "seal_wrap": true, "seal_wrap_mode": "direct" });
+    let _ = cluster.client(1).put("sys/mounts/d", &direct).expect(204);
+    write(&cluster.client(1), "d/large", &"v".repeat(20_000));
+    let with_direct = report(&cluster, 0);
+    let secrets = &find(&with_direct, "mounts", "path", "d/")["groups"][0];
+    assert!(secrets["layer"] == "direct" && secrets["mechanism"] == "CKM_AES_GCM");
+
     // With several seals, each library is in a helper process.
     let (second, stanza) = second_hsm(&mut cluster);
     restart(&mut cluster, |config| {

@@ -62,7 +62,7 @@ pub(super) fn layer_name(layer: Layer) -> &'static str {
     match layer {
         Layer::Barrier => "barrier",
         Layer::SealWrapped => "envelope",
-        Layer::HsmSealed => "direct",
+        Layer::HsmSealed | Layer::Direct { .. } => "direct",
     }
 }
 
@@ -80,6 +80,7 @@ fn suffices(outer: Outer, required: Layer) -> bool {
         Layer::Barrier => outer != Outer::Unrecognized,
         Layer::SealWrapped => outer > Outer::Barrier,
         Layer::HsmSealed => outer == Outer::Whole,
+        Layer::Direct { .. } => outer == Outer::Direct,
     }
 }
 

@@ -23,7 +23,10 @@ use self::{
     scan::{Class, Tally},
     secrets::Secrets,
 };
-use super::mounts::{Mount, MountTable};
+use super::mounts::{
+    Mount, MountTable,
+    seal_wrap::{Mode, SealWrapConfig},
+};
 use crate::{
     ports::{Outer, ReportedKey, SealInventory, ValueHeader},
     storage::{Layer, Storage, StorageError},
@@ -101,6 +104,7 @@ pub(crate) struct Counted<'t> {
     /// Without a mount: [`CORE`].
     finished: Vec<(Option<&'t Mount>, Tally)>,
     next: Option<Position>,
+    default_mode: Mode,
 }
 
 impl Counted<'_> {
@@ -144,7 +148,11 @@ pub(crate) async fn count<'t>(
         }
         finished.push((mount, position.tally));
     }
-    Ok(Counted { finished, next })
+    Ok(Counted {
+        finished,
+        next,
+        default_mode: SealWrapConfig::load(storage).await?.default_mode,
+    })
 }
 
 impl Page {
@@ -171,7 +179,8 @@ impl Page {
             page.notes = notes(seals);
         }
         for (mount, tally) in counted.finished {
-            page.add_folder(&mut judge, mount, tally);
+            let required = mount.map(|mount| required_layer(mount, counted.default_mode));
+            page.add_folder(&mut judge, mount, required.unwrap_or(Layer::Barrier), tally);
         }
         page.mounts.sort_by(|one, other| one.path.cmp(&other.path));
         page.findings = judge.findings;
@@ -205,8 +214,13 @@ impl Page {
         self.parameters.extend(inside);
     }
 
-    fn add_folder(&mut self, judge: &mut Judge<'_>, mount: Option<&Mount>, tally: Tally) {
-        let required = mount.map_or(Layer::Barrier, required_layer);
+    fn add_folder(
+        &mut self,
+        judge: &mut Judge<'_>,
+        mount: Option<&Mount>,
+        required: Layer,
+        tally: Tally,
+    ) {
         let secrets = Secrets::of(mount.map_or("", |mount| &mount.kind));
         let mut groups = Vec::new();
         for ((class, header), values) in merged(tally) {
@@ -254,9 +268,10 @@ fn merged(tally: Tally) -> Tally {
     merged
 }
 
-/// The layer of the mount's secrets if `disable_sealwrap` were not set.
-fn required_layer(mount: &Mount) -> Layer {
+/// The layer of the mount's secrets if `disable_sealwrap` were not set, and it already followed the cluster's default mode.
+fn required_layer(mount: &Mount, default_mode: Mode) -> Layer {
     let mut configured = mount.clone();
+    configured.follow(default_mode);
     configured.seal_wrap_changed = None;
     configured.data_layer()
 }
