@@ -97,10 +97,8 @@ fn list<'v>(of: &'v Value, name: &str) -> &'v [Value] {
 }
 
 fn field(of: &Value, name: &str) -> String {
-    match at(of, name) {
-        Value::Null => "unknown".to_owned(),
-        value => plain(value),
-    }
+    let value = of.get(name).filter(|value| !value.is_null());
+    value.map_or_else(|| "unknown".to_owned(), plain)
 }
 
 fn section(title: &str, columns: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {

@@ -110,7 +110,7 @@ fn with_seal(seal: impl Fn(&NodeConfig) -> String) -> Cluster {
 #[test]
 fn an_rsa_key_wraps_data_keys_and_is_listed_with_its_hmac_key() {
     let oaep = "mechanism = \"0x0009\"\n  rsa_oaep_hash = \"sha1\"";
-    let cluster = with_seal(|config| config.hsm_seal(oaep));
+    let mut cluster = with_seal(|config| config.hsm_seal(oaep));
     cluster.wait_all();
     let report = report(&cluster, 0);
     for class in ["root_key", "root_tokens"] {
@@ -126,7 +126,7 @@ fn an_rsa_key_wraps_data_keys_and_is_listed_with_its_hmac_key() {
 
 #[test]
 fn a_seal_without_an_hsm_is_said_to_be_in_memory() {
-    let cluster = with_seal(|_| String::new());
+    let mut cluster = with_seal(|_| String::new());
     // Sealed: an error, which is not the exit code of a finding.
     let _ = cluster.strongroom(1, &COMMAND).expect(2);
     cluster.unseal(1);
