@@ -128,7 +128,7 @@ async fn bad_requests_are_refused() {
     let reader = lab.token(json!({ "policies": ["reader"] })).await;
     assert_eq!(lab.codes(GET, &reader).await, [403]);
     let in_namespace = "GET team/sys/sealwrap/report";
-    assert_eq!(lab.codes(in_namespace, &lab.root).await, [404]);
+    assert_eq!(lab.codes(in_namespace, &lab.root).await, [400]);
 }
 
 #[tokio::test]
