@@ -35,10 +35,11 @@ const ACCESS: [&str; 5] = [
     "sys/namespaces/",
     "sys/capabilities/explain",
 ];
-const CLUSTER: [&str; 9] = [
+const CLUSTER: [&str; 10] = [
     "sys/nodes",
     "sys/storage/raft/autopilot/state",
     "sys/sealwrap/rewrap",
+    "sys/sealwrap/report",
     "sys/storage/raft/snapshot",
     "sys/storage/raft/snapshot-auto/config/",
     "sys/audit",
