@@ -30,6 +30,7 @@ mod policies;
 mod rekey;
 mod revocation;
 mod rewrap;
+mod seal_report;
 mod snapshot;
 mod stages;
 mod support;

@@ -44,6 +44,10 @@ fn der(pem: &Value) -> Vec<u8> {
 
 impl Fixture {
     pub(crate) async fn new() -> Self {
+        Self::with_seal_wrap(false).await
+    }
+
+    pub(crate) async fn with_seal_wrap(seal_wrap: bool) -> Self {
         let (cluster, mut nodes, root) = Cluster::start(1).await;
         let mut fixture = Self {
             state: State::default(),
@@ -61,7 +65,7 @@ impl Fixture {
         let core = fixture.node.port().core().unwrap();
         core.storage()
             .raise_feature_level(strongroom_kit::feature::MAX_LEVEL);
-        fixture.mounts().await;
+        fixture.mounts(seal_wrap).await;
         fixture.tokens().await;
         fixture.system().await;
         fixture.key_value().await;
@@ -129,14 +133,15 @@ impl Fixture {
         secret
     }
 
-    async fn mounts(&self) {
+    async fn mounts(&self, seal_wrap: bool) {
         for part in parts() {
             let path = match part.path.trim_end_matches('/') {
                 path if path.starts_with("auth/") => format!("sys/{path}"),
                 path => format!("sys/mounts/{path}"),
             };
             if let Some(kind) = part.kind {
-                self.post(&path, json!({ "type": kind })).await;
+                let mount = json!({ "type": kind, "seal_wrap": seal_wrap });
+                self.post(&path, mount).await;
             }
         }
     }

@@ -45,6 +45,7 @@ mod restore_memory;
 mod restore_proof;
 mod rotation;
 mod seal_keys;
+mod seal_report;
 mod seals;
 mod service;
 mod snapshot;

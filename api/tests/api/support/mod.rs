@@ -3,6 +3,7 @@
 //! The ciphers here hide nothing; they bind a value to its path, which is what the API relies on.
 
 pub(crate) mod lab;
+mod seal_report;
 pub(crate) mod wait;
 
 use std::{
@@ -803,6 +804,17 @@ pub(crate) fn settings() -> HttpSettings {
 
 #[async_trait]
 impl Node for TestNode {
+    fn value_header(&self, stored: &[u8]) -> strongroom_api::ports::ValueHeader {
+        seal_report::header(stored)
+    }
+
+    async fn seal_inventory(
+        &self,
+        _attributes_until: Option<Instant>,
+    ) -> Result<strongroom_api::ports::SealInventory, StorageError> {
+        Ok(seal_report::inventory(&self.cluster))
+    }
+
     fn core(&self) -> Option<Arc<Core>> {
         let serves = self.initialized.load(Ordering::SeqCst) && !self.sealed.load(Ordering::SeqCst);
         serves.then(|| Arc::clone(&self.core))
