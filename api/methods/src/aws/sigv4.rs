@@ -1,15 +1,22 @@
-//! Signed calls to AWS's query APIs.
+//! Signed calls to AWS's query and JSON APIs.
 //!
 //! Source: AWS, "Create a signed AWS API request" (Signature Version 4).
 
 use aws_lc_rs::hmac;
 use jiff::Timestamp;
 use sha2::{Digest as _, Sha256};
-use strongroom_kit::remote::{Call, Response, Retry, Trust};
+use strongroom_kit::{
+    Text,
+    remote::{Call, Response, Retry, Trust},
+};
 use url::Url;
 use zeroize::Zeroizing;
 
 use super::{sts::FORM, xml};
+
+const JSON: &str = "application/x-amz-json-1.1";
+/// Of a JSON response, in bytes.
+const MAX_JSON: usize = 64 << 10;
 
 pub(super) const RETRY: Retry = Retry {
     is_transient,
@@ -67,6 +74,35 @@ impl Signer<'_> {
         most: usize,
         retry: Retry,
     ) -> Result<Response, String> {
+        let body = form.into_bytes().into();
+        self.send(url, None, body, now, most, retry).await
+    }
+
+    /// As [`Signer::post`], for the operation `target` of a JSON API, such as `TrentService.Encrypt`.
+    ///
+    /// # Errors
+    /// There is no response.
+    pub async fn post_json(
+        &self,
+        url: &str,
+        target: &str,
+        json: Text,
+        now: u64,
+        retry: Retry,
+    ) -> Result<Response, String> {
+        self.send(url, Some(target), json, now, MAX_JSON, retry)
+            .await
+    }
+
+    async fn send(
+        &self,
+        url: &str,
+        target: Option<&str>,
+        body: Text,
+        now: u64,
+        most: usize,
+        retry: Retry,
+    ) -> Result<Response, String> {
         let url = Url::parse(url).map_err(|error| error.to_string())?;
         let now = Timestamp::from_second(now.cast_signed()).map_err(|error| error.to_string())?;
         let time = now.strftime("%Y%m%dT%H%M%SZ").to_string();
@@ -75,10 +111,12 @@ impl Signer<'_> {
             self.session_token
                 .map(|token| ("x-amz-security-token", token)),
         );
-        let signed = self.authorization(url.path(), &headers, &time, &form);
+        headers.extend(target.map(|target| ("x-amz-target", target)));
+        let signed = self.authorization(url.path(), &headers, &time, &body);
+        let (content_type, accept) = target.map_or((FORM, "text/xml"), |_| (JSON, JSON));
         let trust = Trust::default();
-        let mut call = Call::post(url.as_str(), &trust, FORM, form.into_bytes().into())
-            .with("accept", "text/xml")
+        let mut call = Call::post(url.as_str(), &trust, content_type, body)
+            .with("accept", accept)
             .with("authorization", &signed)
             .at_most(most)
             .retrying(retry);
@@ -94,9 +132,9 @@ impl Signer<'_> {
         path: &str,
         headers: &[(&str, &str)],
         time: &str,
-        body: &str,
+        body: &[u8],
     ) -> String {
-        let hash = |text: &str| hex::encode(Sha256::digest(text));
+        let hash = |bytes: &[u8]| hex::encode(Sha256::digest(bytes));
         let mac = |key: Zeroizing<Vec<u8>>, text: &str| {
             let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), text.as_bytes());
             Zeroizing::new(tag.as_ref().to_vec())
@@ -106,7 +144,7 @@ impl Signer<'_> {
             .iter()
             .flat_map(|&(name, value)| [name, ":", value, "\n"])
             .collect();
-        let request = hash(&format!("POST\n{path}\n\n{lines}\n{names}\n{}", hash(body)));
+        let request = hash(format!("POST\n{path}\n\n{lines}\n{names}\n{}", hash(body)).as_bytes());
         let scope = format!("{time:.8}/{}/{}/aws4_request", self.region, self.service);
         let key = Zeroizing::new(["AWS4", self.secret_key].concat().into_bytes());
         let key = scope.split('/').fold(key, mac);

@@ -1,4 +1,4 @@
-//! Finds the AWS credentials of the machine, for `auth/aws` and for `auto_join`.
+//! Finds the AWS credentials of the machine, for `auth/aws`, `auto_join` and the `awskms` seal.
 //!
 //! Sources, in order: environment variables, profile files, web identity, container credentials, IMDSv2. Callers with a configured key do
 //! not come here.
@@ -9,6 +9,7 @@
 //! - Nothing is cached: token files are replaced while the server runs.
 //! - No error holds a key or a token.
 
+mod assume_role;
 mod metadata;
 mod profile;
 #[cfg(test)]
@@ -22,7 +23,7 @@ use strongroom_kit::{Secret, encoding};
 use tokio::io::AsyncReadExt as _;
 use zeroize::Zeroizing;
 
-pub use self::metadata::instance_region;
+pub use self::{metadata::instance_region, profile::profile_region};
 use super::{sigv4::Signer, xml};
 
 /// Of a profile or token file, in bytes.

@@ -14,10 +14,14 @@ const UNSUPPORTED: [&str; 4] = [
     "sso_start_url",
 ];
 
-/// `None`: the profile has no credentials, or there is no default profile.
-pub(super) async fn credentials(
-    environment: Environment<'_>,
-) -> Result<Option<Credentials>, CredentialsError> {
+/// The `region` of the selected profile.
+pub async fn profile_region(environment: Environment<'_>) -> Option<String> {
+    let (_, profile) = load(environment).await;
+    Some(profile?.get("region")?.reveal().to_owned())
+}
+
+/// The name of the selected profile, and its settings if it exists.
+async fn load(environment: Environment<'_>) -> (String, Option<BTreeMap<String, Secret>>) {
     let selected = environment("AWS_PROFILE").or_else(|| environment("AWS_DEFAULT_PROFILE"));
     let name = selected.as_deref().unwrap_or("default");
     let mut profile = None;
@@ -35,6 +39,14 @@ pub(super) async fn credentials(
             add_section(&text, name, &mut profile);
         }
     }
+    (name.to_owned(), profile)
+}
+
+/// `None`: the profile has no credentials, or there is no default profile.
+pub(super) async fn credentials(
+    environment: Environment<'_>,
+) -> Result<Option<Credentials>, CredentialsError> {
+    let (name, profile) = load(environment).await;
     let error = |why: &str| CredentialsError::Misconfigured(format!("AWS profile {name}: {why}"));
     let Some(profile) = profile else {
         return if name == "default" {

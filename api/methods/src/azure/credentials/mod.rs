@@ -1,13 +1,14 @@
 //! Credentials for Azure's APIs: a given client secret, or the identity of the machine.
 //!
-//! The machine's sources, in order: `AZURE_CLIENT_SECRET`, workload identity, the managed identity of App Service and Container Apps, the
-//! managed identity of a virtual machine (IMDS).
+//! The machine's sources, in order: `AZURE_CLIENT_SECRET`, a client certificate, workload identity, the managed identity of App Service
+//! and Container Apps, the managed identity of a virtual machine (IMDS).
 //!
 //! Invariants
 //! - Only the environment of the process names files, and the endpoints that receive the machine's secrets.
 //! - A source that is configured and fails is an error: the next one would be another identity.
 //! - No error holds a secret or a token.
 
+mod certificate;
 #[cfg(test)]
 mod tests;
 
@@ -108,6 +109,8 @@ pub struct Credentials {
 
 enum Proof {
     ClientSecret(Secret),
+    /// The path of a PEM file with a certificate and its key.
+    Certificate(String),
     /// The path of a token of another issuer. It is read for each exchange, because Kubernetes replaces it.
     FederatedToken(String),
     /// `IDENTITY_HEADER`.
@@ -152,10 +155,8 @@ impl Credentials {
         };
         let (url, proof) = if let Some(secret) = variable("AZURE_CLIENT_SECRET") {
             (client.token_url()?, Proof::ClientSecret(secret.into()))
-        } else if variable("AZURE_CLIENT_CERTIFICATE_PATH").is_some() {
-            return Err(Misconfigured(
-                "AZURE_CLIENT_CERTIFICATE_PATH is not supported".to_owned(),
-            ));
+        } else if let Some(path) = variable("AZURE_CLIENT_CERTIFICATE_PATH") {
+            (client.token_url()?, Proof::Certificate(path))
         } else if let Some(path) = variable("AZURE_FEDERATED_TOKEN_FILE") {
             (client.token_url()?, Proof::FederatedToken(path))
         } else if let Some(url) = variable("IDENTITY_ENDPOINT") {
@@ -189,6 +190,7 @@ impl Credentials {
     ) -> Result<Arc<AccessToken>, CredentialsError> {
         let (kind, proof) = match &self.proof {
             Proof::ClientSecret(secret) => ("Azure client secret", secret.reveal()),
+            Proof::Certificate(path) => ("Azure client certificate", path.as_str()),
             Proof::FederatedToken(path) => ("Azure workload identity", path.as_str()),
             Proof::IdentityHeader(header) => ("Azure identity endpoint", header.reveal()),
             Proof::Imds => ("Azure IMDS", ""),
@@ -203,8 +205,12 @@ impl Credentials {
                 self.grant(resource, &[("client_secret", secret.reveal())], now)
                     .await
             }
-            Proof::FederatedToken(path) => {
-                let token = read_file(path).await?;
+            Proof::Certificate(path) | Proof::FederatedToken(path) => {
+                let mut token = read_file(path).await?;
+                if matches!(self.proof, Proof::Certificate(_)) {
+                    token =
+                        certificate::assertion(token.reveal(), &self.client_id, &self.url, now)?;
+                }
                 let proof = [
                     (
                         "client_assertion_type",

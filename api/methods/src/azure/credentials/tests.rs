@@ -6,7 +6,10 @@ use serde_json::json;
 use strongroom_kit::testing::{Said, StandIn};
 
 use super::*;
-use crate::cloud::tests::{NOW, parameter, variables};
+use crate::{
+    cloud::tests::{NOW, parameter, variables},
+    jose::{Token, key_of_pem},
+};
 
 /// A token says how it was obtained.
 async fn azure() -> StandIn {
@@ -80,6 +83,37 @@ async fn the_first_configured_source_is_used() {
     for incomplete in [all[2], ("AZURE_CLIENT_CERTIFICATE_PATH", "a")] {
         assert!(Credentials::of_host(defaults, &variables(&[incomplete])).is_err());
     }
+}
+
+#[tokio::test]
+async fn a_certificate_signs_an_assertion() {
+    let (server, file) = (azure().await, tempfile::NamedTempFile::new().unwrap());
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
+    let certificate = rcgen::CertificateParams::default()
+        .self_signed(&key)
+        .unwrap();
+    let client = Client {
+        authority: &server.url,
+        tenant_id: "t",
+        client_id: "c",
+    };
+    let path = [(
+        "AZURE_CLIENT_CERTIFICATE_PATH",
+        file.path().to_str().unwrap(),
+    )];
+    let credentials = Credentials::of_host(client, &variables(&path)).unwrap();
+    fs::write(&file, key.serialize_pem() + &certificate.pem()).unwrap();
+    let token = credentials.access_token("api", NOW).await.unwrap();
+    let assertion = Token::parse(token.reveal().split(' ').next().unwrap()).unwrap();
+    let claims = assertion
+        .verified_by(&[key_of_pem(&key.public_key_pem()).unwrap()])
+        .unwrap();
+    let claims: serde_json::Value = json!(claims);
+    assert_eq!(claims["aud"], format!("{}/t/oauth2/v2.0/token", server.url));
+    assert_eq!((&claims["iss"], &claims["sub"]), (&json!("c"), &json!("c")));
+    fs::write(&file, certificate.pem()).unwrap();
+    let error = credentials.access_token("other", NOW).await.unwrap_err();
+    assert!(error.to_string().contains("unencrypted RSA key"));
 }
 
 #[tokio::test]
