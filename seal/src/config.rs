@@ -99,10 +99,34 @@ pub enum KeptBy {
     Shares,
     /// A key of the configuration.
     Static,
-    /// A key on another server, such as transit's.
+    /// A key of another cluster's transit engine.
     Remote,
+    /// A key in AWS KMS.
+    #[serde(rename = "awskms")]
+    AwsKms,
+    /// A key in Google Cloud KMS.
+    #[serde(rename = "gcpckms")]
+    GcpCkms,
+    /// A key in Azure Key Vault or Managed HSM.
+    #[serde(rename = "azurekeyvault")]
+    AzureKeyVault,
     /// The cluster's own seal key of the version that `id` says: the key is an older one.
     SealKey,
+}
+
+impl KeptBy {
+    /// The cloud key services.
+    pub(crate) const CLOUDS: [Self; 3] = [Self::AwsKms, Self::GcpCkms, Self::AzureKeyVault];
+
+    pub(crate) fn is_cloud(self) -> bool {
+        Self::CLOUDS.contains(&self)
+    }
+
+    /// The seal type, as a stanza names it.
+    #[must_use]
+    pub fn seal_type(self) -> &'static str {
+        kind_name(Some(self))
+    }
 }
 
 /// A seal key that no HSM holds, encrypted.
@@ -111,14 +135,22 @@ pub enum KeptBy {
 pub struct KeptKey {
     /// See [`KeptBy`].
     pub by: KeptBy,
-    /// Which key it is encrypted by, if there can be more than one.
+    /// Which key it is encrypted by, if there can be more than one. In a cloud, the key's ARN or the name of its version.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub id: String,
+    /// What the configuration called that key, if not `id`: an alias, or a key without its version.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub configured_as: String,
     /// Base64.
     pub blob: String,
 }
 
 impl KeptKey {
+    /// Whether a configuration that names the key `name` is the one it was encrypted under.
+    pub(crate) fn is_named(&self, name: &str) -> bool {
+        self.id == name || (!name.is_empty() && self.configured_as == name)
+    }
+
     /// The bytes, if another seal key keeps this one.
     pub(crate) fn by_seal_key(&self) -> Option<Vec<u8>> {
         let by_another = self.by == KeptBy::SealKey;
@@ -193,6 +225,9 @@ pub(crate) fn kind_name(kept_by: Option<KeptBy>) -> &'static str {
         Some(KeptBy::Shares) => "shamir",
         Some(KeptBy::Static) => "static",
         Some(KeptBy::Remote) => "transit",
+        Some(KeptBy::AwsKms) => "awskms",
+        Some(KeptBy::GcpCkms) => "gcpckms",
+        Some(KeptBy::AzureKeyVault) => "azurekeyvault",
         Some(KeptBy::SealKey) => "former",
     }
 }
@@ -324,7 +359,8 @@ impl SealKey {
             return bad("a canary is too long");
         }
         if let Some(kept) = &self.kept
-            && (kept.blob.len() > MAX_CANARY || kept.id.len() > MAX_ID)
+            && (kept.blob.len() > MAX_CANARY
+                || kept.id.len().max(kept.configured_as.len()) > MAX_ID)
         {
             return bad("an encrypted seal key is too long");
         }
@@ -640,6 +676,10 @@ impl SealConfig {
                 );
             }
         }
+        let is_in_cloud = |part: &SealKey| part.kept_by().is_some_and(KeptBy::is_cloud);
+        if self.level.is_none() && self.parts().any(is_in_cloud) {
+            return bad("a cloud seal needs feature level 2");
+        }
         if self.keys.len() > MAX_KEYS {
             return bad("it has too many keys");
         }
@@ -807,6 +847,22 @@ mod tests {
             ("\"format\":2", "\"format\":1"),
         ] {
             assert!(SealConfig::from_json(json.replace(from, to).as_bytes()).is_err());
+        }
+    }
+
+    #[test]
+    fn a_cloud_key_is_not_stored_at_level_one() {
+        for by in KeptBy::CLOUDS {
+            let mut config = sample();
+            config.keys[0].kept = Some(KeptKey {
+                by,
+                id: "key/1".to_owned(),
+                configured_as: "key".to_owned(),
+                blob: "AA==".to_owned(),
+            });
+            assert!(config.to_json().is_err());
+            let json = String::from_utf8(config.at_level(2).to_json().unwrap()).unwrap();
+            assert!(json.contains(&format!(r#""by":"{}""#, by.seal_type())));
         }
     }
 

@@ -39,9 +39,9 @@ pub enum HsmError {
         why: String,
     },
     /// The server that keeps the seal key does not give it; try again later.
-    #[error("the transit seal failed: {why}")]
+    #[error("{why}")]
     KeyServer {
-        /// For a person.
+        /// For a person; it names the type of the seal.
         why: String,
     },
     /// The seal is opened by operators, and not enough of them have given their shares.

@@ -12,5 +12,5 @@ pub use crate::{
         managed,
     },
     seals::{Hsm, KeyFailure, NamedSeal, Seal, shared_key},
-    software::keeper::{RemoteKey, StaticKey},
+    software::keeper::{Encrypted, RemoteKey, StaticKey},
 };

@@ -103,20 +103,20 @@ pub struct NeededKey {
 }
 
 impl NeededKey {
-    /// The type of its seal: `pkcs11`, `static`, `transit` or `shamir`.
+    /// The type of its seal, as a stanza names it.
     #[must_use]
     pub fn seal_type(&self) -> &'static str {
         kind_name(self.key.kept_by())
     }
 
-    /// The label in the HSM, or the name of the static or transit key.
+    /// The label in the HSM, or the name of the static, transit or cloud key.
     #[must_use]
     pub fn label(&self) -> &str {
         label_of(&self.key)
     }
 }
 
-/// A record keeps its first label when another static or transit key takes over.
+/// A record keeps its first label when another static or cloud key takes over.
 pub(crate) fn label_of(part: &SealKey) -> &str {
     let kept = part.kept.as_ref().filter(|kept| !kept.id.is_empty());
     kept.map_or(&part.label, |kept| &kept.id)

@@ -1,10 +1,12 @@
 //! Physical keys: what an operator creates and destroys, as opposed to the versions of the seal key that use them.
 //!
-//! In: a seal configuration, and the seals of a node's configuration file. Out: names of HSM, static, transit and unseal keys.
+//! In: a seal configuration, and the seals of a node's configuration file. Out: names of HSM, static, transit, cloud and unseal keys.
 //!
 //! Invariants
 //! - Two names that may be the same key count as the same key: a seal's name says nothing about the device behind it.
 //! - A key that a node plans from its configuration is [wanted](SealConfig::is_wanted) by that configuration.
+
+mod cloud;
 
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +26,9 @@ const SHAMIR: &str = "shamir";
 pub struct KeyName {
     /// Name of the seal that uses it.
     pub seal: String,
-    /// `pkcs11`, `static`, `transit` or `shamir`.
+    /// The type of that seal, as a stanza names it.
     pub seal_type: String,
-    /// `CKA_LABEL`, the ID of a static key, or the path of a transit key.
+    /// `CKA_LABEL`, the ID of a static key, the path of a transit key, the ARN of an AWS key, or the name of a Google or Azure key version.
     pub label: String,
     /// `CKA_ID` in hex; for unseal keys, the number of rekeys before them; otherwise empty.
     pub id: String,
@@ -52,7 +54,20 @@ impl KeyName {
     /// Whether destroying one may destroy the other.
     #[must_use]
     pub fn is_same_key(&self, other: &Self) -> bool {
-        self.has_label_of(other) && self.id == other.id
+        let cloud = self.cloud().filter(|_| self.seal_type == other.seal_type);
+        (self.has_label_of(other) && self.id == other.id)
+            || cloud.is_some_and(|cloud| cloud::is_same_key(cloud, &self.label, &other.label))
+    }
+
+    /// Whether it is in a cloud's key service.
+    #[must_use]
+    pub fn is_in_cloud(&self) -> bool {
+        self.cloud().is_some()
+    }
+
+    fn cloud(&self) -> Option<KeptBy> {
+        let mut clouds = KeptBy::CLOUDS.into_iter();
+        clouds.find(|cloud| cloud.seal_type() == self.seal_type)
     }
 
     /// Whether both have the same label, and are both in an HSM or both outside.
@@ -109,6 +124,14 @@ impl ConfiguredKey {
         own.has_label_of(key) && (own.id.is_empty() || own.id == key.id)
     }
 
+    /// Whether the stanza may select `key`: only a cloud knows the target of an alias, and the current version of a key.
+    #[must_use]
+    pub fn may_select(&self, key: &KeyName) -> bool {
+        let cloud = key.cloud().filter(|_| self.key.seal_type == key.seal_type);
+        self.selects(key)
+            || cloud.is_some_and(|cloud| cloud::may_resolve_to(cloud, &self.key.label, &key.label))
+    }
+
     /// Whether `part` is the key of this stanza, or one that the server generated to replace it.
     #[must_use]
     pub fn is_met_by(&self, part: &SealKey, config: &SealConfig) -> bool {
@@ -121,7 +144,10 @@ impl ConfiguredKey {
                 && key.label == format!("{}-{}", self.key.label, key.version)
         };
         let name = name_of(part, config.rekeys());
+        let is_resolved =
+            |kept: &KeptKey| self.key.cloud() == Some(kept.by) && kept.is_named(&self.key.label);
         self.selects(&name)
+            || part.kept.as_ref().is_some_and(is_resolved)
             || (self.key.is_in_hsm()
                 && name.is_in_hsm()
                 && config.parts().chain([part]).any(is_successor))
@@ -155,7 +181,7 @@ fn name_of(part: &SealKey, rekeys: u32) -> KeyName {
         None if !is_kept_intent => {
             KeyName::new(part.seal_name(), PKCS11, &part.label, &part.cka_id)
         }
-        Some(kept) if matches!(kept.by, KeptBy::Static | KeptBy::Remote) => {
+        Some(kept) if !matches!(kept.by, KeptBy::Shares | KeptBy::SealKey) => {
             KeyName::new(part.seal_name(), kind_name(Some(kept.by)), &kept.id, "")
         }
         Some(_) | None => original_name(part, rekeys),
@@ -164,10 +190,11 @@ fn name_of(part: &SealKey, rekeys: u32) -> KeyName {
 
 /// The key that `part`, which is in no HSM, was created with. Only its label is on record.
 fn original_name(part: &SealKey, rekeys: u32) -> KeyName {
-    let kept_by = match part.label.as_str() {
-        UNSEAL_KEY => return KeyName::unseal_keys(rekeys),
-        label if label.contains("/keys/") => KeptBy::Remote,
-        _ => KeptBy::Static,
+    let kept_by = match (part.label.as_str(), cloud::of_record(part)) {
+        (_, Some(cloud)) => cloud,
+        (UNSEAL_KEY, None) => return KeyName::unseal_keys(rekeys),
+        (label, None) if label.contains("/keys/") => KeptBy::Remote,
+        (_, None) => KeptBy::Static,
     };
     let seal_type = kind_name(Some(kept_by));
     let seal = Some(part.seal.as_str()).filter(|name| !name.is_empty());

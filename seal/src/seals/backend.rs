@@ -31,7 +31,7 @@ pub enum Seal {
 
 /// One seal of a node's configuration.
 pub struct NamedSeal {
-    /// What the cluster knows it by, for good; `None`: by its kind (`pkcs11`, `static`, `shamir`, `transit`).
+    /// What the cluster knows it by, for good; `None`: by its type, such as `pkcs11`.
     pub name: Option<String>,
     /// See [`Seal`].
     pub seal: Seal,

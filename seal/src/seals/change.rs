@@ -217,6 +217,7 @@ impl Hsm {
                 kept: Some(KeptKey {
                     by: KeptBy::SealKey,
                     id: String::new(),
+                    configured_as: String::new(),
                     blob: BASE64.encode(blob),
                 }),
                 ..part.clone()

@@ -75,20 +75,34 @@ impl fmt::Debug for StaticKey {
 /// A key on another server, which encrypts and decrypts by it and does not give it away.
 #[async_trait]
 pub trait RemoteKey: Send + Sync + 'static {
-    /// Where it is and what it is called, for records and people. Not secret, and the same on every node.
+    /// The service that has it.
+    fn kind(&self) -> KeptBy {
+        KeptBy::Remote
+    }
+
+    /// What the configuration calls it, for records and people. Not secret, and the same on every node.
     fn name(&self) -> String;
 
     /// Encrypts a short secret. Takes a bounded time.
     ///
     /// # Errors
     /// `KeyServer` when the server does not do it.
-    async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError>;
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError>;
 
-    /// Decrypts what [`RemoteKey::encrypt`] gave. Takes a bounded time.
+    /// Decrypts what [`RemoteKey::encrypt`] gave, in a cloud also under an earlier configuration. `encrypted` is not authenticated. Takes a bounded time.
     ///
     /// # Errors
     /// `KeyServer` when the server does not do it.
-    async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError>;
+    async fn decrypt(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError>;
+}
+
+/// What a [`RemoteKey`] has encrypted.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Encrypted {
+    /// The key that was used. In a cloud this is never an alias, and includes the version if an operator can disable one.
+    pub key: String,
+    /// As the service returned it.
+    pub ciphertext: String,
 }
 
 /// See the module's description.
@@ -106,7 +120,7 @@ impl Keeper {
         match self {
             Self::Static(_) => KeptBy::Static,
             Self::Shares(_) => KeptBy::Shares,
-            Self::Remote(_) => KeptBy::Remote,
+            Self::Remote(key) => key.kind(),
         }
     }
 
@@ -125,20 +139,26 @@ impl Keeper {
             && match self {
                 Self::Static(keys) => keys.iter().any(|key| key.id == kept.id),
                 Self::Shares(_) => true,
-                Self::Remote(key) => key.name() == kept.id,
+                // A cloud decrypts with the recorded key, whichever is configured.
+                Self::Remote(key) => kept.by.is_cloud() || key.name() == kept.id,
             }
     }
 
     /// Encrypts `key`.
     pub(crate) async fn keep(&self, key: &SoftKey) -> Result<KeptKey, HsmError> {
-        let blob = match self {
-            Self::Static(keys) => seal(&current(keys)?.key, key)?,
-            Self::Shares(given) => seal(&shared(given)?, key)?,
-            Self::Remote(server) => server.encrypt(key.bytes()).await?,
+        let name = self.id()?;
+        let (id, blob) = match self {
+            Self::Static(keys) => (name.clone(), seal(&current(keys)?.key, key)?),
+            Self::Shares(given) => (name.clone(), seal(&shared(given)?, key)?),
+            Self::Remote(server) => {
+                let encrypted = server.encrypt(key.bytes()).await?;
+                (encrypted.key, encrypted.ciphertext)
+            }
         };
         Ok(KeptKey {
             by: self.kind(),
-            id: self.id()?,
+            configured_as: if name == id { String::new() } else { name },
+            id,
             blob,
         })
     }
@@ -155,7 +175,11 @@ impl Keeper {
                 open(&shared(given)?, record.version, kept).or(Err(HsmError::Locked))
             }
             Self::Remote(server) => {
-                SoftKey::from_bytes(record.version, &server.decrypt(&kept.blob).await?)
+                let encrypted = Encrypted {
+                    key: kept.id.clone(),
+                    ciphertext: kept.blob.clone(),
+                };
+                SoftKey::from_bytes(record.version, &server.decrypt(&encrypted).await?)
             }
         }
     }
@@ -208,6 +232,7 @@ pub(crate) fn keep_by_shares(known: &SoftKey, key: &[u8]) -> Result<KeptKey, Hsm
     Ok(KeptKey {
         by: KeptBy::Shares,
         id: String::new(),
+        configured_as: String::new(),
         blob: seal(&Arc::new(of_shares(key)), known)?,
     })
 }

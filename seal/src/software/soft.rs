@@ -82,7 +82,7 @@ impl SoftKeys {
         record: &SealKey,
     ) -> Result<Option<SealKey>, HsmError> {
         let id = keeper.id()?;
-        let is_so = record.kept.as_ref().is_some_and(|kept| kept.id == id);
+        let is_so = record.kept.as_ref().is_some_and(|kept| kept.is_named(&id));
         let Some(key) = self.known(record).filter(|_| !is_so) else {
             return Ok(None);
         };
@@ -139,10 +139,12 @@ pub(crate) fn plan(keeper: &Keeper, version: u32) -> Result<SealKey, HsmError> {
 /// See [`crate::hsm::Hsm::establish_key`]. A key that an earlier try has made was never used.
 pub(crate) async fn establish(keeper: &Keeper, version: u32) -> Result<SealKey, HsmError> {
     let key = SoftKey::new(version, Arc::new(random_array()?));
-    let record = SealKey {
-        kept: Some(keeper.keep(&key).await?),
-        ..plan(keeper, version)?
-    };
+    let (kept, mut record) = (keeper.keep(&key).await?, plan(keeper, version)?);
+    // The label outlives `kept`, so it must name the key itself and not an alias.
+    if !kept.id.is_empty() {
+        record.label.clone_from(&kept.id);
+    }
+    record.kept = Some(kept);
     blob::make_canary(&key, &record).map_err(to_error)
 }
 
