@@ -11,9 +11,13 @@
 //! Source: the configuration pages of Vault 1.21 and OpenBao 2.7.
 
 mod addresses;
+mod aws_seal;
+mod azure_seal;
 mod check;
+mod cloud_seal;
 mod entropy;
 mod env;
+mod google_seal;
 mod json_limits;
 mod kms;
 mod known;
@@ -54,7 +58,11 @@ use zeroize::Zeroizing;
 
 pub(crate) use self::{
     addresses::without_path,
+    aws_seal::AwsKey,
+    azure_seal::AzureKey,
+    cloud_seal::{CloudKey, CloudSeal},
     env::Environment,
+    google_seal::GoogleKey,
     load::{Loaded, load, load_development},
     report::{ConfigError, Finding},
     seals::{NamedSeal, Seals},
@@ -331,6 +339,8 @@ pub(crate) enum Seal {
     Static(Vec<Arc<StaticKey>>),
     /// `seal "transit"`: another cluster has the key that encrypts it.
     Transit(Arc<TransitSeal>),
+    /// `seal "awskms"`, `"gcpckms"` or `"azurekeyvault"`: a cloud's key service has the key that encrypts it.
+    Cloud(Arc<CloudSeal>),
     /// `seal "shamir"`, or no stanza: operators have the key, in shares.
     Shamir,
 }
@@ -340,7 +350,7 @@ impl Seal {
     pub(crate) fn hsm(&self) -> Option<&HsmSeal> {
         match self {
             Self::Pkcs11(seal) => Some(seal),
-            Self::Static(_) | Self::Transit(_) | Self::Shamir => None,
+            Self::Static(_) | Self::Transit(_) | Self::Cloud(_) | Self::Shamir => None,
         }
     }
 
@@ -350,6 +360,7 @@ impl Seal {
             Self::Pkcs11(_) => "pkcs11",
             Self::Static(_) => "static",
             Self::Transit(_) => "transit",
+            Self::Cloud(seal) => seal.kind().seal_type(),
             Self::Shamir => "shamir",
         }
     }
@@ -359,6 +370,7 @@ impl Seal {
         match self {
             Self::Pkcs11(_) => "waiting for the HSM",
             Self::Transit(_) => "waiting for the transit seal's server",
+            Self::Cloud(_) => "waiting for the cloud's key service",
             Self::Static(_) => "initializing the seal",
             Self::Shamir => "the node is waiting for unseal keys (`operator unseal`)",
         }
@@ -367,7 +379,7 @@ impl Seal {
     /// Whether operators unseal each node, by their shares of a key.
     pub(crate) fn is_opened_by_hand(&self) -> bool {
         match self {
-            Self::Pkcs11(_) | Self::Static(_) | Self::Transit(_) => false,
+            Self::Pkcs11(_) | Self::Static(_) | Self::Transit(_) | Self::Cloud(_) => false,
             Self::Shamir => true,
         }
     }

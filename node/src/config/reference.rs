@@ -4,7 +4,7 @@
 use std::{any::Any, fmt::Debug, path::Path, time::Duration};
 
 use super::{
-    Environment, check, entropy, kms, listener, log,
+    Environment, aws_seal, azure_seal, check, entropy, google_seal, kms, listener, log,
     report::Report,
     seal, seals,
     setting::{Described, Setting},
@@ -33,6 +33,9 @@ fn stanzas() -> Vec<(&'static str, &'static str, Vec<Row>)> {
         ("`entropy \"seal\"`", "entropy \"seal\" {@}", entropy::table()),
         ("`seal \"static\"`", "seal \"static\" {@}", static_seal::table()),
         ("`seal \"transit\"`", "seal \"transit\" {@}", transit_seal::table()),
+        ("`seal \"awskms\"`", "seal \"awskms\" {@}", aws_seal::table()),
+        ("`seal \"gcpckms\"`", "seal \"gcpckms\" {@}", google_seal::table()),
+        ("`seal \"azurekeyvault\"`", "seal \"azurekeyvault\" {@}", azure_seal::table()),
     ]
 }
 
@@ -41,6 +44,7 @@ pub(super) struct Row {
     key: &'static str,
     default: String,
     variable: Option<&'static str>,
+    plain_variables: &'static [&'static str],
     help: &'static str,
 }
 
@@ -60,6 +64,7 @@ impl Row {
             key: setting.key,
             default,
             variable: setting.variable,
+            plain_variables: setting.plain_variables,
             help: help.trim(),
         }
     }
@@ -73,10 +78,12 @@ fn table(rows: &[Row]) -> String {
         "| Key | Default | Description |\n|---|---|---|"
     });
     for row in rows {
-        let variable = match row.variable {
-            Some(variable) => format!(" `{variable}` |"),
-            None if has_variables => " |".to_owned(),
-            None => String::new(),
+        let plain = row.plain_variables.iter().map(|name| format!("`${name}`"));
+        let names = plain.chain(row.variable.map(|name| format!("`{name}`")));
+        let variable = match names.collect::<Vec<_>>().join(", ").as_str() {
+            "" if has_variables => " |".to_owned(),
+            "" => String::new(),
+            names => format!(" {names} |"),
         };
         table += &format!(
             "\n| `{}` | {} |{variable} {} |",

@@ -13,7 +13,7 @@ use strongroom_seal::hsm::TokenFilter;
 use zeroize::Zeroizing;
 
 use super::{
-    HsmSeal, Mechanism, OaepHash, Seal, known, pkcs11_uri,
+    HsmSeal, Mechanism, OaepHash, Seal, aws_seal, azure_seal, google_seal, known, pkcs11_uri,
     report::{Origin, Report},
     section::{Located, Section},
     setting::{Setting, settings},
@@ -92,13 +92,15 @@ pub(super) fn of_kind(
         "static" => static_seal::check(Reader { section, report }).map(Seal::Static),
         "transit" => transit_seal::check(Reader { section, report })
             .map(|seal| Seal::Transit(Arc::new(seal))),
+        "awskms" => aws_seal::check(Reader { section, report }),
+        "gcpckms" => google_seal::check(Reader { section, report }),
+        "azurekeyvault" => azure_seal::check(Reader { section, report }),
         "shamir" => {
             section.finish(&[], report);
             Some(Seal::Shamir)
         }
         _ => {
-            let what =
-                "is not supported; use seal \"pkcs11\", \"transit\", \"static\" or \"shamir\"";
+            let what = "is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"";
             report.problem(&section.at, format!("{} {what}", section.title));
             None
         }

@@ -4,6 +4,7 @@
 
 use std::{os::unix::fs::MetadataExt as _, path::Path};
 
+use strongroom_kit::Feature;
 use strongroom_seal::config::MAX_SEALS;
 
 use super::{
@@ -55,6 +56,16 @@ impl Seals {
     pub(crate) fn all(&self) -> impl Iterator<Item = &Seal> {
         self.named().map(|named| &named.seal)
     }
+
+    /// Why a cluster at feature level `level` cannot use the enabled seals.
+    pub(crate) fn require_level(&self, level: u32) -> Result<(), String> {
+        let mut enabled = self.named().filter(|named| !named.disabled);
+        let Some(cloud) = enabled.find(|named| matches!(named.seal, Seal::Cloud(_))) else {
+            return Ok(());
+        };
+        let allowed = Feature::CloudSeals.require(level);
+        allowed.map_err(|why| format!("seal {:?}: {why}", cloud.seal.kind()))
+    }
 }
 
 struct Stanza {
@@ -98,7 +109,7 @@ pub(super) fn check(
     if break_glass && first.seal.is_opened_by_hand() {
         report.problem(
             &Origin::Whole,
-            "break_glass needs a seal to migrate to: \"pkcs11\", \"transit\" or \"static\"",
+            "break_glass needs a seal to migrate to: \"pkcs11\", \"transit\" or \"static\", or a cloud seal",
         );
     }
     Some(Seals {
@@ -174,7 +185,7 @@ fn check_enabled(stanzas: &[Stanza], multiseal: bool, report: &mut Report) {
         match stanza.named.seal {
             Seal::Shamir => report.problem(&stanza.at, "seal \"shamir\" cannot be one of several seals"),
             _ if stanza.priority.is_none() => report.problem(&stanza.at, "with multi-seal, each seal needs a priority"),
-            Seal::Static(_) | Seal::Transit(_) => report.warn(
+            Seal::Static(_) | Seal::Transit(_) | Seal::Cloud(_) => report.warn(
                 &stanza.at,
                 "this seal alone can decrypt all data with a key in the node's memory, so seal wrap adds no protection, regardless of the \
                  other seals",

@@ -135,9 +135,15 @@ impl Section {
         &self,
         setting: Setting<impl Copy>,
     ) -> Option<Located<Zeroizing<String>>> {
-        let (name, value) = self
-            .environment
-            .find(&self.with_seal_name(setting.variable?))?;
+        let plain = setting.plain_variables.iter().find_map(|name| {
+            let name = self.with_seal_name(name);
+            self.environment.get(&name).map(|value| (name, value))
+        });
+        let prefixed = || {
+            self.environment
+                .find(&self.with_seal_name(setting.variable?))
+        };
+        let (name, value) = plain.or_else(prefixed)?;
         Some(Located::new(Zeroizing::new(value), Origin::Env(name)))
     }
 

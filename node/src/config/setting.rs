@@ -10,6 +10,8 @@ pub(super) struct Setting<T = Described> {
     pub(super) default: T,
     /// Its environment variable, without the prefix.
     pub(super) variable: Option<&'static str>,
+    /// Variables that have no prefix, such as a cloud's own. They go before `variable`.
+    pub(super) plain_variables: &'static [&'static str],
     /// Whether the file goes before that variable.
     file_first: bool,
     /// Whether a value without quotes keeps its digits as they are written.
@@ -36,6 +38,7 @@ impl<T: Copy> Setting<T> {
             key,
             default,
             variable: None,
+            plain_variables: &[],
             file_first: false,
             is_verbatim: false,
         }
@@ -50,6 +53,12 @@ impl<T: Copy> Setting<T> {
     /// Adds a variable that goes before the file.
     pub(super) const fn env(mut self, variable: &'static str) -> Self {
         self.variable = Some(variable);
+        self
+    }
+
+    /// Adds variables by their whole names, which go before the file.
+    pub(super) const fn plain_env(mut self, variables: &'static [&'static str]) -> Self {
+        self.plain_variables = variables;
         self
     }
 

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 
 use super::*;
 
+mod cloud_seals;
 mod vault_files;
 
 const GOOD: &str = r#"
@@ -77,7 +78,7 @@ fn short(findings: &[report::Finding]) -> Vec<String> {
 fn hsm(config: &Config) -> &HsmSeal {
     match &config.seal {
         Seal::Pkcs11(seal) => seal,
-        Seal::Static(_) | Seal::Transit(_) | Seal::Shamir => panic!("no HSM"),
+        Seal::Static(_) | Seal::Transit(_) | Seal::Cloud(_) | Seal::Shamir => panic!("no HSM"),
     }
 }
 
@@ -686,8 +687,8 @@ fn single_mistakes() {
         ),
         (
             "seal \"pkcs11\"",
-            "seal \"awskms\"",
-            "c.hcl:10:6: seal \"awskms\" is not supported; use seal \"pkcs11\", \"transit\", \"static\" or \"shamir\"",
+            "seal \"ocikms\"",
+            "c.hcl:10:6: seal \"ocikms\" is not supported; use seal \"pkcs11\", \"awskms\", \"gcpckms\", \"azurekeyvault\", \"transit\", \"static\" or \"shamir\"",
         ),
         (
             "tls_disable = true",
@@ -906,7 +907,7 @@ fn keys_without_an_hsm() {
     let hex = "6b".repeat(32);
     let ids = |loaded: &Loaded| match &loaded.config.seal {
         Seal::Static(keys) => keys.iter().map(|key| key.id().to_owned()).collect(),
-        Seal::Pkcs11(_) | Seal::Transit(_) | Seal::Shamir => Vec::new(),
+        Seal::Pkcs11(_) | Seal::Transit(_) | Seal::Cloud(_) | Seal::Shamir => Vec::new(),
     };
     let more = |lines: &str| STATIC.replace("KEY\"", &format!("{hex}\"\n{lines}"));
     for text in [

@@ -20,7 +20,7 @@ use crate::{
     config::{Config, NamedSeal, Seal},
     errors::chain,
     server::{
-        keys::{bundle::SealBundle, seals::seals, transit::TransitKey},
+        keys::{bundle::SealBundle, cloud::KeyService, seals::seals, transit::TransitKey},
         process::harden::harden,
     },
 };
@@ -197,6 +197,12 @@ async fn use_seal(
             let key = TransitKey::start(settings);
             key.decrypt(&key.encrypt(b"diagnose").await?).await?;
             "the transit key encrypts and decrypts".to_owned()
+        }
+        Seal::Cloud(settings) => {
+            let service = KeyService::new(settings);
+            let encrypted = service.encrypt(b"diagnose").await?;
+            service.decrypt(&encrypted).await?;
+            format!("the key {:?} encrypts and decrypts", encrypted.key)
         }
         Seal::Static(_) | Seal::Shamir => "the key is loaded".to_owned(),
     };

@@ -10,6 +10,7 @@
 
 pub(crate) mod attempt;
 pub(crate) mod bundle;
+pub(crate) mod cloud;
 pub(crate) mod key_use;
 pub(crate) mod kms;
 pub(crate) mod rows;

@@ -6,7 +6,10 @@ use strongroom_seal::hsm::{self, HsmConfig, Mechanism, OaepHash};
 
 use crate::{
     config::{self, Config, HsmSeal, Seal, Seals},
-    server::{keys::transit::TransitKey, process::hsm_helper},
+    server::{
+        keys::{cloud::KeyService, transit::TransitKey},
+        process::hsm_helper,
+    },
 };
 
 /// Begins to connect to those that are remote.
@@ -24,6 +27,7 @@ fn seal(configured: &Seal, config: &Config) -> hsm::Seal {
         Seal::Pkcs11(seal) => hsm::Seal::Hsm(Box::new(hsm_config(seal, config))),
         Seal::Static(keys) => hsm::Seal::Static(keys.clone()),
         Seal::Transit(seal) => hsm::Seal::Remote(Arc::new(TransitKey::start(seal))),
+        Seal::Cloud(seal) => hsm::Seal::Remote(Arc::new(KeyService::new(seal))),
         Seal::Shamir => hsm::Seal::Shares,
     }
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use serde_json::{Value, json};
 use strongroom_seal::{
-    hsm::{HsmError, RemoteKey},
+    hsm::{Encrypted, HsmError, RemoteKey},
     secret::SecretBytes,
 };
 use tokio::task::JoinHandle;
@@ -59,7 +59,7 @@ impl TransitKey {
         let body = Zeroizing::new(json!({ field: text }).to_string());
         let path = format!("{mount_path}/{operation}/{key_name}");
         let answer = send(&self.0, Method::PUT, &path, body).await;
-        answer.map_err(|why| HsmError::KeyServer { why })
+        answer.map_err(|why| failure(&why))
     }
 }
 
@@ -78,13 +78,17 @@ impl RemoteKey for TransitKey {
         format!("{namespace}{slash}{mount_path}/keys/{key_name}")
     }
 
-    async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError> {
         let plaintext = Zeroizing::new(BASE64.encode(plaintext));
         let answer = self.ask("encrypt", "plaintext", &plaintext).await?;
-        text(&answer, "ciphertext").map(|text| text.to_string())
+        Ok(Encrypted {
+            key: self.name(),
+            ciphertext: text(&answer, "ciphertext")?.to_string(),
+        })
     }
 
-    async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
+    async fn decrypt(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError> {
+        let ciphertext = &encrypted.ciphertext;
         let answer = self.ask("decrypt", "ciphertext", ciphertext).await?;
         let plaintext = text(&answer, "plaintext")?;
         let decoded = BASE64.decode(plaintext.as_bytes());
@@ -99,8 +103,12 @@ fn text(answer: &Value, field: &str) -> Result<Zeroizing<String>, HsmError> {
 }
 
 fn strange() -> HsmError {
+    failure("the response is not from a transit engine")
+}
+
+fn failure(why: &str) -> HsmError {
     HsmError::KeyServer {
-        why: "the response is not from a transit engine".to_owned(),
+        why: format!("the transit seal failed: {why}"),
     }
 }
 
