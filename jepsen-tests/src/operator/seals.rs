@@ -1,12 +1,16 @@
 //! The seals that the operator has configured, and the stanzas that say so.
 
-use crate::{cluster::NodeConfig, hsm::KEY_LABEL};
+use crate::{cloud_kms::Service, cluster::NodeConfig, hsm::KEY_LABEL};
+
+/// The service of the cloud seal.
+pub(super) const CLOUD: Service = Service::Google;
 
 /// A type of seal. Each is also the name of its seal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Pkcs11,
     Static,
+    Cloud,
 }
 
 /// The same on every node, except during a rolling restart.
@@ -19,6 +23,8 @@ pub(super) struct Seals {
     pub(super) key_label: String,
     pub(super) current_key: u8,
     pub(super) previous_key: Option<u8>,
+    pub(super) cloud_url: String,
+    pub(super) cloud_key: String,
 }
 
 impl Default for Seals {
@@ -29,6 +35,8 @@ impl Default for Seals {
             key_label: KEY_LABEL.to_owned(),
             current_key: 0,
             previous_key: None,
+            cloud_url: String::new(),
+            cloud_key: String::new(),
         }
     }
 }
@@ -48,6 +56,7 @@ impl Seals {
         match kind {
             "pkcs11" => self.has(Kind::Pkcs11) && name == self.key_label,
             "static" => self.has(Kind::Static) && name == static_id(self.current_key),
+            "gcpckms" => self.has(Kind::Cloud) && name == CLOUD.label(&self.cloud_key, 1),
             _ => self.enabled.is_empty(),
         }
     }
@@ -59,6 +68,7 @@ impl Seals {
         self.disabled.take_if(|disabled| match disabled {
             Kind::Pkcs11 => kind == "pkcs11" && name == self.key_label,
             Kind::Static => kind == "static" && name == static_id(self.current_key),
+            Kind::Cloud => name == CLOUD.label(&self.cloud_key, 1),
         });
     }
 
@@ -81,6 +91,9 @@ impl Seals {
     fn stanza(&self, kind: Kind, config: &NodeConfig, more: &str) -> String {
         if kind == Kind::Pkcs11 {
             return config.hsm_seal(more);
+        }
+        if kind == Kind::Cloud {
+            return CLOUD.stanza(&self.cloud_url, &self.cloud_key, more);
         }
         let key = |which: &str, number: u8| {
             let (id, key) = (static_id(number), format!("{number:02x}5a").repeat(16));

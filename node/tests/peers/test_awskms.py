@@ -1,0 +1,122 @@
+"""The awskms seal against moto, which checks our signatures and the IAM policies."""
+
+import os
+import subprocess
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+import requests
+from servers import Refused, Vault, free_port, running, wait_for
+from test_aws import ALL, IAM, administer, user
+
+REGION = "eu-west-1"
+
+
+def kms(aws, operation, **fields):
+    requests.post(f"{aws.url}/moto-api/reset-auth", b"1000", timeout=90).raise_for_status()
+    headers = {
+        "Authorization": f"AWS4-HMAC-SHA256 Credential=a/20200101/{REGION}/kms/aws4_request, SignedHeaders=host, Signature=0",
+        "X-Amz-Target": f"TrentService.{operation}",
+        "Content-Type": "application/x-amz-json-1.1",
+    }
+    response = requests.post(aws.url, json=fields, headers=headers, timeout=90)
+    assert response.ok, response.text
+    requests.post(f"{aws.url}/moto-api/reset-auth", b"0", timeout=90).raise_for_status()
+    return response.json() if response.content else None
+
+
+def create_key(aws):
+    return kms(aws, "CreateKey")["KeyMetadata"]["Arn"]
+
+
+@pytest.fixture(scope="module")
+def aws():
+    port = free_port()
+    url = f"http://127.0.0.1:{port}"
+    with running([os.environ["STRONGROOM_TEST_MOTO"], "-p", str(port)], port):
+        administer(url, "CreateRole", RoleName="seal", AssumeRolePolicyDocument=ALL)
+        administer(url, "PutRolePolicy", RoleName="seal", PolicyName="all", PolicyDocument=ALL)
+        yield SimpleNamespace(url=url, own=user(url, "strongroom"))
+
+
+def configure(folder, stanza):
+    port = free_port()
+    (folder / "data").mkdir(exist_ok=True)
+    config = folder / "config.hcl"
+    config.write_text(f"""
+        disable_mlock = true
+        api_addr = "http://127.0.0.1:{port}"
+        cluster_addr = "https://127.0.0.1:{port + 1}"
+        listener "tcp" {{
+          address = "127.0.0.1:{port}"
+          tls_disable = true
+        }}
+        storage "raft" {{
+          path = "{folder}/data"
+          node_id = "one"
+        }}
+        {stanza}
+    """)
+    return config, port
+
+
+@contextmanager
+def node(config, port, env, token=None):
+    with running([os.environ["STRONGROOM_BIN"], "server", f"-config={config}"], port, env=env):
+        yield Vault(f"http://127.0.0.1:{port}", token)
+
+
+def keys(vault):
+    try:
+        return {key["label"]: (key["type"], key["state"], key["may_destroy"]) for key in vault.read("sys/sealwrap/keys")["keys"]}
+    except Refused:
+        return None
+
+
+def test_a_repointed_alias_takes_over_at_a_rotation(aws, tmp_path):
+    old, new = create_key(aws), create_key(aws)
+    kms(aws, "CreateAlias", AliasName="alias/seal", TargetKeyId=old.rpartition("/")[2])
+    config = configure(tmp_path, "")
+    env = {
+        "VAULT_SEAL_TYPE": "awskms",
+        "VAULT_AWSKMS_SEAL_KEY_ID": "alias/seal",
+        "AWS_REGION": REGION,
+        "AWS_KMS_ENDPOINT": aws.url,
+        "AWS_ACCESS_KEY_ID": aws.own[0],
+        "AWS_SECRET_ACCESS_KEY": aws.own[1],
+    }
+    with node(*config, env) as vault:
+        token = vault.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        status = vault.ask("GET", "sys/seal-status")
+        assert (status["type"], status["recovery_seal"]) == ("awskms", True)
+    kms(aws, "UpdateAlias", AliasName="alias/seal", TargetKeyId=new.rpartition("/")[2])
+    with node(*config, env, token) as vault:
+        wait_for(lambda: keys(vault) == {old: ("awskms", "active", False)})
+        vault.write("sys/rotate/seal")
+        wait_for(lambda: keys(vault) == {old: ("awskms", "decrypt-only", True), new: ("awskms", "active", False)})
+    kms(aws, "DisableKey", KeyId=old)
+    with node(*config, env, token) as vault:
+        wait_for(lambda: keys(vault))
+
+
+@pytest.mark.parametrize("source", ["key", "profile", "role", "web identity", "wrong key"])
+def test_credential_sources(aws, tmp_path, source):
+    arn, file = create_key(aws), tmp_path / "file"
+    file.write_text(f"[seal]\naws_access_key_id = {aws.own[0]}\naws_secret_access_key = {aws.own[1]}\n")
+    key, role = {"access_key": aws.own[0], "secret_key": aws.own[1]}, {"role_arn": IAM + "role/seal"}
+    settings = {
+        "key": key,
+        "profile": {"shared_creds_filename": file, "shared_creds_profile": "seal"},
+        "role": key | role,
+        "web identity": role | {"web_identity_token_file": file},
+        "wrong key": key | {"secret_key": "wrong"},
+    }[source] | {"kms_key_id": arn, "endpoint": aws.url}
+    if source == "web identity":
+        # moto expects a signature on every request, and this exchange has none.
+        requests.post(f"{aws.url}/moto-api/reset-auth", b"1", timeout=90).raise_for_status()
+    config, _ = configure(tmp_path, 'seal "awskms" {\n' + "".join(f'{name} = "{value}"\n' for name, value in settings.items()) + "}")
+    env = {"AWS_EC2_METADATA_DISABLED": "true", "AWS_ENDPOINT_URL_STS": aws.url}
+    command = [os.environ["STRONGROOM_BIN"], "operator", "diagnose", f"-config={config}"]
+    output = subprocess.run(command, env=env, capture_output=True, text=True, check=False).stdout
+    assert ("failed to encrypt" if source == "wrong key" else "encrypts and decrypts") in " ".join(output.split()), output
