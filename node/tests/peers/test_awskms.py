@@ -113,8 +113,8 @@ def test_credential_sources(aws, tmp_path, source):
         "wrong key": key | {"secret_key": "wrong"},
     }[source] | {"kms_key_id": arn, "endpoint": aws.url}
     if source == "web identity":
-        # moto expects a signature on every request, and this exchange has none.
-        requests.post(f"{aws.url}/moto-api/reset-auth", b"1", timeout=90).raise_for_status()
+        # This exchange is not signed, so moto must not check signatures.
+        requests.post(f"{aws.url}/moto-api/reset-auth", b"1000", timeout=90).raise_for_status()
     config, _ = configure(tmp_path, 'seal "awskms" {\n' + "".join(f'{name} = "{value}"\n' for name, value in settings.items()) + "}")
     env = {"AWS_EC2_METADATA_DISABLED": "true", "AWS_ENDPOINT_URL_STS": aws.url}
     command = [os.environ["STRONGROOM_BIN"], "operator", "diagnose", f"-config={config}"]
