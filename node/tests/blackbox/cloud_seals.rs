@@ -246,7 +246,8 @@ fn an_aws_key_is_the_same_by_alias_id_and_arn() {
     let (mut cluster, kms) = with_cloud_seal(Service::Aws, 2);
     let arn = Service::Aws.label(KEY, 1);
     let by = |name: &str| kms.stanza(KEY, "").replace("alias/seal", name);
-    cluster.configure(2, |config| config.seal = Some(by("seal-1")));
+    let alias_arn = arn.replace("key/seal-1", "alias/seal");
+    cluster.configure(2, |config| config.seal = Some(by(&alias_arn)));
     assert!(cluster.reload(2).contains("done"));
     wait_key(&cluster, 1, &arn, "active", &["active"]);
     for name in ["seal-1", &arn, "alias/seal"] {
