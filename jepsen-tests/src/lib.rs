@@ -22,6 +22,7 @@ pub mod bit_flip;
 pub mod chaos;
 pub mod cli;
 pub mod client;
+pub mod cloud_kms;
 pub mod cluster;
 pub mod config;
 pub mod disk;

@@ -37,10 +37,10 @@ pub struct SnapshotReport {
 pub struct SnapshotKey {
     /// Name of the seal.
     pub seal: String,
-    /// `pkcs11`, `static`, `transit` or `shamir`.
+    /// `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`, `transit` or `shamir`.
     #[serde(rename = "type")]
     pub seal_type: &'static str,
-    /// The label in the HSM, or the name of the static or transit key.
+    /// The label in the HSM, or the name of the static, transit or cloud key.
     pub label: String,
     /// `CKA_ID` in hex; empty for other seals.
     pub id: String,

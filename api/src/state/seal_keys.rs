@@ -8,15 +8,15 @@ use serde::Serialize;
 use super::rewrap::ValueCounts;
 use crate::ports::ClusterKeys;
 
-/// A key in an HSM, a static key, a transit key, or one set of unseal keys.
+/// A key in an HSM, a static key, a transit key, a cloud key or key version, or one set of unseal keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct PhysicalKey {
     /// The name of the seal that uses the key, or used it last.
     pub seal: String,
-    /// The type of the key's seal: `pkcs11`, `static`, `transit` or `shamir`.
+    /// The type of the key's seal: `pkcs11`, `awskms`, `gcpckms`, `azurekeyvault`, `static`, `transit` or `shamir`.
     #[serde(rename = "type")]
     pub seal_type: String,
-    /// The label in the HSM, the ID of a static key, the path of a transit key, or `unseal-key`.
+    /// The label in the HSM, the ID of a static key, the path of a transit key, the ARN of an AWS key, the name of a Google or Azure key version, or `unseal-key`.
     pub label: String,
     /// The `CKA_ID` of an HSM key, in hexadecimal. For unseal keys, the number of rekeys that preceded them. Otherwise empty.
     pub id: String,

@@ -21,13 +21,13 @@ use crate::{Response, bit_flip::flip_a_bit};
 pub(super) enum Procedure {
     /// Rotates the barrier key or the root key
     Rotate,
-    /// Rolls out a new HSM key or static key, or has the server generate a seal key
+    /// Rolls out a new HSM, static or cloud key, or has the server generate a seal key
     ChangeKey,
     /// Replaces the recovery shares or unseal keys
     Rekey,
     /// Adds a second seal, or removes one of two
     Multiseal,
-    /// Migrates between an HSM, a static key and unseal keys
+    /// Migrates between an HSM, a static key, a cloud key and unseal keys
     Migrate,
     /// Waits for the rewrap and destroys the old keys
     Settle,
@@ -216,7 +216,7 @@ impl Operator {
         let added = match self.site.seals.enabled[..] {
             [] => return self.migrate(),
             [Kind::Pkcs11] => Kind::Static,
-            [Kind::Static] => Kind::Pkcs11,
+            [Kind::Static | Kind::Cloud] => Kind::Pkcs11,
             _ => {
                 self.site
                     .seals
@@ -236,7 +236,12 @@ impl Operator {
         }
         self.site.settle()?;
         let from = self.site.seals.enabled.first().copied();
-        let mut targets = vec![Some(Kind::Pkcs11), Some(Kind::Static), None];
+        let mut targets = vec![
+            Some(Kind::Pkcs11),
+            Some(Kind::Static),
+            Some(Kind::Cloud),
+            None,
+        ];
         targets.retain(|target| *target != from);
         let to = *targets.choose(&mut self.random).unwrap();
         if let Some(kind) = to {

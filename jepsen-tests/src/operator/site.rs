@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::{
     Failure, Outcome,
-    seals::{Kind, Seals, static_id},
+    seals::{CLOUD, Kind, Seals, static_id},
 };
-use crate::{Cluster, Options, Response, hsm::KEY_LABEL, logs, run};
+use crate::{Cluster, Options, Response, cloud_kms::CloudKms, hsm::KEY_LABEL, logs, run};
 
 pub(super) const NODES: [usize; 3] = [1, 2, 3];
 /// For what takes a few seconds on an idle machine.
@@ -24,6 +24,7 @@ const STORAGE: &str = "snapshot_interval = \"1s\"\n  snapshot_threshold = 20\n  
 pub(super) struct Site {
     pub(super) cluster: Cluster,
     pub(super) seals: Seals,
+    cloud: CloudKms,
     /// Every set of recovery shares or unseal keys so far; the last one should be valid.
     pub(super) shares: Vec<Vec<String>>,
     /// Labels of the HSM keys and IDs of the static keys that are not destroyed.
@@ -47,8 +48,10 @@ impl Site {
             nodes: NODES.len(),
             key_made_before: true,
         });
+        let cloud = CloudKms::start(CLOUD);
         for node in NODES {
             cluster.configure(node, |config| {
+                config.environment.push(cloud.variable());
                 STORAGE.clone_into(&mut config.storage_extra);
                 let variable = |name: &str| ("STRONGROOM_DISABLE_SAFEGUARD".into(), name.into());
                 config.environment.extend(disabled_safeguard.map(variable));
@@ -58,7 +61,11 @@ impl Site {
         Self {
             shares: vec![cluster.recovery_keys().to_vec()],
             cluster,
-            seals: Seals::default(),
+            seals: Seals {
+                cloud_url: cloud.url(),
+                ..Seals::default()
+            },
+            cloud,
             existing_keys: BTreeSet::from([KEY_LABEL.to_owned()]),
             generated_keys: 0,
             epoch: 0,
@@ -204,6 +211,12 @@ impl Site {
                 self.existing_keys.insert(static_id(number));
                 self.seals.current_key = number;
             }
+            Kind::Cloud => {
+                let key = format!("cloud-{number}");
+                self.cloud.state().rotate(&key);
+                self.existing_keys.insert(CLOUD.label(&key, 1));
+                self.seals.cloud_key = key;
+            }
             Kind::Pkcs11 => {
                 let label = format!("hsm-{number}");
                 let golden = self.cluster.golden();
@@ -262,6 +275,10 @@ impl Site {
             for node in NODES.into_iter().filter(|node| Some(*node) != late) {
                 self.cluster.token(node).retain_keys_of(golden);
             }
+        }
+        if key.kind == CLOUD.seal_type() {
+            let name = key.label.rsplit('/').nth(2).unwrap();
+            self.cloud.state().set_enabled(name, 1, false);
         }
         println!("    destroyed {} key {}", key.kind, key.label);
         self.epoch += 1;

@@ -54,7 +54,7 @@ pub(crate) struct MayDestroy {
     /// Only the key with this ID, if several have the label.
     #[arg(long, value_name = "ID")]
     id: Option<String>,
-    /// The label in the HSM, the ID of a static key, or the path of a transit key, as "operator seal keys" lists it.
+    /// The label in the HSM, the ID of a static key, or the name of a transit or cloud key, as "operator seal keys" lists it.
     #[arg(value_name = "LABEL")]
     label: String,
 }

@@ -305,7 +305,7 @@ impl Run for ResetPinGuard {
         };
         let guard = match seal {
             Seal::Pkcs11(seal) => &seal.pin_guard,
-            seal @ (Seal::Static(_) | Seal::Transit(_) | Seal::Shamir) => {
+            seal @ (Seal::Static(_) | Seal::Transit(_) | Seal::Cloud(_) | Seal::Shamir) => {
                 let what = format!("seal {:?} has no PIN", seal.kind());
                 return Err(Failure::Local(what));
             }

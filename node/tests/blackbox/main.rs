@@ -13,6 +13,7 @@
 mod at_rest;
 mod autopilot;
 mod bad_input;
+mod cloud_seals;
 mod configuration;
 mod crash;
 mod cut_off;

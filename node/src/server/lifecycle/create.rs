@@ -40,6 +40,10 @@ pub(crate) async fn initialize(
     reply: &oneshot::Sender<Result<InitResult, InitError>>,
 ) -> Result<(InitResult, SealedNode), InitError> {
     let shape = init::check_request(&request, shared.config.seal.is_opened_by_hand())?;
+    if let Some(level) = request.feature_level {
+        let allowed = shared.seals.borrow().require_level(level);
+        allowed.map_err(InitError::BadRequest)?;
+    }
     init::await_entropy(&shared.config, &shared.hsm).await?;
     let make = async |half: &HalfInit| {
         let already = half

@@ -63,6 +63,12 @@ pub(crate) async fn step(shared: &Shared, step: UnsealStep) -> Result<(), Unseal
         }
         Phase::Sealed { config, .. } | Phase::Joining { config, .. } => config.clone(),
     };
+    if migrates {
+        let allowed = shared.seals.borrow().require_level(config.level());
+        allowed.map_err(|why| {
+            UnsealError::Refused(format!("{why} with the previous seal configured"))
+        })?;
+    }
     let running = shared.running();
     let is_locked = shared.hsm.health_for(Some(&config)) == Health::Locked;
     if running.is_none() && !is_locked {

@@ -205,6 +205,13 @@ impl Inventory {
                 });
             }
         }
+        // An intent does not say which key or version its cloud will use.
+        for entry in &mut self.entries {
+            if view.intent.is_some() && entry.name.is_in_cloud() {
+                let why = "a new seal key is being created, and may be encrypted with this key";
+                entry.keep(ReasonCode::Prepared, why.to_owned());
+            }
+        }
         let current = config.rekeys().to_string();
         for entry in &mut self.entries {
             if entry.name.is_shared() && entry.name.id == current {
@@ -359,15 +366,20 @@ impl Inventory {
         if key.is_in_hsm() && active.is_some_and(|part| part.label != key.label) {
             return;
         }
+        // Earlier versions and former targets of an alias are not in use, although the stanza has their name.
+        if key.is_in_cloud() && active.is_some() && !stanza.disabled {
+            return;
+        }
         let is_pending = active.is_none() && !stanza.disabled;
         let is_named = |entry: &Entry| {
             let is_hmac = |name: &KeyName| name.is_hmac && name.has_label_of(&entry.name);
             // A new stanza may reach an old HSM under another name.
             (is_pending || entry.seals.contains(&key.seal))
-                && (stanza.selects(&entry.name)
+                && (stanza.may_select(&entry.name)
                     || (is_pending && stanza.secondary.iter().any(is_hmac)))
         };
-        if is_pending && !self.entries.iter().any(|entry| stanza.selects(&entry.name)) {
+        let is_listed = |entry: &Entry| stanza.selects(&entry.name) || key.is_same_key(&entry.name);
+        if is_pending && !self.entries.iter().any(is_listed) {
             self.with(key, |entry| entry.state = KeyState::Configured);
         }
         for entry in self.entries.iter_mut().filter(|entry| is_named(entry)) {

@@ -131,6 +131,10 @@ async fn advance(
     {
         return abandon(running, &rows, &config, intent).await;
     }
+    let allowed = shared.seals.borrow().require_level(config.level());
+    if let Err(why) = allowed {
+        return Ok(Some(why));
+    }
     if shared.hsm.has_other_seals(&config) && !shared.hsm.moves(&config) {
         let unlike = unlike().await.map_err(failed)?;
         if !unlike.is_empty() {

@@ -336,7 +336,7 @@ impl Health {
             section #hsm {
                 h2 { "HSM" }
                 dl.facts {
-                    dt { "Seal" } dd { @match self.seal.as_str() { "pkcs11" => "HSM (PKCS#11)", "static" => b.look { "No HSM: static key in the configuration" }, "shamir" => "No HSM: Shamir unseal keys", "transit" => "Transit engine of another cluster", other => (other) } }
+                    dt { "Seal" } dd { @match self.seal.as_str() { "pkcs11" => "HSM (PKCS#11)", "static" => b.look { "No HSM: static key in the configuration" }, "shamir" => "No HSM: Shamir unseal keys", "transit" => "Transit engine of another cluster", "awskms" => "AWS KMS", "gcpckms" => "Google Cloud KMS", "azurekeyvault" => "Azure Key Vault", other => (other) } }
                     dt { "Calls" } dd { (text::number(calls)) " in the last minute" @if failed > 0 { ", " b.act { (text::number(failed)) " failed" } } }
                     @for (name, node) in heard() { dt { (name) } dd {
                         @if node.could_unseal() { "Healthy" } @else { b.look { (hsm(node, "state").as_str().unwrap_or_default()) } }
