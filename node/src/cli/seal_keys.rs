@@ -139,13 +139,29 @@ fn may_destroy(key: &Value) -> bool {
 fn explain(key: &Value) -> String {
     let id = Some(field(key, "id")).filter(|id| !id.is_empty());
     let id = id.map(|id| format!(", ID {id}")).unwrap_or_default();
-    let verdict = if may_destroy(key) {
-        "may be destroyed."
-    } else {
+    let verdict = if !may_destroy(key) {
         "must be kept:"
+    } else if field(key, "type") == "azurekeyvault" {
+        "may be disabled. Azure deletes a key only with all its versions: do not delete it while another version must be kept."
+    } else {
+        "may be destroyed."
     };
     let (label, seal) = (field(key, "label"), field(key, "seal"));
     let mut lines = vec![format!("The key \"{label}\" (seal {seal}{id}) {verdict}")];
     lines.extend(list(key, "reasons").map(|reason| format!("  - {}", field(reason, "message"))));
     lines.join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::explain;
+
+    #[test]
+    fn a_version_of_an_azure_key_is_not_called_destroyable() {
+        let verdict = |kind: &str| explain(&json!({ "type": kind, "may_destroy": true }));
+        assert!(verdict("gcpckms").contains("may be destroyed"));
+        assert!(verdict("azurekeyvault").contains("do not delete it"));
+    }
 }

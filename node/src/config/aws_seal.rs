@@ -51,7 +51,13 @@ pub(crate) struct AwsKey {
 pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
     let mut cloud = CloudReader::new(reader);
     let id = cloud.required_name(KMS_KEY_ID, "-_:/");
-    let region = cloud.name(REGION, "-");
+    // A named seal has its own variables, but the machine's region is still its default.
+    let region = cloud.name(REGION, "-").or_else(|| {
+        let environment = &cloud.reader.section.environment;
+        let mut names = REGION.plain_variables.iter();
+        let of_machine = names.find_map(|name| environment.get(name));
+        of_machine.filter(|_| !id.starts_with("arn:"))
+    });
     let role_arn = credentials(&mut cloud);
     let key = AwsKey {
         id,

@@ -62,6 +62,18 @@ fn variables_override_the_file_and_end_with_the_name_of_a_named_seal() {
 }
 
 #[test]
+fn a_named_seal_without_a_region_uses_that_of_its_arn_or_the_machine() {
+    for (id, region) in [
+        ("alias/a", Some("eu-west-1")),
+        ("arn:aws:kms:us-east-2:1:key/1", None),
+    ] {
+        let stanza = format!("seal \"awskms\" {{\nname = \"dr\"\nkms_key_id = \"{id}\"\n}}");
+        let seal = load(&stanza, &[("AWS_REGION", "eu-west-1")]).unwrap();
+        assert!(matches!(&seal.key, CloudKey::Aws(key) if key.region.as_deref() == region));
+    }
+}
+
+#[test]
 fn mistakes_are_named() {
     for (kind, setting, expected) in [
         ("awskms", "", "kms_key_id must be set"),

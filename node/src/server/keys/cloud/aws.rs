@@ -98,8 +98,9 @@ impl<'a> Arn<'a> {
 impl Aws<'_> {
     pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, String> {
         let plaintext = Zeroizing::new(BASE64.encode(plaintext));
-        let body = with_secret(&fields(&self.key.id), "Plaintext", &plaintext);
         let region = self.region().await?;
+        let key = name_in_region(&self.key.id, &region)?;
+        let body = with_secret(&fields(&key), "Plaintext", &plaintext);
         let response: EncryptResponse = parse(&self.call(&region, "Encrypt", body).await?)?;
         Arn::of_key(&response.key_id).ok_or(MALFORMED)?;
         Ok(Encrypted {
@@ -172,6 +173,11 @@ impl Aws<'_> {
     }
 }
 
+/// What `region` calls the configured key: KMS rejects an ARN of another region.
+fn name_in_region(id: &str, region: &str) -> Result<String, String> {
+    Arn::parse(id).map_or_else(|| Ok(id.to_owned()), |arn| arn.in_region(region))
+}
+
 /// The context keeps other applications' ciphertexts from being decrypted, and shows in CloudTrail.
 fn fields(key: &str) -> Value {
     json!({ "KeyId": key, "EncryptionContext": { "strongroom": "seal-key" } })
@@ -204,7 +210,21 @@ fn cause(code: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::Arn;
+    use super::{Arn, name_in_region};
+
+    #[test]
+    fn a_configured_arn_is_sent_only_to_its_region() {
+        let sent = |id: &str| name_in_region(id, "us-east-2");
+        for id in ["alias/a", "mrk-1", "arn:aws:kms:us-east-2:1:alias/a"] {
+            assert_eq!(sent(id).unwrap(), id);
+        }
+        assert_eq!(
+            sent("arn:aws:kms:eu-west-1:1:key/mrk-1").unwrap(),
+            "arn:aws:kms:us-east-2:1:key/mrk-1"
+        );
+        let error = sent("arn:aws:kms:eu-west-1:1:key/1").unwrap_err();
+        assert!(error.contains("in the region eu-west-1"), "{error}");
+    }
 
     #[test]
     fn only_a_multi_region_key_is_used_in_another_region() {
