@@ -10,6 +10,7 @@
 
 use std::sync::OnceLock;
 
+use aws_lc_rs::digest;
 use cryptoki::{
     mechanism::Mechanism,
     object::{self, Attribute, AttributeType, ObjectClass, ObjectHandle},
@@ -34,7 +35,9 @@ const CHECK_BLOCK: &[u8; 16] = b"strongroom check";
 
 /// What the HSM authenticates for a client's associated data, however long they are.
 pub(crate) fn associated(data: &[u8]) -> Vec<u8> {
-    [DOMAIN, Sha256::digest(data).as_slice()].concat()
+    // By AWS-LC, which is the module in the `fips` build: authentication depends on this hash.
+    let hash = digest::digest(&digest::SHA256, data);
+    [DOMAIN, hash.as_ref()].concat()
 }
 
 /// Finds or makes the key, and tries it.
@@ -150,5 +153,18 @@ fn gcm(key: ObjectHandle) -> KeyHandles {
         decrypt: key,
         hmac: None,
         method: OnceLock::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn associated_data_are_the_domain_and_a_sha_256() {
+        let hash = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
+        let mut expected = b"strongroom-managed-key/1".to_vec();
+        expected.extend(hex::decode(hash).unwrap());
+        assert_eq!(associated(b"abc"), expected);
     }
 }
