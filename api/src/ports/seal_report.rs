@@ -58,7 +58,7 @@ pub struct ReportedKey {
     pub seal_type: &'static str,
     /// The label of the key.
     pub label: String,
-    /// The `CKA_ID` of a key in an HSM, in hex.
+    /// The `CKA_ID` of a key in an HSM, in hex. For another key, the ID of the static, transit or cloud key that encrypts it.
     pub id: String,
     /// The version of the seal key that this key belongs to.
     pub version: u32,

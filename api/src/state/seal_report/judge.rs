@@ -11,6 +11,8 @@ use crate::{
 };
 
 const IN_SOFTWARE: &str = "AES-256-GCM";
+/// The seal type of a replaced key that no HSM holds. The active seal key wraps it, so every active seal can decrypt its values.
+const FORMER: &str = "former";
 
 /// Values of one kind that have the same protection.
 #[derive(Clone, Serialize, JsonSchema)]
@@ -178,13 +180,51 @@ impl Judge<'_> {
             return Some(("unknown_key", why));
         }
         let is_missing = |active: &&ReportedKey| {
-            let is_same_seal =
-                |key: &&ReportedKey| key.seal == active.seal && key.seal_type == active.seal_type;
+            let is_same_seal = |key: &&ReportedKey| {
+                (key.seal == active.seal && key.seal_type == active.seal_type)
+                    || (key.seal_type == FORMER && !active.in_hsm)
+            };
             active.state == "active" && !wrapping.iter().any(is_same_seal)
         };
         let missing = self.encryption_keys().filter(is_missing);
         let missing: Vec<_> = missing.map(|key| format!("`{}`", key.seal)).collect();
         let why = format!("not wrapped by the seal {}", missing.join(" or "));
         (!missing.is_empty()).then_some(("missing_seal", why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The findings about a value of key version 1, which no HSM holds, after version 2 of `seal_type` has replaced it.
+    fn findings_after_change_to(seal_type: &'static str) -> Vec<&'static str> {
+        let key = |seal_type: &'static str, version: u32, state: &'static str| ReportedKey {
+            seal: seal_type.to_owned(),
+            seal_type,
+            version,
+            state,
+            usage: ReportedKey::ENCRYPTION,
+            in_hsm: seal_type == "pkcs11",
+            ..ReportedKey::default()
+        };
+        let keys = [key(FORMER, 1, "decrypt-only"), key(seal_type, 2, "active")];
+        let mut judge = Judge {
+            keys: &keys,
+            findings: Vec::new(),
+        };
+        let header = ValueHeader {
+            outer: Outer::Envelope,
+            version: 1,
+            parts: 1,
+        };
+        judge.group("kv/", "secrets", Layer::SealWrapped, (header, 1));
+        judge.findings.iter().map(|finding| finding.code).collect()
+    }
+
+    #[test]
+    fn a_rotation_without_an_hsm_is_no_finding_but_an_unfinished_migration_to_one_is() {
+        assert!(findings_after_change_to("shamir").is_empty());
+        assert_eq!(findings_after_change_to("pkcs11"), ["missing_seal"]);
     }
 }

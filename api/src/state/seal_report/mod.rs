@@ -329,6 +329,12 @@ fn notes(seals: &SealInventory) -> Vec<String> {
                 "The seal `{seal}` has no HSM connection (PKCS#11): its seal key is in the memory of every unsealed node, and all of its layers are encrypted in software."
             ));
         }
+        if !key.in_hsm && !key.id.is_empty() {
+            notes.insert(format!(
+                "Version {} of the seal key of `{seal}` is stored encrypted by the key `{}`.",
+                key.version, key.id
+            ));
+        }
         if attributes.sensitive == Some(false) || attributes.extractable == Some(true) {
             notes.insert(format!(
                 "The key `{label}` of the seal `{seal}` can leave the HSM: it is extractable or not sensitive."
@@ -356,4 +362,30 @@ fn notes(seals: &SealInventory) -> Vec<String> {
         );
     }
     notes.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_note_names_the_cloud_key_that_encrypts_the_seal_key() {
+        let whole = ValueHeader {
+            outer: Outer::Whole,
+            version: 1,
+            parts: 1,
+        };
+        let seals = SealInventory {
+            keys: vec![ReportedKey {
+                id: "arn:aws:kms:eu-west-1:1:key/k".to_owned(),
+                ..ReportedKey::default()
+            }],
+            root_key: whole,
+            keyring: whole,
+            recovery_key: whole,
+            barrier_keys: 1,
+            has_break_glass_key: false,
+        };
+        assert!(notes(&seals).concat().contains("eu-west-1:1:key/k"));
+    }
 }

@@ -79,7 +79,10 @@ async fn keys_of(hsm: &Hsm, part: &SealKey, until: Option<Instant>) -> Vec<Repor
         seal: part.seal_name().to_owned(),
         seal_type: report::seal_type(part),
         label: part.label.clone(),
-        id: part.cka_id.clone(),
+        id: match &part.kept {
+            Some(kept) => kept.id.clone(),
+            None => part.cka_id.clone(),
+        },
         version: part.version,
         state: match part.state {
             KeyState::Intent | KeyState::Prepared => "prepared",
