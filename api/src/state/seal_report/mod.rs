@@ -329,7 +329,7 @@ fn notes(seals: &SealInventory) -> Vec<String> {
                 "The seal `{seal}` has no HSM connection (PKCS#11): its seal key is in the memory of every unsealed node, and all of its layers are encrypted in software."
             ));
         }
-        if !key.in_hsm && !key.id.is_empty() {
+        if !key.in_hsm && !key.id.is_empty() && key.id != *label {
             notes.insert(format!(
                 "Version {} of the seal key of `{seal}` is stored encrypted by the key `{}`.",
                 key.version, key.id
