@@ -171,3 +171,35 @@ fn a_snapshot_in_flight_is_not_sealed_by_the_other_clusters_key() {
     assert!(saved.is_err(), "the download must not look complete");
     cluster.assert_no_panics();
 }
+
+#[test]
+fn a_snapshot_in_flight_is_not_sealed_by_a_key_that_it_lacks() {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: BINARY.into(),
+        nodes: 1,
+        key_made_before: false,
+    });
+    cluster.bring_up();
+    cluster.mount_kv("kv", false);
+    // More than the buffers of a connection hold.
+    let large = "x".repeat(300 << 10);
+    for n in 0..80 {
+        write(&cluster.client(1), &format!("kv/large-{n}"), &large);
+    }
+    let client = cluster.client(1).with_timeout(TIMEOUT);
+    let saved = client.get_with_pause("sys/storage/raft/snapshot", || {
+        let _ = cluster.strongroom(1, &["operator", "seal", "rotate"]).ok();
+        wait_for("the new seal key", TIMEOUT, || {
+            let status = cluster.client(1).get("sys/sealwrap/rewrap").json();
+            let mut keys = status["data"]["seal_keys"].as_array()?.iter();
+            keys.any(|key| key["version"] == 2 && key["state"] == "active")
+                .then_some(())
+        });
+    });
+    let file = cluster.dir().join("rotated.snap").display().to_string();
+    std::fs::write(&file, saved.unwrap().body).unwrap();
+    assert!(restore(&cluster, &[&file]));
+    // The cluster has only the snapshot's own keys on record now.
+    assert!(restore(&cluster, &["-verify-only", &file]));
+    cluster.assert_no_panics();
+}

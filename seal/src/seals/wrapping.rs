@@ -55,6 +55,20 @@ impl Hsm {
         self.wrap_whole(None, Needed::Any, path, plaintext).await
     }
 
+    /// As [`Hsm::wrap_core_by_any`] with the key of `version`, which need not be the active one any more.
+    ///
+    /// # Errors
+    /// As [`Hsm::wrap_core_by_any`], and `KeyUnknown`.
+    pub async fn wrap_core_by_any_of(
+        &self,
+        version: u32,
+        path: &str,
+        plaintext: &[u8],
+    ) -> Result<Vec<u8>, HsmError> {
+        self.wrap_whole(Some(version), Needed::Any, path, plaintext)
+            .await
+    }
+
     /// As [`Hsm::wrap_core`] by the key of `version`, which need not be the active one yet.
     ///
     /// # Errors

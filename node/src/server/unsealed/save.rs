@@ -4,7 +4,7 @@
 //! - Memory does not grow with the data: a held checkpoint is read twice (tar wants to know the length before), and what
 //!   the reader has not taken yet is bounded.
 //! - Nothing is sent before the HSM has shown that it can seal the checksums.
-//! - They are never sealed by another cluster's key: a forced restore makes a save in progress fail.
+//! - They are sealed by the key that was active at the start, which the snapshot has on record. A restore that drops it makes the save fail.
 //! - Packing takes half a processor at most for each snapshot, so that requests keep theirs.
 //! - A client that takes nothing for [`STALL`] is given up, and the checkpoint with it.
 
@@ -53,6 +53,8 @@ pub(crate) struct Snapshot {
     checkpoint: Checkpoint,
     meta: Meta,
     hsm: Hsm,
+    /// Version of the seal key for the checksums.
+    seal_key: u32,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -65,9 +67,10 @@ impl Snapshot {
             .map_err(|_| unavailable("too many snapshots are being taken; try again".to_owned()))?;
         let bundle = running.bundle.load_full();
         let hsm = shared.hsm.bound_to(&bundle.config);
-        hsm.wrap_core_by_any(SUMS_PATH, b"probe")
-            .await
-            .map_err(|error| unavailable(chain(&error)))?;
+        let probe = hsm.wrap_core_by_any(SUMS_PATH, b"probe").await;
+        let probe = probe.map_err(|error| unavailable(chain(&error)))?;
+        let seal_key = strongroom_seal::wrap::wrapped_by(&probe)
+            .ok_or_else(|| unavailable("the seal returned a malformed value".to_owned()))?;
         let state = running.raft.state();
         let facts = Own {
             software: VERSION.to_owned(),
@@ -96,6 +99,7 @@ impl Snapshot {
             checkpoint,
             meta,
             hsm,
+            seal_key,
             _slot: slot,
         })
     }
@@ -110,7 +114,7 @@ impl Snapshot {
         let each = |put: &mut PutRow<'_>| self.checkpoint.each_row(put);
         let seal = |sums: &[u8]| {
             runtime
-                .block_on(self.hsm.wrap_core_by_any(SUMS_PATH, sums))
+                .block_on(self.hsm.wrap_core_by_any_of(self.seal_key, SUMS_PATH, sums))
                 .map_err(io::Error::other)
         };
         archive::write(out, &self.meta, each, seal)
