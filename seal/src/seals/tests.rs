@@ -13,7 +13,7 @@ use crate::{
     config::{BreakGlass, Recovery, SealConfig},
     error::HsmError,
     secret::SecretBytes,
-    software::keeper::{Encrypted, RemoteKey, StaticKey},
+    software::keeper::{RemoteKey, StaticKey},
     wrap::{SealWrapper, is_partial},
 };
 
@@ -32,18 +32,15 @@ impl RemoteKey for Server {
         "key".to_owned()
     }
 
-    async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError> {
-        Ok(Encrypted {
-            key: self.name(),
-            ciphertext: hex::encode(plaintext),
-        })
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
+        Ok(hex::encode(plaintext))
     }
 
-    async fn decrypt(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError> {
+    async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
         if self.0.load(Ordering::SeqCst) {
             return Err(HsmError::Timeout);
         }
-        Ok(hex::decode(&encrypted.ciphertext).unwrap().into())
+        Ok(hex::decode(ciphertext).unwrap().into())
     }
 }
 

@@ -87,13 +87,32 @@ pub trait RemoteKey: Send + Sync + 'static {
     ///
     /// # Errors
     /// `KeyServer` when the server does not do it.
-    async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError>;
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError>;
 
-    /// Decrypts what [`RemoteKey::encrypt`] gave, in a cloud also under an earlier configuration. `encrypted` is not authenticated. Takes a bounded time.
+    /// Decrypts what [`RemoteKey::encrypt`] gave. Takes a bounded time.
     ///
     /// # Errors
     /// `KeyServer` when the server does not do it.
-    async fn decrypt(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError>;
+    async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError>;
+
+    /// As [`RemoteKey::encrypt`], and says which key the service has used.
+    ///
+    /// # Errors
+    /// As [`RemoteKey::encrypt`].
+    async fn encrypt_keyed(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError> {
+        Ok(Encrypted {
+            key: self.name(),
+            ciphertext: self.encrypt(plaintext).await?,
+        })
+    }
+
+    /// Decrypts what [`RemoteKey::encrypt_keyed`] returned, in a cloud also under an earlier configuration. `encrypted` is not authenticated.
+    ///
+    /// # Errors
+    /// As [`RemoteKey::decrypt`].
+    async fn decrypt_keyed(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError> {
+        self.decrypt(&encrypted.ciphertext).await
+    }
 }
 
 /// What a [`RemoteKey`] has encrypted.
@@ -151,7 +170,7 @@ impl Keeper {
             Self::Static(keys) => (name.clone(), seal(&current(keys)?.key, key)?),
             Self::Shares(given) => (name.clone(), seal(&shared(given)?, key)?),
             Self::Remote(server) => {
-                let encrypted = server.encrypt(key.bytes()).await?;
+                let encrypted = server.encrypt_keyed(key.bytes()).await?;
                 (encrypted.key, encrypted.ciphertext)
             }
         };
@@ -179,7 +198,7 @@ impl Keeper {
                     key: kept.id.clone(),
                     ciphertext: kept.blob.clone(),
                 };
-                SoftKey::from_bytes(record.version, &server.decrypt(&encrypted).await?)
+                SoftKey::from_bytes(record.version, &server.decrypt_keyed(&encrypted).await?)
             }
         }
     }

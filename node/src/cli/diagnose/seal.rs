@@ -200,8 +200,8 @@ async fn use_seal(
         }
         Seal::Cloud(settings) => {
             let service = KeyService::new(settings);
-            let encrypted = service.encrypt(b"diagnose").await?;
-            service.decrypt(&encrypted).await?;
+            let encrypted = service.encrypt_keyed(b"diagnose").await?;
+            service.decrypt_keyed(&encrypted).await?;
             format!("the key {:?} encrypts and decrypts", encrypted.key)
         }
         Seal::Static(_) | Seal::Shamir => "the key is loaded".to_owned(),

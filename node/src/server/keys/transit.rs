@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 use serde_json::{Value, json};
 use strongroom_seal::{
-    hsm::{Encrypted, HsmError, RemoteKey},
+    hsm::{HsmError, RemoteKey},
     secret::SecretBytes,
 };
 use tokio::task::JoinHandle;
@@ -78,17 +78,13 @@ impl RemoteKey for TransitKey {
         format!("{namespace}{slash}{mount_path}/keys/{key_name}")
     }
 
-    async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError> {
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
         let plaintext = Zeroizing::new(BASE64.encode(plaintext));
         let answer = self.ask("encrypt", "plaintext", &plaintext).await?;
-        Ok(Encrypted {
-            key: self.name(),
-            ciphertext: text(&answer, "ciphertext")?.to_string(),
-        })
+        text(&answer, "ciphertext").map(|text| text.to_string())
     }
 
-    async fn decrypt(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError> {
-        let ciphertext = &encrypted.ciphertext;
+    async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
         let answer = self.ask("decrypt", "ciphertext", ciphertext).await?;
         let plaintext = text(&answer, "plaintext")?;
         let decoded = BASE64.decode(plaintext.as_bytes());

@@ -8,7 +8,7 @@ use aws_lc_rs::{
 };
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
+use strongroom_kit::crypto::Sha256;
 use strongroom_kit::{Secret, made, pem};
 
 use super::CredentialsError::{self, Misconfigured, Unavailable};

@@ -74,7 +74,18 @@ impl RemoteKey for KeyService {
         self.0.key_name()
     }
 
-    async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError> {
+    async fn encrypt(&self, plaintext: &[u8]) -> Result<String, HsmError> {
+        let Encrypted { key, ciphertext } = self.encrypt_keyed(plaintext).await?;
+        Ok(format!("{key} {ciphertext}"))
+    }
+
+    async fn decrypt(&self, ciphertext: &str) -> Result<SecretBytes, HsmError> {
+        let (key, ciphertext) = ciphertext.rsplit_once(' ').ok_or(HsmError::Rejected)?;
+        let (key, ciphertext) = (key.to_owned(), ciphertext.to_owned());
+        self.decrypt_keyed(&Encrypted { key, ciphertext }).await
+    }
+
+    async fn encrypt_keyed(&self, plaintext: &[u8]) -> Result<Encrypted, HsmError> {
         let seal = &*self.0;
         let operation = Box::pin(async {
             match &seal.key {
@@ -86,7 +97,7 @@ impl RemoteKey for KeyService {
         self.bounded("encrypt", &self.name(), operation).await
     }
 
-    async fn decrypt(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError> {
+    async fn decrypt_keyed(&self, encrypted: &Encrypted) -> Result<SecretBytes, HsmError> {
         let seal = &*self.0;
         let operation = Box::pin(async {
             match &seal.key {
