@@ -257,7 +257,7 @@ impl<'a> Call<'a> {
             request = request.basic_auth(name, Some(password));
         }
         if !self.body.is_empty() {
-            request = request.body(self.body.to_vec());
+            request = request.body(bytes::Bytes::from_owner(self.body.clone()));
         }
         let mut answer = request.send().await.map_err(broken)?;
         let status = answer.status().as_u16();
