@@ -4,6 +4,7 @@ import pytest
 from cluster import HSM, Node
 
 
+@pytest.mark.scripts
 def test_the_report_shows_layers_keys_and_attributes_but_no_names(admin, server):
     server.write("sys/mounts/assessed", type="kv", seal_wrap=True)
     for name in ("hidden-one", "hidden-two"):
@@ -23,6 +24,7 @@ def test_an_assessor_needs_only_the_report(browser, server):
 
 
 @pytest.mark.own_faults
+@pytest.mark.scripts
 def test_findings_of_all_pages_are_shown(browser, tmp_path):
     node = Node(tmp_path / "node", seal={"pkcs11": HSM}, disable_sealwrap=True).make_token()
     try:
