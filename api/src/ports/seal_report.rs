@@ -12,7 +12,7 @@ pub enum Outer {
     Barrier,
     /// A data key that the seal key wraps.
     Envelope,
-    /// The same, for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
+    /// An envelope for a value that the seal key cannot encrypt in one call: the key is RSA, or the value is too long.
     EnvelopeOnly,
     /// The seal key itself, in one call.
     Whole,

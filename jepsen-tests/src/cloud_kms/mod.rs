@@ -74,7 +74,7 @@ pub enum Fault {
     Throttled,
     /// Reports an outage.
     Unavailable,
-    /// The request's credentials expire, for good.
+    /// The request's credentials expire permanently.
     Expired,
     /// The caller lacks the permission.
     Denied,

@@ -67,7 +67,7 @@ pub(super) const FIPS_BUILD: &[Algorithm] = &[
         "identifiers, nonces of attempts and CLI logins, placeholder passwords of migrated users, password salts, OpenPGP, RSA padding outside the module and retry delays"),
 ];
 
-/// The same in either build.
+/// Algorithms that both builds run outside the module.
 #[rustfmt::skip]
 pub(super) const BOTH_BUILDS: &[Algorithm] = &[
     row("AES-SIV", &[],
