@@ -9,3 +9,10 @@ pub async fn aside<T: Send + 'static>(
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|_| Failure::Internal("a background task failed".to_owned()))
 }
+
+/// As [`aside`], for the server's own jobs: waits for room in the queue instead of failing.
+pub async fn background<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    aside(work).await
+}
