@@ -1,6 +1,6 @@
 //! How a value is protected at rest, and the condition that this has not changed.
 
-use super::{Storage, StorageError};
+use super::{Entry, Storage, StorageError};
 use crate::ports::Expect;
 
 /// How a value is protected at rest. Whoever writes a path and whoever reads it name the same one.
@@ -58,15 +58,27 @@ impl Storage {
         Ok(layer.is_some_and(|layer| layer != source.layer))
     }
 
-    /// The condition that the record still prescribes the same layer. It may have been written since, by a rewrap or a tune.
+    /// The condition that the record still prescribes the same layer.
     pub(super) async fn same_layer(
         &self,
         source: &LayerSource,
     ) -> Result<(Vec<u8>, Expect), StorageError> {
-        let (key, mut written_at) = (self.frequent_key(&source.path)?, source.written_at);
+        let is_same = |entry: &Entry| Ok((source.layer_of)(&entry.value) == Some(source.layer));
+        self.still(&source.path, source.written_at, is_same).await
+    }
+
+    /// The condition that the record at `path` is the one written at `written_at`, or a later one that `is_same`: a rewrap or a tune
+    /// writes it again.
+    pub(crate) async fn still(
+        &self,
+        path: &str,
+        mut written_at: u64,
+        is_same: impl FnOnce(&Entry) -> Result<bool, StorageError> + Send,
+    ) -> Result<(Vec<u8>, Expect), StorageError> {
+        let key = self.frequent_key(path)?;
         if self.mod_index(&key).await? != Some(written_at)
-            && let Some(entry) = Box::pin(self.get(&source.path, Layer::Barrier)).await?
-            && (source.layer_of)(&entry.value) == Some(source.layer)
+            && let Some(entry) = Box::pin(self.get(path, Layer::Barrier)).await?
+            && is_same(&entry)?
         {
             written_at = entry.mod_index;
         }

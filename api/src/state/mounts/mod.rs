@@ -35,10 +35,7 @@ use super::{
     engines,
     namespaces::{self, Namespace, State},
 };
-use crate::{
-    ports::Expect,
-    storage::{Batch, Entry, Layer, Storage, StorageError},
-};
+use crate::storage::{Batch, Entry, Layer, Storage, StorageError};
 
 /// What clients see as the version of every engine.
 pub(crate) const ENGINE_VERSION: &str =
@@ -263,23 +260,16 @@ impl Mount {
         self.namespace.local(&self.path)
     }
 
-    /// Has `batch` applied only if this mount's layer is still the same; of a namespace's `sys/` mount, also the state of the namespace.
+    /// Has `batch` applied only if the state of this mount is still the same. That of a namespace's `sys/` mount is the namespace's.
     pub(crate) async fn stays(
         &self,
         storage: &Storage,
         batch: &mut Batch,
     ) -> Result<(), StorageError> {
-        let (path, mut written_at) = (self.stored_path(), self.written_at);
-        let key = storage.frequent_key(&path)?;
-        // Rewrapping writes the entry anew, and the table in memory does not hear of it.
-        if storage.mod_index(&key).await? != Some(written_at)
-            && let Some(entry) = Box::pin(storage.get(&path, Layer::Barrier)).await?
-            && let stored = parse(&entry, self.system)?
-            && (&stored.state, stored.data_layer()) == (&self.state, self.data_layer())
-        {
-            written_at = entry.mod_index;
-        }
-        batch.check_stored(key, Expect::ModIndex(written_at));
+        let is_same = |entry: &Entry| Ok(parse(entry, self.system)?.state == self.state);
+        let path = self.stored_path();
+        let (key, expect) = storage.still(&path, self.written_at, is_same).await?;
+        batch.check_stored(key, expect);
         Ok(())
     }
 
