@@ -14,243 +14,24 @@ import contextlib
 import http.client
 import itertools
 import json
-import os
-import re
-import secrets
 import shutil
 import signal
-import ssl
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.error
-import urllib.request
 from pathlib import Path
 
-BAO_PORT = 18300
-STRONGROOM_PORT = 18200
+from cluster import Cluster, Node, bao_cluster, login_body, median, strongroom_cluster, telling_steal, wait_for, wrk
+
 RESTARTS = 5
 FAILOVERS = 10
 # With --scale so many times as often: two medians are compared, and they may differ by a fifth only.
 OFTEN = 5
 # With --scale there are two more clusters of Strongroom, with --many-keys one more, and none of OpenBao.
 SCALE_PORTS = (18300, 18400)
-
-
-class Api:
-    """A few requests of the Vault API; every other status than those expected is an error."""
-
-    def __init__(self, ca, token=""):
-        self.tls = ssl.create_default_context(cafile=ca)
-        self.token = token
-
-    def call(self, method, url, body=None, timeout=10):
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(url, data=data, method=method)
-        if self.token:
-            request.add_header("X-Vault-Token", self.token)
-        with urllib.request.urlopen(request, timeout=timeout, context=self.tls) as response:
-            text = response.read()
-            return json.loads(text) if text else {}
-
-    def healthy(self, url):
-        """Whether the node is unsealed, leader or not."""
-        try:
-            self.call("GET", f"{url}/v1/sys/health?standbyok=true&perfstandbyok=true", timeout=2)
-            return True
-        except (urllib.error.URLError, OSError):
-            return False
-
-    def is_leader(self, url):
-        return self.call("GET", f"{url}/v1/sys/leader").get("is_self", False)
-
-    def voters(self, url):
-        config = self.call("GET", f"{url}/v1/sys/storage/raft/configuration")["data"]["config"]
-        return sum(1 for server in config["servers"] if server["voter"])
-
-
-def wait_for(what, seconds, condition, pause=0.2):
-    """Polls until the condition holds."""
-    deadline = time.monotonic() + seconds
-    while True:
-        with contextlib.suppress(urllib.error.URLError, OSError, KeyError):
-            if condition():
-                return
-        if time.monotonic() > deadline:
-            sys.exit(f"gave up waiting for {what}")
-        time.sleep(pause)
-
-
-class Node:
-    """One server process that this program starts and ends."""
-
-    def __init__(self, command, environment, url, log):
-        self.command, self.environment, self.url, self.log = command, environment, url, log
-        self.process = None
-
-    def start(self):
-        with open(self.log, "ab") as log:
-            self.process = subprocess.Popen(
-                self.command, env={**os.environ, **self.environment}, stdin=subprocess.DEVNULL, stdout=log, stderr=log
-            )
-
-    def kill(self):
-        """As a power cut would."""
-        self.process.kill()
-        self.process.wait()
-        self.process = None
-
-    def stop(self):
-        if self.process is None:
-            return
-        self.process.send_signal(signal.SIGTERM)
-        try:
-            self.process.wait(60)
-        except subprocess.TimeoutExpired:
-            self.process.kill()
-            self.process.wait()
-        self.process = None
-
-    def processor_seconds(self):
-        """User and system time of all its threads so far."""
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-    def resident_mib(self):
-        for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
-                return int(line.split()[1]) / 1024
-        raise ValueError("no VmRSS")
-
-
-class Cluster:
-    """Three nodes, their API and the mounts that are measured."""
-
-    def __init__(self, name, nodes, api, mounts):
-        self.name, self.nodes, self.api, self.mounts = name, nodes, api, mounts
-
-    def wait_ready(self):
-        for node in self.nodes:
-            wait_for(f"{node.url} to unseal", 90, lambda node=node: self.api.healthy(node.url))
-        wait_for("three voters", 90, lambda: self.api.voters(self.nodes[0].url) == 3)
-        wait_for("a leader", 30, self.find_leader)
-
-    def find_leader(self):
-        for node in self.nodes:
-            if self.api.is_leader(node.url):
-                return node
-        return None
-
-    def voters_in_touch(self):
-        """Whether all three nodes serve and vote: a failover before that measures something else."""
-        leader = self.find_leader()
-        return leader is not None and all(self.api.healthy(node.url) for node in self.nodes) and self.api.voters(leader.url) == 3
-
-    def roles(self):
-        leader = self.find_leader()
-        return {"leader": leader, "follower": next(node for node in self.nodes if node is not leader)}
-
-    def stop(self):
-        for node in self.nodes:
-            node.stop()
-
-
-def slow_hsm(args, directory):
-    """Puts the tests' fault module in front of each node's HSM, with 16 sessions; gives the variables that delay every call."""
-    module, order = directory / "chaos.so", directory / "chaos.ctl"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", module, args.repository / "seal/tests/chaos.c", "-ldl", "-lpthread"], check=True)
-    order.write_text(f"delay {args.hsm_delay} all")
-    for config in directory.glob("node-*/strongroom.hcl"):
-        text = config.read_text()
-        lib = re.search(r'lib += "(.*)"', text)
-        config.write_text(text.replace(lib[0], f'lib = "{module}"\n  max_parallel = 16'))
-    return {"CHAOS_MODULE": lib[1], "CHAOS_CTL": str(order)}
-
-
-def strongroom_cluster(args, work, port=STRONGROOM_PORT):
-    """Made by deploy/try-it, then taken over, so that both clusters are started in the same way."""
-    directory = work / "strongroom"
-    try_it = [str(args.repository / "deploy" / "try-it")]
-    environment = {**os.environ, "STRONGROOM_DEMO_DIR": str(directory), "STRONGROOM_DEMO_PORT": str(port)}
-    environment["STRONGROOM_DEMO_BINARY"] = str(args.binary.resolve())
-    try:
-        subprocess.run(try_it, check=True, env=environment, stdout=subprocess.DEVNULL)
-    finally:
-        subprocess.run([*try_it, "stop", "--keep"], check=True, env=environment, stdout=subprocess.DEVNULL)
-    slow = slow_hsm(args, directory) if args.hsm_delay else {}
-    nodes = [
-        Node(
-            [str(args.binary), "server", f"-config={directory}/node-{n}/strongroom.hcl"],
-            {"SOFTHSM2_CONF": f"{directory}/hsm/node-{n}.conf", **slow},
-            f"https://127.0.0.1:{port + 10 * n}",
-            directory / f"node-{n}" / "log",
-        )
-        for n in (1, 2, 3)
-    ]
-    token = json.loads((directory / "init.json").read_text())["root_token"]
-    cluster = Cluster("strongroom", nodes, Api(directory / "tls" / "ca.pem", token), ["plain", "wrapped"])
-    for node in nodes:
-        node.start()
-    return cluster, directory / "tls"
-
-
-BAO_CONFIG = """
-api_addr     = "https://127.0.0.1:{port}"
-cluster_addr = "https://127.0.0.1:{cluster_port}"
-log_level    = "warn"
-unsafe_allow_api_audit_creation = true
-listener "tcp" {{
-  address       = "127.0.0.1:{port}"
-  tls_cert_file = "{tls}/server.pem"
-  tls_key_file  = "{tls}/server-key.pem"
-}}
-seal "static" {{
-  current_key_id = "bench"
-  current_key    = "file://{key}"
-}}
-storage "raft" {{
-  path    = "{path}"
-  node_id = "bao-{n}"
-  performance_multiplier = 1
-{joins}
-}}
-"""
-
-
-def bao_cluster(args, work, tls):
-    directory = work / "bao"
-    directory.mkdir()
-    (directory / "key").write_bytes(secrets.token_bytes(32))
-    nodes = []
-    for n in (1, 2, 3):
-        port = BAO_PORT + 10 * n
-        path = directory / f"node-{n}"
-        path.mkdir()
-        joins = "\n".join(
-            f'  retry_join {{\n    leader_api_addr = "https://127.0.0.1:{BAO_PORT + 10 * other}"\n'
-            f'    leader_ca_cert_file = "{tls}/ca.pem"\n  }}'
-            for other in (1, 2, 3)
-            if other != n
-        )
-        config = directory / f"node-{n}.hcl"
-        config.write_text(
-            BAO_CONFIG.format(
-                port=port, cluster_port=port + 1, tls=tls, key=directory / "key", path=path, n=n, joins=joins
-            )
-        )
-        nodes.append(
-            Node([str(args.bao), "server", f"-config={config}"], {}, f"https://127.0.0.1:{port}", directory / f"log-{n}")
-        )
-    cluster = Cluster("openbao", nodes, Api(tls / "ca.pem"), ["plain"])
-    for node in nodes:
-        node.start()
-    url = nodes[0].url
-    wait_for("OpenBao to answer", 30, lambda: "initialized" in cluster.api.call("GET", f"{url}/v1/sys/init"))
-    answer = cluster.api.call("PUT", f"{url}/v1/sys/init", {"recovery_shares": 1, "recovery_threshold": 1}, timeout=60)
-    cluster.api.token = answer["root_token"]
-    return cluster
 
 
 def enable_mounts(cluster):
@@ -267,18 +48,6 @@ def load(args, cluster, node, mount, operation, connections, start=0, token=None
     result = wrk(args, node, connections, "1" if connections == 1 or operation in ("fill", "scan") else "2", what)
     spent = sum(each.processor_seconds() for each in cluster.nodes) - before
     return {**result, "processor_us": spent * 1e6 / max(result["requests"], 1)}
-
-
-def wrk(args, node, connections, threads, what):
-    """Requests per second and latencies."""
-    lua = args.repository / "deploy" / "bench" / "kv.lua"
-    command = ["wrk", "-t", threads, "-c", str(connections), "-d", f"{args.seconds}s", "--timeout", "10s", "-s", str(lua)]
-    command += [node.url, "--", *what]
-    output = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-    line = next(line for line in output.splitlines() if line.startswith("RESULT "))
-    result = json.loads(line.removeprefix("RESULT "))
-    result["per_second"] = result["requests"] / (result["microseconds"] / 1e6)
-    return result
 
 
 def each_key(args, cluster, mount, operation):
@@ -329,16 +98,6 @@ def ordinary_token(cluster, url):
         rules.append(f'path "{last}/*" {{ capabilities = ["create", "read", "update"] }}')
         cluster.api.call("PUT", f"{url}/v1/sys/policies/acl/{name}", {"policy": "\n".join(rules)})
     return cluster.api.call("POST", f"{url}/v1/auth/token/create", {"policies": names})["auth"]["client_token"]
-
-
-def login_body(cluster, url):
-    """What an application logs in with."""
-    call = cluster.api.call
-    call("POST", f"{url}/v1/sys/auth/approle", {"type": "approle"})
-    call("POST", f"{url}/v1/auth/approle/role/bench", {"token_ttl": "1h", "token_policies": "default"})
-    role_id = call("GET", f"{url}/v1/auth/approle/role/bench/role-id")["data"]["role_id"]
-    secret_id = call("POST", f"{url}/v1/auth/approle/role/bench/secret-id", {})["data"]["secret_id"]
-    return json.dumps({"role_id": role_id, "secret_id": secret_id})
 
 
 def signed_token(work):
@@ -652,10 +411,6 @@ def step_down(cluster, leader):
     cluster.api.call("PUT", f"{leader.url}/v1/sys/step-down", timeout=30)
 
 
-def median(results, field):
-    return statistics.median(result[field] for result in results)
-
-
 def print_tables(args, rows, restarts, failovers, memory):
     print(f"\nRequests per second, {args.size}-byte values, {args.keys} keys, {args.seconds} s a run, median of {args.rounds} (p50 / p99 in ms; failed)\n")
     print("| | Strongroom | OpenBao | ratio | Strongroom, seal-wrapped |")
@@ -694,22 +449,6 @@ def print_tables(args, rows, restarts, failovers, memory):
     print("|---|---|---|")
     for role in ("leader", "follower"):
         print(f"| {role} | {memory['strongroom', role]:.0f} | {memory['openbao', role]:.0f} |")
-
-
-def ticks():
-    """Processor time since boot that this machine has used, and that it wanted and its host gave to others (`steal` in proc(5))."""
-    user, nice, system, _idle, _waiting, irq, softirq, steal = map(int, Path("/proc/stat").read_text().split()[1:9])
-    return user + nice + system + irq + softirq, steal
-
-
-@contextlib.contextmanager
-def telling_steal():
-    before = ticks()
-    yield
-    used, stolen = (now - then for now, then in zip(ticks(), before))
-    share = 100 * stolen / max(used + stolen, 1)
-    advice = ": too much for these figures to be compared with others" if share > 5 else ""
-    print(f"\nThe host withheld {share:.0f} % of the processor time that this machine wanted{advice}.")
 
 
 def main():

@@ -19,7 +19,7 @@ import time
 from ctypes import byref, c_char_p, c_ulong, c_void_p
 from pathlib import Path
 
-from bench import Api, Node, telling_steal, wait_for, wrk
+from cluster import Api, Node, telling_steal, wait_for, wrk
 
 PIN = "12345678"
 KEYS = 200
