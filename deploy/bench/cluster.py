@@ -26,7 +26,7 @@ STRONGROOM_PORT = 18200
 class Api:
     """A few requests of the Vault API; every other status than those expected is an error."""
 
-    def __init__(self, ca: Path, token: str = "") -> None:
+    def __init__(self, ca: Path | None, token: str = "") -> None:
         self.tls = ssl.create_default_context(cafile=ca)
         self.token = token
 
