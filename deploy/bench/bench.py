@@ -1,4 +1,6 @@
-"""Measures a three-node Strongroom cluster beside a three-node OpenBao cluster; started by deploy/bench/run.
+"""Measures three-node clusters of Strongroom, Vault and OpenBao; started by deploy/bench/run.
+
+The default run is in headline.py, --isolation in isolation.py, and the other modes are here.
 
 In: the binaries. Out: a table on standard output and, if asked, JSON. Everything runs on 127.0.0.1 in a temporary
 directory that is removed at the end; every process started is ended by its pid.
@@ -14,6 +16,7 @@ import contextlib
 import http.client
 import itertools
 import json
+import os
 import shutil
 import signal
 import statistics
@@ -24,6 +27,8 @@ import time
 import urllib.error
 from pathlib import Path
 
+import headline
+import isolation
 from cluster import Cluster, Node, bao_cluster, login_body, median, strongroom_cluster, telling_steal, wait_for, wrk
 
 RESTARTS = 5
@@ -451,34 +456,57 @@ def print_tables(args, rows, restarts, failovers, memory):
         print(f"| {role} | {memory['strongroom', role]:.0f} | {memory['openbao', role]:.0f} |")
 
 
+def positive(text: str) -> int:
+    if int(text) < 1:
+        raise argparse.ArgumentTypeError("must be at least 1")
+    return int(text)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--repository", type=Path, required=True)
     parser.add_argument("--binary", type=Path, required=True)
     parser.add_argument("--bao", type=Path)
+    parser.add_argument("--vault", type=Path, default=os.environ.get("STRONGROOM_TEST_VAULT") or None, help="default: $STRONGROOM_TEST_VAULT")
+    parser.add_argument("--compare", type=Path, metavar="FILE", help="also measure this Strongroom binary, in the default run or with --isolation")
+    parser.add_argument("--isolation", action="store_true", help="measure only the latency of reads beside CPU-heavy requests")
+    parser.add_argument("--revocations", type=positive, default=10_000, metavar="N", help="with --isolation: entries of the CRL")
+    parser.add_argument("--kv1", action="store_true", help="measure KV 1 with the root token, restarts and memory, beside OpenBao")
     parser.add_argument("--train", action="store_true", help="measure nothing: load for deploy/build, without OpenBao")
-    parser.add_argument("--seconds", type=int, default=4)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=positive, help="of one measurement; default: 4, or 8 with --isolation")
+    parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--json", type=Path)
     parser.add_argument("--size", type=int, default=256, help="bytes of a value")
-    parser.add_argument("--keys", type=int, default=1000, help="keys written before, and read and written again")
-    parser.add_argument("--failovers", action="store_true", help="also end the leader, in two ways, ten times each")
+    parser.add_argument("--keys", type=positive, default=1000, help="keys written before, and read and written again")
+    parser.add_argument("--failovers", action="store_true", help="implies --kv1: also end the leader, in two ways, ten times each")
     parser.add_argument("--layers", action="store_true", help="measure only what policies, versions, audit, engines and logins cost")
     parser.add_argument("--scale", action="store_true", help="measure only what a million tokens and 10,000 mounts cost")
     parser.add_argument("--tokens", type=int, default=1_000_000, help="with --scale: another number than a million")
     parser.add_argument("--many-keys", type=int, metavar="N", help="measure only what a GET costs among so many keys, beside --keys")
     parser.add_argument("--scrub", action="store_true", help="measure only what a running scrub costs")
-    parser.add_argument("--hsm-delay", type=int, metavar="MS", help="every call of the HSM takes so much longer; see the seal-wrapped column")
-    parser.add_argument("--quick", action="store_true", help="only 64 connections to the leader")
-    parser.add_argument("--profile", type=Path, metavar="DIR", help="also write flame graphs of the leader under load there")
+    parser.add_argument("--hsm-delay", type=int, metavar="MS", help="every call of the HSM takes so much longer, which affects seal-wrapped mounts")
+    parser.add_argument("--quick", action="store_true", help="implies --kv1: only 64 connections to the leader")
+    parser.add_argument("--profile", type=Path, metavar="DIR", help="implies --kv1: also write flame graphs of the leader under load there")
     args = parser.parse_args()
-    if not (args.bao or args.train or args.scale or args.many_keys or args.scrub):
+    args.seconds = args.seconds or (8 if args.isolation else 4)
+    without_peer = args.train or args.scale or args.many_keys or args.scrub
+    other_mode = without_peer or args.layers or args.kv1 or args.quick or args.failovers or args.profile
+    if other_mode and (args.isolation or args.compare):
+        parser.error("--isolation and --compare cannot be combined with another mode")
+    if args.compare and not shutil.which(args.compare.resolve()):
+        parser.error(f"--compare: {args.compare} is not an executable file")
+    if other_mode and not (without_peer or args.bao):
         parser.error("--bao is needed")
     if args.profile and not all(map(shutil.which, ("perf", "inferno-collapse-perf", "inferno-flamegraph"))):
         parser.error("--profile needs perf (package linux-perf) and inferno (`cargo install inferno`)")
 
     with telling_steal():
-        run(args)
+        if other_mode:
+            run(args)
+        elif args.isolation:
+            isolation.run(args)
+        else:
+            headline.run(args)
 
 
 def run(args):

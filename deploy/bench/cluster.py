@@ -21,6 +21,7 @@ from typing import Any
 
 BAO_PORT = 18300
 STRONGROOM_PORT = 18200
+VAULT_PORT = 18400
 
 
 class Api:
@@ -28,7 +29,7 @@ class Api:
 
     def __init__(self, ca: Path | None, token: str = "") -> None:
         self.tls = ssl.create_default_context(cafile=ca)
-        self.token = token
+        self.ca, self.token = ca, token
 
     def call(self, method: str, url: str, body: object = None, timeout: float = 10) -> Any:
         data = None if body is None else json.dumps(body).encode()
@@ -104,9 +105,14 @@ class Node:
         self.process = None
 
     def processor_seconds(self) -> float:
-        """User and system time of all its threads so far."""
-        fields = Path(f"/proc/{self.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        """User and system time so far, with that of its children: Strongroom calls the HSM in a helper process."""
+        pid, total = self.pid, 0
+        for stat in Path("/proc").glob("[0-9]*/stat"):
+            with contextlib.suppress(OSError):
+                fields = stat.read_bytes().rpartition(b")")[2].split()
+                if pid in (int(stat.parent.name), int(fields[1])):
+                    total += sum(map(int, fields[11:15]))
+        return total / os.sysconf("SC_CLK_TCK")
 
     def resident_mib(self) -> float:
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
@@ -199,65 +205,86 @@ def strongroom_cluster(args: argparse.Namespace, work: Path, port: int = STRONGR
     return cluster, directory / "tls"
 
 
-BAO_CONFIG = """
+PEER_CONFIG = """
 api_addr     = "https://127.0.0.1:{port}"
 cluster_addr = "https://127.0.0.1:{cluster_port}"
 log_level    = "warn"
-unsafe_allow_api_audit_creation = true
+{settings}
 listener "tcp" {{
   address       = "127.0.0.1:{port}"
   tls_cert_file = "{tls}/server.pem"
   tls_key_file  = "{tls}/server-key.pem"
 }}
-seal "static" {{
-  current_key_id = "bench"
-  current_key    = "file://{key}"
-}}
 storage "raft" {{
   path    = "{path}"
-  node_id = "bao-{n}"
+  node_id = "node-{n}"
   performance_multiplier = 1
 {joins}
 }}
 """
 
+BAO_SETTINGS = """
+unsafe_allow_api_audit_creation = true
+seal "static" {{
+  current_key_id = "bench"
+  current_key    = "file://{key}"
+}}
+"""
 
-def bao_cluster(args: argparse.Namespace, work: Path, tls: Path) -> Cluster:
-    directory = work / "bao"
-    directory.mkdir()
-    (directory / "key").write_bytes(secrets.token_bytes(32))
+
+@contextlib.contextmanager
+def starting_peer(name: str, binary: Path, directory: Path, tls: Path, first_port: int, settings: str) -> Iterator[Cluster]:
+    """Starts three uninitialized nodes of Vault or OpenBao, and stops them if the block fails."""
     nodes = []
     for n in (1, 2, 3):
-        port = BAO_PORT + 10 * n
+        port = first_port + 10 * n
         path = directory / f"node-{n}"
-        path.mkdir()
+        path.mkdir(parents=True)
         joins = "\n".join(
-            f'  retry_join {{\n    leader_api_addr = "https://127.0.0.1:{BAO_PORT + 10 * other}"\n'
-            f'    leader_ca_cert_file = "{tls}/ca.pem"\n  }}'
+            f'  retry_join {{\n    leader_api_addr = "https://127.0.0.1:{first_port + 10 * other}"\n    leader_ca_cert_file = "{tls}/ca.pem"\n  }}'
             for other in (1, 2, 3)
             if other != n
         )
         config = directory / f"node-{n}.hcl"
-        config.write_text(
-            BAO_CONFIG.format(
-                port=port, cluster_port=port + 1, tls=tls, key=directory / "key", path=path, n=n, joins=joins
-            )
-        )
-        nodes.append(
-            Node([str(args.bao), "server", f"-config={config}"], {}, f"https://127.0.0.1:{port}", directory / f"log-{n}")
-        )
-    cluster = Cluster("openbao", nodes, Api(tls / "ca.pem"), ["plain"])
-    for node in nodes:
-        node.start()
-    url = nodes[0].url
-    wait_for("OpenBao to answer", 30, lambda: "initialized" in cluster.api.call("GET", f"{url}/v1/sys/init"))
-    answer = cluster.api.call("PUT", f"{url}/v1/sys/init", {"recovery_shares": 1, "recovery_threshold": 1}, timeout=60)
-    cluster.api.token = answer["root_token"]
+        config.write_text(PEER_CONFIG.format(port=port, cluster_port=port + 1, settings=settings, tls=tls, path=path, n=n, joins=joins))
+        environment = {"HOME": str(directory), "AWS_EC2_METADATA_DISABLED": "true"}
+        nodes.append(Node([str(binary), "server", f"-config={config}"], environment, f"https://127.0.0.1:{port}", directory / f"log-{n}"))
+    cluster = Cluster(name, nodes, Api(tls / "ca.pem"), ["plain"])
+    try:
+        for node in nodes:
+            node.start()
+        wait_for(f"{name} to respond", 30, lambda: "initialized" in cluster.api.call("GET", f"{nodes[0].url}/v1/sys/init"))
+        yield cluster
+    except BaseException:
+        cluster.stop()
+        raise
+
+
+def bao_cluster(args: argparse.Namespace, work: Path, tls: Path) -> Cluster:
+    key = work / "bao-key"
+    key.write_bytes(secrets.token_bytes(32))
+    with starting_peer("openbao", args.bao, work / "bao", tls, BAO_PORT, BAO_SETTINGS.format(key=key)) as cluster:
+        response = cluster.api.call("PUT", f"{cluster.nodes[0].url}/v1/sys/init", {"recovery_shares": 1, "recovery_threshold": 1}, timeout=60)
+        cluster.api.token = response["root_token"]
+    return cluster
+
+
+def vault_cluster(args: argparse.Namespace, work: Path, tls: Path) -> Cluster:
+    """With a Shamir seal, so a node that is restarted stays sealed."""
+    with starting_peer("vault", args.vault, work / "vault", tls, VAULT_PORT, "disable_mlock = true") as cluster:
+        response = cluster.api.call("PUT", f"{cluster.nodes[0].url}/v1/sys/init", {"secret_shares": 1, "secret_threshold": 1}, timeout=60)
+        cluster.api.token = response["root_token"]
+
+        def unseal(node: Node) -> bool:
+            return not cluster.api.call("PUT", f"{node.url}/v1/sys/unseal", {"key": response["keys"][0]}, timeout=60)["sealed"]
+
+        for node in cluster.nodes:
+            wait_for(f"{node.url} to unseal", 90, functools.partial(unseal, node), pause=1)
     return cluster
 
 
 def wrk(args: argparse.Namespace, node: Node, connections: int, threads: str, what: list[str]) -> dict[str, float]:
-    """Requests per second and latencies."""
+    """Requests per second and latencies. `requests` and `per_second` include error responses; `served` does not."""
     lua = args.repository / "deploy" / "bench" / "kv.lua"
     command = ["wrk", "-t", threads, "-c", str(connections), "-d", f"{args.seconds}s", "--timeout", "10s", "-s", str(lua)]
     command += [node.url, "--", *what]
@@ -265,6 +292,7 @@ def wrk(args: argparse.Namespace, node: Node, connections: int, threads: str, wh
     line = next(line for line in output.splitlines() if line.startswith("RESULT "))
     result: dict[str, float] = json.loads(line.removeprefix("RESULT "))
     result["per_second"] = result["requests"] / (result["microseconds"] / 1e6)
+    result["served"] = max(result["requests"] - result["failed"], 0)
     return result
 
 
