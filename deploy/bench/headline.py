@@ -10,13 +10,12 @@ import shutil
 import statistics
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from clients import repeat
-from cluster import Cluster, Node, bao_cluster, login_body, vault_cluster, wrk
+from cluster import Node, bao_cluster, login_body, vault_cluster, wrk
 from production import READ, Deployment, deploy, key_value, start_strongrooms
 from report import number, print_table
 
@@ -69,22 +68,13 @@ def loads(logins: dict[str, str]) -> dict[str, Load]:
     }
 
 
-def settle(cluster: Cluster) -> None:
-    """Waits up to 3 s until the cluster uses less than a fifth of a core, so that abandoned requests do not slow down the next turn."""
-    for _ in range(15):
-        before = cluster.processor_seconds()
-        time.sleep(0.2)
-        if cluster.processor_seconds() - before < 0.04:
-            return
-
-
 def take_turn(args: argparse.Namespace, deployment: Deployment, load: Load) -> Turn:
     cluster = deployment.cluster
     leader = cluster.leader()
     before = cluster.processor_seconds()
     turn = load(args, deployment, leader)
     turn.cpu_seconds = cluster.processor_seconds() - before
-    settle(cluster)
+    deployment.settle()
     if cluster.leader() is not leader:
         # A former leader may respond with redirects, which wrk counts as successes.
         print(f"{cluster.name} changed its leader: all requests of this turn count as failed", file=sys.stderr)

@@ -5,11 +5,12 @@ import base64
 import contextlib
 import functools
 import json
+import multiprocessing
 import sys
 import tempfile
 import time
 from collections.abc import Callable
-from concurrent.futures import Executor, ProcessPoolExecutor, ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -32,9 +33,9 @@ LOGIN = post("auth/userpass/login/bench", PASSWORD)
 PLAINTEXT = base64.b64encode(bytes(256)).decode()
 
 Row = dict[str, Any]
-# Both take a duration in seconds.
-Probe = Callable[[float], Samples]
-Load = Callable[[int], dict[str, Any]]
+# Both take the leader and a duration in seconds.
+Probe = Callable[[Node, float], Samples]
+Load = Callable[[Node, int], dict[str, Any]]
 
 
 def heavy_loads(args: argparse.Namespace) -> dict[str, list[Request]]:
@@ -66,7 +67,8 @@ def prepare(args: argparse.Namespace, root: Target) -> None:
         ]
     send_all(root, setup, clients=1)
     issued = send_all(root, [post("revoked/issue/bench", {"common_name": "bench.example.org"})] * args.revocations)
-    send_all(root, [post("revoked/revoke", {"serial_number": each["data"]["serial_number"]}) for each in issued])
+    # One at a time: concurrent revocations can conflict.
+    send_all(root, [post("revoked/revoke", {"serial_number": each["data"]["serial_number"]}) for each in issued], clients=1)
 
 
 def raft_term(cluster: Cluster) -> int:
@@ -82,28 +84,35 @@ def raft_term(cluster: Cluster) -> int:
     return max(terms)
 
 
-def heavy(target: Target, operation: list[Request], seconds: int) -> dict[str, Any]:
-    return repeat(target, operation, CLIENTS, seconds).summary()
+def heavy(deployment: Deployment, operation: list[Request], leader: Node, seconds: int) -> dict[str, Any]:
+    target = deployment.target(leader, "" if operation == [LOGIN] else deployment.cluster.api.token)
+    # In a process of its own, the load never holds the probe's interpreter lock.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        return pool.submit(repeat, target, operation, CLIENTS, seconds).result().summary()
 
 
-def saturating_reads(args: argparse.Namespace, leader: Node, what: list[str], seconds: int) -> dict[str, Any]:
-    result = wrk(argparse.Namespace(**{**vars(args), "seconds": seconds}), leader, READ_CONNECTIONS, "2", what)
+def saturating_reads(args: argparse.Namespace, deployment: Deployment, leader: Node, seconds: int) -> dict[str, Any]:
+    result = wrk(argparse.Namespace(**{**vars(args), "seconds": seconds}), leader, READ_CONNECTIONS, "2", key_value(args, deployment, "get"))
     served = int(result["served"])
     return {"served": served, "failed": int(result["failed"]), "failures": {}, "per_second": served / (result["microseconds"] / 1e6)}
 
 
-def beside(args: argparse.Namespace, deployment: Deployment, probe: Probe, load: Load, pool: Executor) -> Row:
-    """Runs the probe before, beside and after the load, and the load in the pool."""
-    term = raft_term(deployment.cluster)
-    with pool:
-        before = probe(min(IDLE_SECONDS, args.seconds))
-        running = pool.submit(load, args.seconds + 2 * MARGIN_SECONDS)
+def beside(args: argparse.Namespace, deployment: Deployment, probe: Probe, load: Load) -> Row:
+    """Runs the probe before, beside and after the load."""
+    cluster = deployment.cluster
+
+    def idle() -> Samples:
+        deployment.settle()
+        deployment.discard_audit()
+        return probe(cluster.leader(), min(IDLE_SECONDS, args.seconds))
+
+    before = idle()
+    term, leader = raft_term(cluster), cluster.leader()
+    with ThreadPoolExecutor(1) as pool:
+        running = pool.submit(load, leader, args.seconds + 2 * MARGIN_SECONDS)
         time.sleep(MARGIN_SECONDS)
-        during = probe(args.seconds)
-        # Includes the requests that are still in flight, so that none runs into the idle samples.
-        load_summary = running.result()
-    after = probe(min(IDLE_SECONDS, args.seconds))
-    deployment.discard_audit()
+        during = probe(leader, args.seconds)
+    after = idle()
     idle_p99, p99 = (before + after).percentile(99), during.percentile(99)
     return {
         "idle": (before + after).summary(),
@@ -111,30 +120,22 @@ def beside(args: argparse.Namespace, deployment: Deployment, probe: Probe, load:
         "idle_after": after.summary(),
         "beside": during.summary(),
         "p99_ratio": p99 / idle_p99 if p99 and idle_p99 else None,
-        "load": load_summary,
-        "elections": raft_term(deployment.cluster) - term,
+        "load": running.result(),
+        "elections": raft_term(cluster) - term,
     }
 
 
 def measure(args: argparse.Namespace, deployment: Deployment) -> dict[str, dict[str, Row]]:
     cluster = deployment.cluster
     prepare(args, deployment.target(cluster.leader(), cluster.api.token))
-    deployment.discard_audit()
 
-    def probe(leader: Node, token: str, request: Request) -> Probe:
-        return functools.partial(repeat, deployment.target(leader, token), [request], 1, pause=PAUSE_SECONDS)
-
-    reads = {}
-    for name, operation in heavy_loads(args).items():
+    def row(name: str, token: str, request: Request, load: Load) -> Row:
         print(f"{cluster.name}: {name}", file=sys.stderr)
-        leader = cluster.leader()
-        target = deployment.target(leader, "" if operation == [LOGIN] else cluster.api.token)
-        # In a process of its own, the load never holds the probe's interpreter lock.
-        reads[name] = beside(args, deployment, probe(leader, deployment.token, READ), functools.partial(heavy, target, operation), ProcessPoolExecutor(1))
-    name, leader = f"KV reads on {READ_CONNECTIONS} connections", cluster.leader()
-    print(f"{cluster.name}: {name}", file=sys.stderr)
-    load = functools.partial(saturating_reads, args, leader, key_value(args, deployment, "get"))
-    return {"reads": reads, "logins": {name: beside(args, deployment, probe(leader, "", LOGIN), load, ThreadPoolExecutor(1))}}
+        return beside(args, deployment, lambda leader, seconds: repeat(deployment.target(leader, token), [request], 1, seconds, pause=PAUSE_SECONDS), load)
+
+    reads = {name: row(name, deployment.token, READ, functools.partial(heavy, deployment, operation)) for name, operation in heavy_loads(args).items()}
+    name = f"KV reads on {READ_CONNECTIONS} connections"
+    return {"reads": reads, "logins": {name: row(name, "", LOGIN, functools.partial(saturating_reads, args, deployment))}}
 
 
 def print_rows(title: str, rows: dict[str, Row]) -> None:

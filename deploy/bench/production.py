@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import os
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -26,6 +27,14 @@ class Deployment:
 
     def target(self, node: Node, token: str) -> Target:
         return Target(node.url, self.cluster.api.ca, token)
+
+    def settle(self) -> None:
+        """Waits up to 5 s until the cluster uses less than a fifth of a core, so that abandoned requests do not slow down the next measurement."""
+        for _ in range(25):
+            before = self.cluster.processor_seconds()
+            time.sleep(0.2)
+            if self.cluster.processor_seconds() - before < 0.04:
+                return
 
     def discard_audit(self) -> None:
         """Frees the disk, and spares the next measurement the writeback."""
