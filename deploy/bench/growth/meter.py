@@ -1,0 +1,98 @@
+"""Measures a block of a step: wall time, the nodes' CPU time and their peak memory, including work that the leader continues in the background."""
+
+import contextlib
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from .client import require
+from .site import Site
+
+POLL = 0.01
+# The leader looks for background work every second, so a longer time without a commit suggests that none is left.
+QUIET = 1.3
+# A single commit this far from all others is housekeeping, such as saving the barrier's encryption count.
+STRAY = 0.25
+# For one bulk operation.
+DEADLINE = 180
+
+
+class Reading(NamedTuple):
+    wall: float
+    cpu: float
+
+
+class Commits(NamedTuple):
+    """Commits that appeared between two polls."""
+
+    number: int
+    before: Reading
+    after: Reading
+
+
+class Meter:
+    """Each measured block adds a sample."""
+
+    def __init__(self, site: Site) -> None:
+        self.site = site
+        self.samples: list[Reading] = []
+        self.reset_memory()
+
+    def reset_memory(self) -> None:
+        """Leaves what has happened so far out of the peak memory."""
+        self.start_mib = self.site.peak_mib() if self.site.reset_peak_memory() else None
+
+    def _read(self) -> Reading:
+        return Reading(time.perf_counter(), self.site.cpu_seconds())
+
+    def _add(self, start: Reading, end: Reading) -> None:
+        self.samples.append(Reading(end.wall - start.wall, end.cpu - start.cpu))
+        # Read here, because checking the outcome, such as by a listing, takes memory too.
+        self.peak_mib = self.site.peak_mib()
+
+    @contextlib.contextmanager
+    def timed(self) -> Iterator[None]:
+        """Measures the block."""
+        start = self._read()
+        yield
+        self._add(start, self._read())
+
+    @contextlib.contextmanager
+    def until_done(self, is_done: Callable[[], bool]) -> Iterator[None]:
+        """Measures the block and the background work that follows it, up to the last commit."""
+        start = self._read()
+        yield
+        end = self._read()
+        commits = self._watch(is_done)
+        self._add(start, commits[-1].after if commits else end)
+
+    def background(self, is_done: Callable[[], bool]) -> None:
+        """Measures work that the leader is about to start on a timer, from its first commit to its last."""
+        commits = self._watch(is_done)
+        require(commits, "the leader committed nothing")
+        if len(commits) > 1 and commits[0].number == 1 and commits[1].before.wall - commits[0].after.wall > STRAY:
+            del commits[0]
+        self._add(commits[0].before, commits[-1].after)
+
+    def _watch(self, is_done: Callable[[], bool]) -> list[Commits]:
+        """Polls the commit index. `is_done` may be expensive, so it is called only while nothing is committed."""
+        commits: list[Commits] = []
+        index, last = self.site.committed_index(), self._read()
+        started = active_at = last.wall
+        while True:
+            time.sleep(POLL)
+            new_index, now = self.site.committed_index(), self._read()
+            require(now.wall - started < DEADLINE, f"the background work is not done after {DEADLINE} s")
+            if new_index != index:
+                commits.append(Commits(new_index - index, last, now))
+                active_at = now.wall
+            elif now.wall - active_at > QUIET:
+                if is_done() and self.site.committed_index() == index:
+                    break
+                active_at = time.perf_counter()
+            index, last = new_index, now
+        if commits and commits[-1].number == 1:
+            previous = commits[-2].after.wall if len(commits) > 1 else started
+            if commits[-1].before.wall - previous > STRAY:
+                commits.pop()
+        return commits
