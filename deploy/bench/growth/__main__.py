@@ -57,6 +57,8 @@ def options() -> argparse.Namespace:
 
 def show(args: argparse.Namespace, rows: list[report.Row], row: report.Row) -> None:
     """Also saves the rows so far, which an interrupted run then leaves behind."""
+    if not rows:
+        print(report.HEADER)
     rows.append(row)
     print(report.markdown(row), flush=True)
     if args.json:
@@ -89,7 +91,6 @@ def main() -> int:
     # As with Ctrl-C, the nodes are stopped and their data is removed.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     rows: list[report.Row] = []
-    print(report.HEADER, flush=True)
     if args.from_json:
         for row in args.rows:
             show(args, rows, row)

@@ -64,14 +64,19 @@ class Meter:
         yield
         end = self._read()
         commits = self._watch(is_done)
-        self._add(start, commits[-1].after if commits else end)
+        ends = [end, *(each.after for each in commits)]
+        if commits and is_stray(commits[-1], commits[-1].before.wall - ends[-2].wall):
+            ends.pop()
+        self._add(start, ends[-1])
 
     def background(self, is_done: Callable[[], bool]) -> None:
         """Measures work that the leader is about to start on a timer, from its first commit to its last."""
         commits = self._watch(is_done)
         require(commits, "the leader committed nothing")
-        if len(commits) > 1 and commits[0].number == 1 and commits[1].before.wall - commits[0].after.wall > STRAY:
+        if len(commits) > 1 and is_stray(commits[0], commits[1].before.wall - commits[0].after.wall):
             del commits[0]
+        if len(commits) > 1 and is_stray(commits[-1], commits[-1].before.wall - commits[-2].after.wall):
+            del commits[-1]
         self._add(commits[0].before, commits[-1].after)
 
     def _watch(self, is_done: Callable[[], bool]) -> list[Commits]:
@@ -91,8 +96,8 @@ class Meter:
                     break
                 active_at = time.perf_counter()
             index, last = new_index, now
-        if commits and commits[-1].number == 1:
-            previous = commits[-2].after.wall if len(commits) > 1 else started
-            if commits[-1].before.wall - previous > STRAY:
-                commits.pop()
         return commits
+
+
+def is_stray(commits: Commits, gap: float) -> bool:
+    return commits.number == 1 and gap > STRAY

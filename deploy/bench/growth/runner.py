@@ -10,6 +10,7 @@ import time
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 
+from .client import Failure
 from .meter import Meter
 from .report import Cost, Row
 from .site import Site
@@ -25,6 +26,10 @@ SINGLE_SECONDS = 3
 MIN_TURNS = 3
 BULK_SECONDS = 8
 BULK_ROUNDS = 9
+
+
+def describe(error: BaseException) -> str:
+    return str(error) if isinstance(error, Failure | SystemExit) else f"{type(error).__name__}: {error}"
 
 
 @dataclass
@@ -51,6 +56,8 @@ class Tally:
             for _ in range(samples):
                 self.runs += 1
                 step.run(meter, self.runs)
+        except ERRORS as error:
+            raise Failure(f"at size {step.size:,}: {describe(error)}") from error
         finally:
             gc.enable()
         if meter.start_mib:
@@ -87,13 +94,10 @@ def sample_bulk(small: Side, large: Side, rounds: int) -> None:
     """A long run averages out noise by itself, so only the small size is sure to get all `rounds`."""
     started = time.monotonic()
     for turn in range(max(rounds, BULK_ROUNDS)):
-        has_time = time.monotonic() - started < BULK_SECONDS or (small[1].is_constant and turn < rounds)
-        for site, step, tally in (small, large) if has_time else (small,) if turn < rounds else ():
-            tally.turn(site, step)
-
-
-def describe(error: BaseException) -> str:
-    return f"{type(error).__name__}: {error}"
+        has_time = time.monotonic() - started < BULK_SECONDS
+        for (site, step, tally), least in ((small, rounds), (large, rounds if large[1].is_constant else 1)):
+            if has_time or turn < least:
+                tally.turn(site, step)
 
 
 @dataclass
@@ -146,7 +150,7 @@ class Runner:
         return tallies
 
     def _measure(self, small: Side, large: Side) -> Row:
-        step, error = small[1], small[2].error
+        step, error, changes = small[1], small[2].error, 0
         try:
             if step.kind is Kind.SINGLE:
                 self.small.settle()
@@ -159,7 +163,10 @@ class Runner:
                     tally.turn(site, own)
         except ERRORS as caught:
             error = describe(caught)
-        changes = sum(tally.leader_changes + site.take_leader_changes() for site, _, tally in (small, large))
+        try:
+            changes = sum(tally.leader_changes + site.take_leader_changes() for site, _, tally in (small, large))
+        except ERRORS as caught:
+            error = error or f"reading the Raft term: {describe(caught)}"
         if error:
             return Row(step.area, step.title, step.limit, leader_changes=changes, error=error)
         small_cost, large_cost = (tally.cost(own.size) for _, own, tally in (small, large))

@@ -66,10 +66,16 @@ class Site:
         self.connection.send(Request(method, path, body, token, tolerate))
         return self.connection.receive()
 
+    @contextlib.contextmanager
+    def pool(self, connections: int = CONNECTIONS) -> Iterator[list[Connection]]:
+        """Connections for `pipeline`. Open them before a measurement, to leave the handshakes out of it."""
+        with contextlib.ExitStack() as stack:
+            yield [stack.enter_context(contextlib.closing(self._connect())) for _ in range(connections)]
+
     def responses(self, requests: Iterable[Request], connections: int = CONNECTIONS) -> Iterator[Response]:
         """Sends the requests concurrently. Any that fails raises `Failure`."""
-        with contextlib.ExitStack() as stack:
-            yield from pipeline([stack.enter_context(contextlib.closing(self._connect())) for _ in range(connections)], requests)
+        with self.pool(connections) as pool:
+            yield from pipeline(pool, requests)
 
     def send_all(self, requests: Iterable[Request], connections: int = CONNECTIONS) -> None:
         for _ in self.responses(requests, connections):

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from ..client import Request, require
+from ..client import Request, pipeline, require
 from ..meter import Meter
 from ..site import Site
 from ..step import Kind, Step
@@ -62,21 +62,22 @@ def steps(site: Site, size: int) -> Iterator[Step]:
     names = [f"entity-{n}" for n in range(size)]
 
     def create_entities(meter: Meter, _: int) -> None:
-        with meter.timed():
-            entities.extend(response.data["id"] for response in site.responses(Request("POST", "identity/entity", {"name": name}) for name in names))
+        requests = (Request("POST", "identity/entity", {"name": name}) for name in names)
+        with site.pool() as pool, meter.timed():
+            entities.extend(response.data["id"] for response in pipeline(pool, requests))
 
     def create_groups(meter: Meter, _: int) -> None:
         count, below = size // MEMBERS, list[str]()
 
-        def request(number: int, position: int) -> Request:
+        def create(number: int, position: int) -> str:
             own, nested = entities[number * MEMBERS : (number + 1) * MEMBERS], below[position * MEMBERS : (position + 1) * MEMBERS]
-            return Request("POST", "identity/group", {"name": f"group-{number}", "member_entity_ids": own, "member_group_ids": nested})
+            return str(site.call("POST", "identity/group", {"name": f"group-{number}", "member_entity_ids": own, "member_group_ids": nested}).data["id"])
 
         # From the bottom up: each level has nine tenths of the remaining groups.
         with meter.timed():
             while len(groups) < count:
                 level = max(1, (count - len(groups)) * 9 // 10)
-                below = [response.data["id"] for response in site.responses((request(len(groups) + n, n) for n in range(level)), connections=1)]
+                below = [create(len(groups) + n, n) for n in range(level)]
                 groups.extend(below)
         require(len(site.names("identity/group/id")) == count, "groups are missing")
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from ..client import Request, require
+from ..client import Request, pipeline, require
 from ..meter import Meter
 from ..site import Site
 from ..step import Kind, Step
@@ -15,8 +15,8 @@ def steps(site: Site, size: int) -> Iterator[Step]:
     area, names = "policies", [f"team-{n}" for n in range(size)]
 
     def create_all(meter: Meter, _: int) -> None:
-        with meter.timed():
-            site.send_all(Request("PUT", f"{ACL}/{name}", read_policy(f"{name}/*")) for name in names)
+        with site.pool() as pool, meter.timed():
+            list(pipeline(pool, (Request("PUT", f"{ACL}/{name}", read_policy(f"{name}/*")) for name in names)))
 
     def read(meter: Meter, sample: int) -> None:
         with meter.timed():

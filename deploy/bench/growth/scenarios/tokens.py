@@ -4,7 +4,7 @@ import math
 import time
 from collections.abc import Iterator
 
-from ..client import Failure, Request, require
+from ..client import Failure, Request, pipeline, require
 from ..meter import Meter
 from ..site import Site
 from ..step import Kind, Step
@@ -120,9 +120,11 @@ def create_expiring(site: Site, size: int, seconds: float) -> tuple[list[str], f
 def expiry(site: Site, size: int) -> Iterator[Step]:
     def expire(meter: Meter, _: int) -> None:
         # The TTLs depend on how long the fill will take, which a few other tokens tell. A fill that is too slow starts again.
-        probes, started = size // 20, time.monotonic()
-        site.send_all(Request("POST", f"{CREATE}-orphan", {"policies": ["default"]}) for _ in range(probes))
-        seconds = 1.5 * (time.monotonic() - started) * size / probes
+        probes = [Request("POST", f"{CREATE}-orphan", {"policies": ["default"]})] * min(size, max(100, size // 20))
+        with site.pool() as pool:
+            started = time.monotonic()
+            list(pipeline(pool, probes))
+        seconds = 1.5 * (time.monotonic() - started) * size / len(probes)
         site.call("POST", f"sys/leases/revoke-prefix/{CREATE}-orphan")
         for _ in range(3):
             started = time.monotonic()
