@@ -1,6 +1,8 @@
 """Measures a block of a step: wall time, the nodes' CPU time and their peak memory, including work that the leader continues in the background."""
 
 import contextlib
+import itertools
+import statistics
 import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
@@ -11,7 +13,7 @@ from .site import Site
 POLL = 0.01
 # The leader looks for background work every second, so a longer time without a commit suggests that none is left.
 QUIET = 1.3
-# A single commit this far from all others is housekeeping, such as saving the barrier's encryption count.
+# A single commit that is at least this many seconds away from the others is housekeeping, such as saving the barrier's encryption count.
 STRAY = 0.25
 # For one bulk operation.
 DEADLINE = 180
@@ -26,8 +28,20 @@ class Commits(NamedTuple):
     """Commits that appeared between two polls."""
 
     number: int
+    # When the nodes were last idle, or the commits before appeared: the work on these began then.
     before: Reading
     after: Reading
+
+
+def without_strays(commits: list[Commits]) -> list[Commits]:
+    """Drops housekeeping at either end. A job that pauses between all its steps, as rewrap does, keeps them."""
+    gaps = [later.before.wall - earlier.after.wall for earlier, later in itertools.pairwise(commits)]
+    if not gaps:
+        return commits
+    follows_request = commits[0].number == 0
+    far = STRAY if follows_request and len(gaps) == 1 else max(STRAY, 3 * statistics.median(gaps))
+    first, last = commits[0].number == 1 and gaps[0] > far, commits[-1].number == 1 and gaps[-1] > far
+    return commits[first : len(commits) - last]
 
 
 class Meter:
@@ -64,19 +78,13 @@ class Meter:
         yield
         end = self._read()
         commits = self._watch(is_done)
-        ends = [end, *(each.after for each in commits)]
-        if commits and is_stray(commits[-1], commits[-1].before.wall - ends[-2].wall):
-            ends.pop()
-        self._add(start, ends[-1])
+        self._add(start, without_strays([Commits(0, start, end), *commits])[-1].after)
 
     def background(self, is_done: Callable[[], bool]) -> None:
-        """Measures work that the leader is about to start on a timer, from its first commit to its last."""
+        """Measures work that the leader is about to start on a timer, from the beginning of its first commit to its last."""
         commits = self._watch(is_done)
         require(commits, "the leader committed nothing")
-        if len(commits) > 1 and is_stray(commits[0], commits[1].before.wall - commits[0].after.wall):
-            del commits[0]
-        if len(commits) > 1 and is_stray(commits[-1], commits[-1].before.wall - commits[-2].after.wall):
-            del commits[-1]
+        commits = without_strays(commits)
         self._add(commits[0].before, commits[-1].after)
 
     def _watch(self, is_done: Callable[[], bool]) -> list[Commits]:
@@ -84,20 +92,19 @@ class Meter:
         commits: list[Commits] = []
         index, last = self.site.committed_index(), self._read()
         started = active_at = last.wall
+        began = last
         while True:
             time.sleep(POLL)
             new_index, now = self.site.committed_index(), self._read()
             require(now.wall - started < DEADLINE, f"the background work is not done after {DEADLINE} s")
             if new_index != index:
-                commits.append(Commits(new_index - index, last, now))
-                active_at = now.wall
-            elif now.wall - active_at > QUIET:
+                commits.append(Commits(new_index - index, began, now))
+                began, active_at = now, now.wall
+            elif self.site.is_idle((now.cpu - last.cpu) / (now.wall - last.wall)):
+                began = now
+            if now.wall - active_at > QUIET:
                 if is_done() and self.site.committed_index() == index:
                     break
                 active_at = time.perf_counter()
             index, last = new_index, now
         return commits
-
-
-def is_stray(commits: Commits, gap: float) -> bool:
-    return commits.number == 1 and gap > STRAY

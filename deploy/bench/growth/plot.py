@@ -21,6 +21,7 @@ svg { --paper: #fff; --ink: #1f2328; --faint: #59636e; --ok: #3d7fc4; --over: #b
 @media (prefers-color-scheme: dark) { svg { --paper: #161b22; --ink: #e6edf3; --faint: #9da7b3; --ok: #4f94d8; --over: #ffa066 } }
 text { fill: var(--ink) }
 .paper { fill: var(--paper) }
+.stripe { fill: var(--ink); opacity: 0.05 }
 .heading { font-size: 14px; font-weight: 600 }
 .note { fill: var(--faint) }
 .ok { fill: var(--ok) }
@@ -46,6 +47,8 @@ def panel(limit: float, rows: list[Row], top: int) -> list[str]:
     parts = [text(MARGIN, top + 4, heading, "heading")]
     for number, row in enumerate(rows):
         y, is_ok = first + LINE * number, row.verdict == "ok"
+        if number % 2 == 0:
+            parts.append(f'<rect x="{MARGIN / 2}" y="{y}" width="{WIDTH - MARGIN}" height="{LINE}" class="stripe"/>')
         parts.append(text(LEFT - 8, y + 12, row.title, anchor="end"))
         if row.ratio is not None:
             length = min(AT_LIMIT * row.ratio / limit, LONGEST)

@@ -158,7 +158,7 @@ class Runner:
                 sample_single(small, large)
             elif step.kind is Kind.BULK:
                 sample_bulk(small, large, self.rounds)
-            else:
+            elif not error:
                 for site, own, tally in (small, large):
                     tally.turn(site, own)
         except ERRORS as caught:

@@ -100,7 +100,8 @@ class Site:
         return self.term - before
 
     def cpu_seconds(self) -> float:
-        """CPU time of all nodes. /proc counts in 10 ms, so this reads each process's clock, with the ID that clock_getcpuclockid(3) gives on Linux."""
+        """CPU time of all nodes, without their HSM helper processes."""
+        # /proc counts in steps of 10 ms, so this reads the clock whose ID clock_getcpuclockid(3) returns on Linux.
         return sum(time.clock_gettime(~node.pid << 3 | 2) for node in self.cluster.nodes)
 
     def reset_peak_memory(self) -> bool:
@@ -120,8 +121,12 @@ class Site:
     def settle(self) -> None:
         """Waits up to 10 seconds until the nodes are nearly idle: a compaction that follows a fill is not the cost of the next operation."""
         for _ in range(100):
-            if self._load() < 1.5 * self.idle_load + 0.1:
+            if self.is_idle(self._load()):
                 return
+
+    def is_idle(self, processors: float) -> bool:
+        """Whether this load is hardly more than that of the empty cluster."""
+        return processors < 1.5 * self.idle_load + 0.1
 
     def _load(self) -> float:
         """The processors that the nodes use during the next 100 ms."""
