@@ -1,18 +1,112 @@
-//! Runs CPU-heavy work off the threads that answer requests.
+//! The CPU pool: runs CPU-heavy work off the threads that serve requests and Raft.
+//!
+//! | Work | Function |
+//! |---|---|
+//! | Up to some tens of milliseconds: an RSA signature, a password hash | [`aside`] |
+//! | Many such items: a batch | [`each`] |
+//! | Longer, and cannot be split: generating an RSA key | [`long`] |
+//! | The server's own jobs, and work that must not be rejected | [`background`] |
+//!
+//! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a disk, the network or other work.
+//!
+//! Invariants
+//! - Each place in the code that submits work, identified by the type of its closure, has its own bounded queue. The queues take turns.
+//! - There is one more thread than a single queue, or all long work together, may occupy.
+//! - Work is removed from its queue when the future that waits for it is dropped.
+//!
+//! Tokio does not know these threads: a paused clock advances while a test waits for them.
 
+mod pool;
+mod queues;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    sync::{Arc, OnceLock},
+    thread::available_parallelism,
+    time::{Duration, Instant},
+};
+
+use self::{pool::Pool, queues::Class};
 use super::Failure;
 
-/// Carries out `work` on a thread of its own, so that other requests go on meanwhile: making an RSA key takes as long as hundreds of them.
+/// Jobs that may wait in one queue.
+const QUEUE_LIMIT: usize = 4096;
+/// How long [`each`] keeps a thread before other work gets its turn.
+const SLICE: Duration = Duration::from_millis(5);
+/// Hashing, encrypting or generating more bytes than this belongs in the pool.
+pub const INLINE_BYTES: usize = 128 << 10;
+
+static POOL: OnceLock<Arc<Pool>> = OnceLock::new();
+
+/// Sets how many threads one kind of work may occupy (`None`: all processors but one), and what each thread runs first.
+///
+/// Has no effect once the pool was used. Threads start with the first job, and never end.
+pub fn configure(threads: Option<usize>, on_start: fn()) {
+    POOL.get_or_init(|| new_pool(threads, on_start));
+}
+
+fn new_pool(threads: Option<usize>, on_start: fn()) -> Arc<Pool> {
+    let threads = threads.unwrap_or_else(|| available_parallelism().map_or(1, usize::from) - 1);
+    Pool::new(threads.max(1), QUEUE_LIMIT, on_start)
+}
+
+fn pool() -> &'static Arc<Pool> {
+    POOL.get_or_init(|| new_pool(None, || ()))
+}
+
+/// Runs `work` in the pool. Fails with [`Failure::Overloaded`] if its queue is full.
 pub async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.map_err(|_| Failure::Internal("a background task failed".to_owned()))
+    pool().run(Class::Short, work).await
 }
 
-/// As [`aside`], for the server's own jobs: waits for room in the queue instead of failing.
+/// As [`aside`], for work that can take seconds. It leaves a thread for short work.
+pub async fn long<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    pool().run(Class::Long, work).await
+}
+
+/// As [`long`], for the server's own jobs: waits for its turn however full the queue is.
 pub async fn background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Failure> {
-    aside(work).await
+    pool().run(Class::Background, work).await
+}
+
+/// Runs `work` on each item in order, a few milliseconds at a time. Stops at the first error.
+pub async fn each<I: Send + 'static, T: Send + 'static>(
+    items: Vec<I>,
+    mut work: impl FnMut(I) -> Result<T, Failure> + Send + 'static,
+) -> Result<Vec<T>, Failure> {
+    let mut results = Vec::with_capacity(items.len());
+    let mut items = items.into_iter();
+    while !items.as_slice().is_empty() {
+        let slice = move || {
+            let started = Instant::now();
+            for item in items.by_ref() {
+                results.push(work(item)?);
+                if started.elapsed() >= SLICE {
+                    break;
+                }
+            }
+            Ok::<_, Failure>((items, results, work))
+        };
+        (items, results, work) = aside(slice).await??;
+    }
+    Ok(results)
+}
+
+/// As [`aside`] if `is_heavy`; otherwise runs `work` inline.
+pub async fn aside_if<T: Send + 'static>(
+    is_heavy: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    if is_heavy {
+        Box::pin(aside(work)).await
+    } else {
+        Ok(work())
+    }
 }

@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 
 use super::{
     Failure, Secret,
+    aside::aside,
     hcl::{self, HclError, Item},
     made::RandomError,
 };
@@ -34,6 +35,8 @@ const MAX_LEN: usize = 64 * 1024;
 /// Drawings within which a policy has to give a password to be accepted. One that just passes hardly ever needs [`DRAWINGS`].
 const DRAWINGS_TO_ACCEPT: u32 = 5_000;
 const DRAWINGS: u32 = 100_000;
+/// Drawings that are cheaper on the request's thread than in the CPU pool.
+const DRAWINGS_INLINE: u32 = 50;
 
 struct Recipe {
     length: usize,
@@ -57,6 +60,15 @@ pub fn check(policy: &str) -> Result<(), Failure> {
 /// A new password as `policy` wants it.
 pub fn generate(policy: &str) -> Result<Secret, Failure> {
     parse(policy)?.password(DRAWINGS)
+}
+
+/// As [`generate`], for requests: a policy that few drawings satisfy continues in the CPU pool.
+pub async fn generate_aside(policy: &str) -> Result<Secret, Failure> {
+    let recipe = parse(policy)?;
+    if let Ok(password) = recipe.password(DRAWINGS_INLINE) {
+        return Ok(password);
+    }
+    aside(move || recipe.password(DRAWINGS)).await?
 }
 
 fn invalid(why: impl std::fmt::Display) -> Failure {

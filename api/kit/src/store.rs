@@ -261,7 +261,7 @@ impl<'a> Transaction<'a> {
         }
         let text = self.rows.password_policy(policy).await?;
         let text = text.ok_or_else(|| Failure::bad("no password policy found"))?;
-        password::generate(&text)
+        password::generate_aside(&text).await
     }
 
     /// What the request has written at `path`, `Some(None)` if it has removed it.

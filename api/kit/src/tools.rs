@@ -6,14 +6,16 @@ use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Cx, Data, Failure, Secret, aside::aside, crypto, encoding, made};
+use super::{
+    Answer, Cx, Data, Failure, Secret,
+    aside::{INLINE_BYTES, aside_if},
+    crypto, encoding, made,
+};
 
 /// Bytes, if nobody says how many.
 const USUAL: i64 = 32;
 /// Most bytes at a time.
 const MOST: i64 = 10 << 20;
-/// More bytes than this are generated off the request threads.
-const INLINE: usize = 128 << 10;
 
 /// Parameters for generating random bytes.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -67,24 +69,18 @@ pub async fn random(_: Cx<'_, impl Sync>, wanted: Wanted) -> Result<Answer, Fail
     let count =
         count.ok_or_else(|| Failure::BadRequest(format!("'bytes' should be less than {MOST}")))?;
     let uses_drbg = matches!(wanted.drbg.as_str(), "auto" | "hmacdrbg");
+    let format = wanted.format;
     let generate = move || {
-        if uses_drbg {
-            made::bytes(drbg::SEED_LEN).map(|seed| drbg::generate(&seed, count))
+        let bytes = if uses_drbg {
+            drbg::generate(&made::bytes(drbg::SEED_LEN)?, count)
         } else {
-            made::bytes(count)
-        }
+            made::bytes(count)?
+        };
+        let format = if format.is_empty() { "base64" } else { &format };
+        let random_bytes = encoded(&bytes, format)?.into();
+        Answer::of(&Random { random_bytes })
     };
-    let bytes = if count > INLINE {
-        aside(generate).await??
-    } else {
-        generate()?
-    };
-    let format = match wanted.format.as_str() {
-        "" => "base64",
-        format => format,
-    };
-    let random_bytes = encoded(&bytes, format)?.into();
-    let mut answer = Answer::of(&Random { random_bytes })?;
+    let mut answer = aside_if(count > INLINE_BYTES, generate).await??;
     // Version 0.1.0 accepted any value.
     if !uses_drbg && !wanted.drbg.is_empty() {
         answer = answer.warn("drbg is ignored: it must be \"auto\" or \"hmacdrbg\"");
@@ -131,6 +127,11 @@ pub struct Hash {
 
 /// Hashes something.
 pub async fn hash(_: Cx<'_, impl Sync>, asked: ToHash) -> Result<Data<Hash>, Failure> {
+    let is_large = asked.input.reveal().len() > INLINE_BYTES;
+    aside_if(is_large, move || hashed(&asked)).await?.map(Data)
+}
+
+fn hashed(asked: &ToHash) -> Result<Hash, Failure> {
     let named = [&asked.urlalgorithm, &asked.algorithm];
     let algorithm = named.into_iter().find(|name| !name.is_empty());
     let algorithm = algorithm.map_or("sha2-256", String::as_str);
@@ -143,9 +144,9 @@ pub async fn hash(_: Cx<'_, impl Sync>, asked: ToHash) -> Result<Data<Hash>, Fai
         "" => "hex",
         format => format,
     };
-    Ok(Data(Hash {
+    Ok(Hash {
         sum: encoded(&sum, format)?,
-    }))
+    })
 }
 
 /// The hash of `input` by an algorithm of the names above; `None`: there is no such.

@@ -14,13 +14,14 @@ use pgp::{
     types::{KeyDetails as _, Timestamp},
 };
 use rand_core::OsRng;
-use strongroom_kit::{Failure, encoding};
+use strongroom_kit::{Failure, aside, encoding};
 use zeroize::Zeroizing;
 
 /// Longest text of one key, bytes: room for portraits and many signatures.
 const MAX_TEXT: usize = 100 << 10;
 
 /// Somebody's public key.
+#[derive(Clone)]
 pub(crate) struct PgpKey {
     key: SignedPublicKey,
     /// Which part of it to encrypt to.
@@ -34,8 +35,13 @@ enum Part {
 }
 
 impl PgpKey {
-    /// Reads a public key: binary in base64, or armored.
-    pub(crate) fn parse(text: &str, now_ms: u64) -> Result<Self, Failure> {
+    /// Reads a public key, binary in base64 or armored, and verifies its signatures in the CPU pool.
+    pub(crate) async fn read(text: &str, now_ms: u64) -> Result<Self, Failure> {
+        let text = text.to_owned();
+        aside::aside(move || Self::parse(&text, now_ms)).await?
+    }
+
+    fn parse(text: &str, now_ms: u64) -> Result<Self, Failure> {
         let bad = |why: &str| Failure::BadRequest(format!("error decoding given PGP key: {why}"));
         let text = encoding::trimmed(text);
         if text.starts_with("keybase:") {
@@ -64,8 +70,8 @@ impl PgpKey {
     }
 
     /// All of `texts`.
-    pub(crate) fn parse_all(texts: &[String], now_ms: u64) -> Result<Vec<Self>, Failure> {
-        texts.iter().map(|text| Self::parse(text, now_ms)).collect()
+    pub(crate) async fn read_all(texts: &[String], now_ms: u64) -> Result<Vec<Self>, Failure> {
+        aside::each(texts.to_vec(), move |text| Self::parse(&text, now_ms)).await
     }
 
     /// What the key is known by, in hexadecimal.

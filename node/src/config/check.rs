@@ -31,6 +31,8 @@ settings! {
     CLUSTER_ADDR = Setting::described("cluster_addr", "`api_addr` with the port + 1").env("CLUSTER_ADDR");
     /// Name of the cluster, shown by `status`
     CLUSTER_NAME = Setting::described("cluster_name", "derived from the cluster ID").env("CLUSTER_NAME");
+    /// Threads that one kind of [CPU-intensive work](../operations/production.md#cpu) can use at a time, from 1 to 1024
+    CPU_POOL_THREADS = Setting::described("cpu_pool_threads", "the number of processors minus one, and at least 1");
     /// Do not lock memory. Set it only if the host has no swap, or only encrypted swap
     DISABLE_MLOCK: bool = Setting::new("disable_mlock", false).env("DISABLE_MLOCK");
     /// Allow [multi-seal](../hsm/migration.md). Each `seal` stanza then requires a `priority`, and a `name` if another has the same type.
@@ -100,6 +102,9 @@ pub(super) fn check(
     }
 
     let cluster_name = top.take_string(CLUSTER_NAME, report).map(|name| name.value);
+    let cpu_pool_threads = top
+        .take_number(CPU_POOL_THREADS, 1..=1024, report)
+        .and_then(|threads| usize::try_from(threads).ok());
     let cache_size = top
         .take_number(CACHE_SIZE, 0..=1 << 32, report)
         .filter(|entries| *entries > 0);
@@ -141,6 +146,7 @@ pub(super) fn check(
         cluster_name,
         log_level,
         cache_size,
+        cpu_pool_threads,
         log_format,
         log_file,
         augments_entropy,

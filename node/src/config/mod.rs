@@ -108,6 +108,8 @@ pub(crate) struct Config {
     pub(crate) log_level: LogLevel,
     /// Entries of the cache of stored values; `None`: by the memory there is.
     pub(crate) cache_size: Option<u64>,
+    /// Threads for one kind of CPU-heavy work; `None`: by the number of processors.
+    pub(crate) cpu_pool_threads: Option<usize>,
     /// Form of the log lines.
     pub(crate) log_format: LogFormat,
     /// `log_file` and its rotation.

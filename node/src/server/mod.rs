@@ -43,7 +43,7 @@ use crate::{
         net::{listen, listen::ReloadableCert, unix},
         port::NodePort,
         process::{
-            chain, harden, memory,
+            chain, harden, low_priority, memory,
             options::{limits, listener_settings},
             scheduling, systemd,
         },
@@ -72,6 +72,7 @@ pub(crate) fn run(config: Arc<Config>, development: Option<Development<'_>>) -> 
     strongroom_raft::set_cache_size(memory::cache_bytes(config.cache_size));
     // Before there are other threads: they take it over.
     scheduling::no_interrupting();
+    strongroom_kit::aside::configure(config.cpu_pool_threads, low_priority::lower);
     let workers = std::thread::available_parallelism().map_or(MIN_WORKERS, usize::from);
     let runtime = match tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers.max(MIN_WORKERS))

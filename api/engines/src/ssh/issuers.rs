@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use ssh_key::PublicKey;
 use strongroom_kit::{
-    Answer, Cx, Data, Failure, Kept, Raw, Secret, Transaction, made, managed::Reference as Managed,
-    table::is_name,
+    Answer, Cx, Data, Failure, Kept, Raw, Secret, Transaction, aside::aside, made,
+    managed::Reference as Managed, table::is_name,
 };
 
 use super::{
@@ -173,7 +173,9 @@ async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
     };
     let parsed = parse_public(public);
     let parsed = parsed.ok_or_else(|| Failure::bad("could not parse public_key provided value"))?;
-    let key = Private::parse(private.reveal())
+    let private = private.clone();
+    let key = aside(move || Private::parse(private.reveal()))
+        .await?
         .ok_or_else(|| Failure::bad("could not parse private_key provided value"))?;
     if key.public()?.key_data() != parsed.key_data() {
         return Err(Failure::bad("public_key does not match private_key"));

@@ -20,7 +20,7 @@ use ssh_key::{
     private::{Ed25519Keypair, Ed25519PrivateKey, KeypairData},
     public::{EcdsaPublicKey, Ed25519PublicKey, KeyData, RsaPublicKey},
 };
-use strongroom_kit::{Failure, Kept, Secret, aside::aside, encoding, made, pem};
+use strongroom_kit::{Failure, Kept, Secret, aside, encoding, made, pem};
 use zeroize::Zeroizing;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,7 +97,7 @@ impl Wanted {
             Kind::Ed25519 => made::bytes(32)?,
             Kind::Rsa => {
                 let size = self.size;
-                aside(move || {
+                aside::long(move || {
                     let pair = rsa::KeyPair::generate(size).map_err(failed)?;
                     pkcs8_of(&pair)
                 })
@@ -159,6 +159,15 @@ impl Private {
             kind,
             key: BASE64_STANDARD.encode(key).into(),
         }
+    }
+
+    /// Runs `work` with this key: in the CPU pool, unless its type is fast.
+    pub(super) async fn with<T: Send + 'static>(
+        self,
+        work: impl FnOnce(Self) -> Result<T, Failure> + Send + 'static,
+    ) -> Result<T, Failure> {
+        let is_heavy = !matches!(self.kind, Kind::Ed25519 | Kind::P256);
+        aside::aside_if(is_heavy, move || work(self)).await?
     }
 
     /// One from elsewhere: in OpenSSH's format, in PKCS#8, or in that of its own standard. `None`: it is none, has a passphrase, or is of a type

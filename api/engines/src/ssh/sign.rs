@@ -131,7 +131,7 @@ pub(super) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
     let role = role(cx, &ask.role).await?;
     let wanted = Wanted::of(&ask.key_type, ask.key_bits)?;
     let key = wanted.make().await?;
-    let public = key.public()?;
+    let (public, private) = key.with(|key| Ok((key.public()?, key.text()?))).await?;
     let (called, bits) = measure(public.key_data());
     check_length(&role, called, bits).map_err(|why| match why {
         Unfit::Type => Failure::bad("provided key_type value not in allowed_user_key_types"),
@@ -157,7 +157,7 @@ pub(super) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
     };
     let (signed, warning) = certify(cx, &role, &ask, &public).await?;
     let signed = Signed {
-        private_key: Some(key.text()?),
+        private_key: Some(private),
         private_key_type: Some(private_key_type),
         ..signed
     };
@@ -474,7 +474,11 @@ async fn certify(
             let key = cx.request.managed_keys.find(Reference::Id(id)).await?;
             builder.sign(&Presigned::new(&key, algorithm, draft().map_err(impossible)?).await?)
         }
-        None => builder.sign(&issuer.private(cx.store).await?.signer(algorithm)?),
+        None => {
+            let (key, algorithm) = (issuer.private(cx.store).await?, algorithm.clone());
+            key.with(move |key| Ok(builder.sign(&key.signer(&algorithm)?)))
+                .await?
+        }
     };
     let certificate = certificate
         .and_then(|made| made.to_openssh())

@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use qrcode::{Color, QrCode};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Secret, encoding};
+use strongroom_kit::{Failure, Secret, aside::aside, encoding};
 use zeroize::Zeroizing;
 
 /// Hash algorithm of TOTP codes.
@@ -141,8 +141,17 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 /// Modules of white that a QR code has around it.
 const MARGIN: usize = 4;
 
+/// The QR code of `url`, drawn in the CPU pool; none if `size` is 0.
+pub(crate) async fn barcode_of(url: &Secret, size: u32) -> Result<Option<Secret>, Failure> {
+    if size == 0 {
+        return Ok(None);
+    }
+    let url = url.clone();
+    aside(move || barcode(url.reveal(), size)).await?.map(Some)
+}
+
 /// `text` as a QR code: a PNG of so many pixels in base64.
-pub(crate) fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
+pub(super) fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
     let failed = |_| Failure::Internal("failed to generate a QR code".to_owned());
     let code =
         QrCode::new(text).map_err(|_| Failure::bad("the otpauth URL is too long for a QR code"))?;

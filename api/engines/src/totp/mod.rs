@@ -283,11 +283,8 @@ async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure
         ask.key = Secret::from(key.to_string());
         if ask.exported {
             let size = u32::try_from(ask.qr_size).unwrap_or_default();
-            let barcode = (size > 0).then(|| codes::barcode(url.reveal(), size));
-            shown = Some(Data(Made {
-                barcode: barcode.transpose()?,
-                url,
-            }));
+            let barcode = codes::barcode_of(&url, size).await?;
+            shown = Some(Data(Made { barcode, url }));
         }
     }
     if ask.key == nothing {

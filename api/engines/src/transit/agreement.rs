@@ -66,14 +66,14 @@ pub(super) async fn derive(cx: Cx<'_>, ask: Agreement) -> Result<(), Failure> {
     let peer = pem::first(&ask.peer_public_key).ok_or_else(|| {
         Failure::bad("failed to parse supplied peer public key PEM: data does not contain any valid public keys")
     })?;
-    let material = base.whole(number)?;
-    if !material.is_whole() {
+    if !base.whole(number)?.is_whole() {
         return Err(Failure::bad("this key version has no private key"));
     }
-    let secret = material.agreed(&peer, len)?.ok_or_else(|| {
+    let base_type = base.key.kind.name();
+    let secret = base.once(move |ring| ring.whole(number)?.agreed(&peer, len));
+    let secret = secret.await?.ok_or_else(|| {
         Failure::BadRequest(format!(
-            "base private key type {} does not match peer public key curve",
-            base.key.kind.name()
+            "base private key type {base_type} does not match peer public key curve"
         ))
     })?;
     let mut key = match cx.store.get::<Key>(&ask.name).await? {

@@ -20,7 +20,9 @@ use rsa::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
-use strongroom_kit::{Cx, Data, Failure, Feature, Seconds, Secret, answer, pem, table::is_name};
+use strongroom_kit::{
+    Cx, Data, Failure, Feature, Seconds, Secret, answer, aside::each, pem, table::is_name,
+};
 use zeroize::Zeroizing;
 
 use super::{
@@ -379,17 +381,21 @@ pub(super) async fn backup(cx: Cx<'_>, Named { name }: Named) -> Result<Data<Bac
         ));
     }
     let mut ring = Ring::from(key);
-    let numbers = ring.key.made.keys().copied().collect();
-    ring.load(cx, &name, numbers).await?;
+    let numbers: Vec<_> = ring.key.made.keys().copied().collect();
+    ring.load(cx, &name, numbers.clone()).await?;
+    let entries = ring.each_version(numbers, |ring, number| {
+        let made = ring.key.made.get(&number).copied().unwrap_or_default();
+        Entry::of(ring, number, made)
+    });
+    let entries = entries.await?;
     let mut archive = Vec::new();
     if ring.key.min_available_version == 0 {
         archive.push(Entry::default());
     }
     let mut keys = BTreeMap::new();
-    for (number, made) in &ring.key.made {
-        let entry = Entry::of(&ring, *number, *made)?;
-        if *number >= ring.key.min_decryption_version {
-            keys.insert(*number, entry.clone());
+    for (number, entry) in entries {
+        if number >= ring.key.min_decryption_version {
+            keys.insert(number, entry.clone());
         }
         archive.push(entry);
     }
@@ -460,7 +466,7 @@ pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
     if !is_name(&name) {
         return Err(invalid());
     }
-    let (mut key, versions) = whole.read()?;
+    let (mut key, versions) = Box::pin(whole.read()).await?;
     key.check_approved()?;
     // Below that level it is the same key under its other type name.
     key.has_parameter_set &= cx.store.feature_level() >= Feature::VaultSettings.level();
@@ -482,7 +488,7 @@ fn invalid() -> Failure {
 
 impl Whole {
     /// Somebody may have changed it: what is taken must be a key that works.
-    fn read(self) -> Result<(Key, BTreeMap<u32, Version>), Failure> {
+    async fn read(self) -> Result<(Key, BTreeMap<u32, Version>), Failure> {
         let Self {
             policy,
             archived_keys,
@@ -536,8 +542,15 @@ impl Whole {
             has_parameter_set: kind.parameter_set() == Some(&policy.parameter_set),
         };
         let mut versions = BTreeMap::new();
-        for (number, entry) in entries {
-            let version = entry.read(kind, key.derived).ok_or_else(invalid)?;
+        let is_derived = key.derived;
+        let read = each(
+            entries.into_iter().collect(),
+            move |(number, entry): (u32, Entry)| {
+                let version = entry.read(kind, is_derived).ok_or_else(invalid)?;
+                Ok((number, entry, version))
+            },
+        );
+        for (number, entry, version) in read.await? {
             let made = entry.time.parse().map(jiff::Timestamp::as_millisecond);
             let made = made.ok().and_then(|ms| u64::try_from(ms).ok());
             key.made.insert(

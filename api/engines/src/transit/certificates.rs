@@ -165,10 +165,8 @@ pub(super) async fn csr(cx: Cx<'_>, ask: Ask) -> Result<Data<Request>, Failure> 
     }
     ring.load(cx, &ask.name, vec![number]).await?;
     let template = ask.csr;
-    let made = ring.at_work(1, move |ring| {
-        signed_request(&ring.whole(number)?, &template)
-    });
-    let csr = pem::encode("CERTIFICATE REQUEST", &made.await??).to_string();
+    let made = ring.once(move |ring| signed_request(&ring.whole(number)?, &template));
+    let csr = pem::encode("CERTIFICATE REQUEST", &made.await?).to_string();
     Ok(Data(Request {
         name: ask.name,
         kind,

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Cx, Failure, Feature, Secret, encoding, made};
 
 use super::{
-    BAD_REQUEST, ItemResult, Items, bytes, keys,
+    BAD_REQUEST, ItemResult, Items, bytes,
+    effort::Payload,
+    keys,
     material::{Bytes, Material},
     ring::{Key, Ring, Settings, encoded},
     rsa_encryption::Padding,
@@ -116,6 +118,13 @@ impl Options<'_> {
     }
 }
 
+impl Payload for Plain {
+    fn size(&self) -> usize {
+        let plaintext = self.plaintext.as_ref().map_or("", Secret::reveal);
+        plaintext.len() + self.context.len() + self.associated_data.len()
+    }
+}
+
 impl Plain {
     fn options(&self) -> Options<'_> {
         Options {
@@ -138,7 +147,7 @@ fn limit_paddings<'p>(
     key: &Key,
     paddings: impl Iterator<Item = &'p mut Padding>,
 ) -> Option<&'static str> {
-    if !key.kind.is_slow() || cx.store.feature_level() >= Feature::VaultSettings.level() {
+    if !key.kind.is_rsa() || cx.store.feature_level() >= Feature::VaultSettings.level() {
         return None;
     }
     let changed = paddings
@@ -271,13 +280,8 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
         };
         Box::pin(items.answer_in_turn(partly, work)).await?
     } else {
-        let count = items.len();
-        let work = move |ring: &Ring| {
-            items.answer(partly, |item| {
-                seal(ring, &item.plaintext()?, &item.options())
-            })
-        };
-        ring.at_work(count, work).await??
+        let work = |ring: &Ring, item: Plain| seal(ring, &item.plaintext()?, &item.options());
+        ring.answer(items, partly, work).await?
     };
     Ok(with_warnings(answer, [ignored, limited]))
 }
@@ -380,6 +384,13 @@ impl Decrypt {
     }
 }
 
+impl Payload for Sealed {
+    fn size(&self) -> usize {
+        let ciphertext = self.ciphertext.as_deref().unwrap_or_default();
+        ciphertext.len() + self.context.len() + self.associated_data.len()
+    }
+}
+
 impl Sealed {
     fn ciphertext(&self) -> Result<&str, Failure> {
         let text = self.ciphertext.as_deref().filter(|text| !text.is_empty());
@@ -456,14 +467,11 @@ pub(super) async fn decrypt(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Fail
         };
         Box::pin(items.answer_in_turn(partly, work)).await?
     } else {
-        let count = items.len();
-        let work = move |ring: &Ring| {
-            items.answer(partly, |item| {
-                let plaintext = encoded(&open(ring, &item)?);
-                Ok(Decrypted { plaintext })
-            })
+        let work = |ring: &Ring, item: Sealed| {
+            let plaintext = encoded(&open(ring, &item)?);
+            Ok(Decrypted { plaintext })
         };
-        ring.at_work(count, work).await??
+        ring.answer(items, partly, work).await?
     };
     Ok(with_warnings(answer, [ignored]))
 }
@@ -489,13 +497,8 @@ pub(super) async fn rewrap(cx: Cx<'_>, mut ask: Decrypt) -> Result<Answer, Failu
         };
         Box::pin(items.answer_in_turn(None, work)).await?
     } else {
-        let count = items.len();
-        let work = move |ring: &Ring| {
-            items.answer(None, |item| {
-                seal(ring, &open(ring, &item)?, &item.options())
-            })
-        };
-        ring.at_work(count, work).await??
+        let work = |ring: &Ring, item: Sealed| seal(ring, &open(ring, &item)?, &item.options());
+        ring.answer(items, None, work).await?
     };
     Ok(with_warnings(answer, [ignored, limited]))
 }
@@ -555,23 +558,25 @@ pub(super) async fn data_key(cx: Cx<'_>, ask: NewDataKey) -> Result<Answer, Fail
     check_kind(&ring.key)?;
     let wanted = named(&ring.key, [ask.key_version].into_iter());
     ring.load(cx, &ask.name, wanted).await?;
-    let mut options = Options {
-        context: &ask.context,
-        data: &ask.associated_data,
+    let mut item = Plain {
+        context: ask.context,
+        associated_data: ask.associated_data,
         key_version: ask.key_version,
-        padding: ask.padding_scheme,
-        nonce: "",
+        padding_scheme: ask.padding_scheme,
+        ..Plain::default()
     };
-    let limited = limit_paddings(cx, &ring.key, std::iter::once(&mut options.padding));
+    let limited = limit_paddings(cx, &ring.key, std::iter::once(&mut item.padding_scheme));
     let key = made::bytes(len)?;
+    let plaintext = is_shown.then(|| encoded(&key));
     let encrypted = if ring.key.encrypts_in_hsm() {
-        seal_in_hsm(cx, &ring.key, &key, &options).await?
+        seal_in_hsm(cx, &ring.key, &key, &item.options()).await?
     } else {
-        seal(&ring, &key, &options)?
+        ring.once(move |ring| seal(ring, &key, &item.options()))
+            .await?
     };
     let answer = Answer::of(&DataKey {
         encrypted,
-        plaintext: is_shown.then(|| encoded(&key)),
+        plaintext,
     })?;
     Ok(with_warnings(answer, [limited]))
 }

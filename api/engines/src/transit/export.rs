@@ -69,11 +69,11 @@ pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<Exported>, Fail
     let numbers = key.exported_versions(&ask.version)?;
     let mut ring = Ring::from(key);
     ring.load(cx, &ask.name, numbers.clone()).await?;
-    let mut keys = BTreeMap::new();
-    for number in numbers {
-        let secret = if ask.what == "hmac-key" {
+    let what = ask.what;
+    let keys = ring.each_version(numbers, move |ring, number| {
+        Ok(if what == "hmac-key" {
             encoded(ring.hmac_key(number)?)
-        } else if ask.what == "certificate-chain" {
+        } else if what == "certificate-chain" {
             ring.certificates(number)?.join("\n").into()
         } else {
             let material = ring.whole(number)?;
@@ -81,9 +81,9 @@ pub(super) async fn show(cx: Cx<'_>, ask: Wanted) -> Result<Data<Exported>, Fail
                 Some(public) => public.into(),
                 None => material.exported()?.into(),
             }
-        };
-        keys.insert(number, secret);
-    }
+        })
+    });
+    let keys = keys.await?.into_iter().collect();
     Ok(Data(Exported {
         name: ask.name,
         kind: ring.key.type_name(),

@@ -18,7 +18,11 @@ use aws_lc_rs::{
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Kept, Seconds, Secret, aside::aside, made, pem};
+use strongroom_kit::{
+    Cx, Data, Failure, Kept, Seconds, Secret,
+    aside::{aside, aside_if, each},
+    made, pem,
+};
 use zeroize::Zeroizing;
 
 use super::{
@@ -57,8 +61,8 @@ pub(super) async fn wrapping_key(cx: Cx<'_>, (): ()) -> Result<Data<PublicKey>, 
             key
         }
     };
-    let key = Material::plain(Kind::Rsa4096, &key);
-    let public_key = key.public()?.unwrap_or_default();
+    let public_key = aside(move || Material::plain(Kind::Rsa4096, &key).public());
+    let public_key = public_key.await??.unwrap_or_default();
     Ok(Data(PublicKey { public_key }))
 }
 
@@ -246,7 +250,8 @@ async fn brought(
     let refused = |why| Failure::BadRequest(format!("error importing key: {why}"));
     if let Some(ciphertext) = ciphertext {
         let key = opened(cx, ciphertext, hash).await?;
-        return Ok((encoded(&taken(kind, &key).map_err(refused)?), String::new()));
+        let key = aside_if(kind.is_heavy(1), move || taken(kind, &key)).await?;
+        return Ok((encoded(&key.map_err(refused)?), String::new()));
     }
     if !kind.is_asymmetric() {
         return Err(Failure::bad(
@@ -452,28 +457,31 @@ pub(super) async fn byok_export(cx: Cx<'_>, ask: Transfer) -> Result<Data<Transf
     if !source.key.exportable {
         return Err(Failure::bad("key is not exportable"));
     }
-    if !destination.key.kind.is_slow() {
+    if !destination.key.kind.is_rsa() {
         return Err(Failure::bad(
             "unsupported key type in use; must be a rsa key",
         ));
     }
     let latest = destination.key.latest();
     destination.load(cx, &ask.destination, vec![latest]).await?;
-    let public = destination.whole(latest)?.public_der()?;
+    let public = destination
+        .once(move |ring| ring.whole(latest)?.public_der())
+        .await?;
     let numbers = source.key.exported_versions(&ask.version)?;
     source.load(cx, &ask.source, numbers.clone()).await?;
-    let mut keys = BTreeMap::new();
-    for number in numbers {
+    let kind = source.key.type_name();
+    let keys = each(numbers, move |number| {
         let material = source.whole(number)?;
         if !material.is_whole() {
             return Err(Failure::bad("this key version has no private key"));
         }
         let secret = material.transferable()?;
-        keys.insert(number, closed(&secret, &public, algorithm)?);
-    }
+        Ok((number, closed(&secret, &public, algorithm)?))
+    });
+    let keys = keys.await?.into_iter().collect();
     Ok(Data(Transferred {
         name: ask.source,
-        kind: source.key.type_name(),
+        kind,
         keys,
     }))
 }

@@ -83,34 +83,31 @@ pub(super) struct View {
 impl View {
     async fn of(cx: Cx<'_>, name: &str, key: Key, context: &[u8]) -> Result<Self, Failure> {
         let kind = key.kind;
-        let mut keys = BTreeMap::new();
         let made = key.made.range(key.min_decryption_version..);
-        let made: Vec<_> = made.map(|(number, at)| (*number, *at)).collect();
+        let made: BTreeMap<_, _> = made.map(|(number, at)| (*number, *at)).collect();
         let mut ring = Ring::from(key);
-        if kind.is_asymmetric() {
-            let numbers = made.iter().map(|(number, _)| *number).collect();
-            ring.load(cx, name, numbers).await?;
-        }
-        for (number, at) in made {
-            let shown = if kind.is_symmetric() {
-                json!(at / 1000)
-            } else if kind == Kind::Hmac {
-                break;
-            } else {
+        let keys: BTreeMap<_, _> = if kind.is_asymmetric() {
+            let numbers: Vec<_> = made.keys().copied().collect();
+            ring.load(cx, name, numbers.clone()).await?;
+            let context = context.to_vec();
+            let shown = ring.each_version(numbers, move |ring, number| {
                 let public = if ring.key.derived && context.is_empty() {
                     None
                 } else {
-                    ring.material(number, context)?.public()?
+                    ring.material(number, &context)?.public()?
                 };
-                json!({
+                Ok(json!({
                     "name": kind.public_name(),
                     "public_key": public.unwrap_or_default(),
-                    "creation_time": time(at),
+                    "creation_time": time(made.get(&number).copied().unwrap_or_default()),
                     "certificate_chain": ring.certificates(number)?.join("\n"),
-                })
-            };
-            keys.insert(number, shown);
-        }
+                }))
+            });
+            shown.await?.into_iter().collect()
+        } else {
+            let seconds = |(number, at): (u32, u64)| (number, json!(at / 1000));
+            made.into_iter().map(seconds).collect()
+        };
         let key = ring.key;
         let encrypts = key.encrypts_in_hsm() || (kind.encrypts() && !key.is_managed());
         Ok(Self {

@@ -202,8 +202,7 @@ impl Kind {
         self.is_asymmetric() && !matches!(self.family(), Family::MlKem(_))
     }
 
-    /// Whether using it takes long enough to hold others up.
-    pub(super) fn is_slow(self) -> bool {
+    pub(super) fn is_rsa(self) -> bool {
         matches!(self.family(), Family::Rsa(_))
     }
 

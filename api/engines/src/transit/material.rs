@@ -23,7 +23,7 @@ use chacha20poly1305::{
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Sha224, Sha256, Sha384, Sha512};
 use sha3::{Sha3_224, Sha3_256, Sha3_384, Sha3_512};
-use strongroom_kit::{Failure, aside::aside, crypto::HmacSha256, fips, made, pem, tools};
+use strongroom_kit::{Failure, aside, crypto::HmacSha256, fips, made, pem, tools};
 use zeroize::Zeroizing;
 
 use super::{
@@ -63,7 +63,7 @@ pub(super) async fn make(kind: Kind, size: usize) -> Result<Bytes, Failure> {
     match kind.family() {
         // Some tenths of a second, or some seconds.
         Family::Rsa(size) => {
-            aside(move || {
+            aside::long(move || {
                 let pair = rsa::KeyPair::generate(size).map_err(failed)?;
                 let der: Pkcs8V1Der<'_> = pair.as_der().map_err(failed)?;
                 Ok(Zeroizing::new(der.as_ref().to_vec()))
@@ -217,7 +217,7 @@ impl<'k> Material<'k> {
 
     /// RSA cannot authenticate associated data.
     fn check_associated_data(&self, data: &[u8]) -> Result<(), Failure> {
-        if self.kind.is_slow() && !data.is_empty() {
+        if self.kind.is_rsa() && !data.is_empty() {
             return Err(Failure::BadRequest(format!(
                 "'associated_data' provided for non-AEAD cipher suite {}",
                 self.kind.name()
@@ -229,7 +229,7 @@ impl<'k> Material<'k> {
     /// Nonce, ciphertext and tag; or an RSA ciphertext.
     pub(super) fn encrypt(&self, plaintext: &[u8], data: &[u8]) -> Result<Vec<u8>, Failure> {
         self.check_associated_data(data)?;
-        if self.kind.is_slow() {
+        if self.kind.is_rsa() {
             return rsa_encryption::encrypt(&self.public_der()?, plaintext, self.padding);
         }
         if let Family::MlKem(set) = self.kind.family() {
@@ -269,7 +269,7 @@ impl<'k> Material<'k> {
             ));
         }
         self.check_associated_data(data)?;
-        if self.kind.is_slow() {
+        if self.kind.is_rsa() {
             return rsa_encryption::decrypt(self.key, sealed, self.padding);
         }
         if let Family::MlKem(set) = self.kind.family() {

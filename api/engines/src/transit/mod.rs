@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `kind.rs` | types of keys |
 //! | `material.rs`, `ml_kem.rs`, `rsa_encryption.rs`, `rsa_signatures.rs` | what is computed with them |
+//! | `effort.rs` | which of that runs in the CPU pool |
 //! | `ring.rs` | what is stored, and the versions that a request needs |
 //! | `recent.rs` | Versions of ECDSA keys that were read a moment ago |
 //! | `keys.rs` | named keys: making, rotating, changing, removing |
@@ -24,6 +25,7 @@ mod agreement;
 mod backup;
 mod certificates;
 mod ciphers;
+mod effort;
 mod export;
 mod import;
 mod keys;

@@ -9,9 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{
-    Cx, Failure, Kept, Seconds, Secret, Transaction, aside::aside, encoding, fips, made,
-};
+use strongroom_kit::{Cx, Failure, Kept, Seconds, Secret, Transaction, encoding, fips, made};
 
 use super::{
     bytes,
@@ -116,8 +114,6 @@ impl Kept for Version {
     const WRAPPED: bool = true;
 }
 
-/// Items of a batch that are not worth a thread.
-const MANY: usize = 64;
 pub(super) const NO_CONTEXT: &str = "missing 'context' for key derivation; the key was created using a derived key, which means additional, \
      per-request information must be included in order to perform operations with the key";
 
@@ -262,6 +258,7 @@ pub(super) fn encoded(bytes: &[u8]) -> Secret {
 }
 
 /// A named key and those of its versions that a request needs.
+#[derive(Clone)]
 pub(super) struct Ring {
     pub(super) key: Arc<Key>,
     /// Whether later requests get this very `key`, and the mount allows caching: only then are its versions kept.
@@ -377,18 +374,6 @@ impl Ring {
         let Loaded { key, hmac_key, .. } = &**self.versions.get(&number).ok_or_else(missing)?;
         let is_whole = self.key.kind == Kind::Hmac;
         Ok(if is_whole { key } else { hmac_key })
-    }
-
-    /// Carries out work on so many items with it; what takes long does so on a thread of its own.
-    pub(super) async fn at_work<T: Send + 'static>(
-        self,
-        items: usize,
-        work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, Failure> {
-        if self.key.kind.is_slow() || items > MANY {
-            return aside(move || work(&self)).await;
-        }
-        Ok(work(&self))
     }
 }
 

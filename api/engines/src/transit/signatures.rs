@@ -13,7 +13,9 @@ use strongroom_kit::{
 };
 
 use super::{
-    ItemResult, Items, bytes, first, input,
+    ItemResult, Items, bytes,
+    effort::Payload,
+    first, input,
     kind::{Family, Kind},
     managed,
     material::{Manner, mac},
@@ -40,6 +42,12 @@ pub(super) struct Item {
     signature_context: String,
     /// Caller's identifier for the batch item, returned with its result.
     reference: String,
+}
+
+impl Payload for Item {
+    fn size(&self) -> usize {
+        self.input.as_ref().map_or("", Secret::reveal).len() + self.context.len()
+    }
 }
 
 /// Data, or a batch of it, to sign, verify or generate an HMAC for.
@@ -253,38 +261,37 @@ pub(super) async fn sign(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
         Box::pin(sign_in_hsm(&key, number, items, &manner)).await?
     } else {
         ring.load(cx, &ask.name, vec![number]).await?;
-        let count = items.len();
-        ring.at_work(count, move |ring| sign_items(ring, number, items, &manner))
-            .await??
+        sign_items(ring, number, items, manner).await?
     };
     Ok(warnings.into_iter().fold(answer, Answer::warn))
 }
 
-fn sign_items(
-    ring: &Ring,
+async fn sign_items(
+    ring: Ring,
     number: u32,
     items: Items<Item>,
-    manner: &Manner,
+    manner: Manner,
 ) -> Result<Answer, Failure> {
     let is_batch = items.is_batch;
-    items.answer(None, |item| {
+    ring.answer(items, None, move |ring, item| {
         check_context(ring.key.kind, &item.signature_context)?;
         let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
         let (message, context) = (input(message.reveal())?, bytes(&item.context)?);
         let material = ring.material(number, &context)?;
-        let signature = material.sign(&message, manner)?;
+        let signature = material.sign(&message, &manner)?;
         let public_key = if ring.key.derived {
             material.public()?
         } else {
             None
         };
         Ok(Signed {
-            signature: text(number, &signature, manner),
+            signature: text(number, &signature, &manner),
             key_version: number,
             publickey: public_key.clone().filter(|_| is_batch),
             public_key,
         })
     })
+    .await
 }
 
 async fn sign_in_hsm(
@@ -362,37 +369,34 @@ pub(super) async fn verify(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> 
     });
     let wanted: Vec<_> = texts.collect();
     ring.load(cx, &ask.name, wanted).await?;
-    let count = items.len();
-    let answer = ring.at_work(count, move |ring| {
-        items.answer(None, |item| {
-            let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
-            let message = input(message.reveal())?;
-            let valid = match (item.signature, item.hmac) {
-                (Some(signature), _) => {
-                    check_context(ring.key.kind, &item.signature_context)?;
-                    let (number, body) = ring.key.parse(&signature, "signature")?;
-                    let body = if manner.jws {
-                        encoding::base64_url(body)
-                    } else {
-                        encoding::base64(body)
-                    };
-                    let body = body.map_err(|_| Failure::bad("invalid base64 signature value"))?;
-                    let context = bytes(&item.context)?;
-                    let material = ring.material(number, &context)?;
-                    material.verify(&message, &body, &manner)?
-                }
-                (None, hmac) => {
-                    let hmac = hmac.unwrap_or_default();
-                    let (number, body) = ring.key.parse(&hmac, "HMAC to verify")?;
-                    let body = bytes(body)?;
-                    let right = hashed(ring, number, &manner.hash, &message)?;
-                    constant_time::verify_slices_are_equal(&right, &body).is_ok()
-                }
-            };
-            Ok(Verdict { valid })
-        })
+    let answer = ring.answer(items, None, move |ring, item| {
+        let message = item.input.ok_or_else(|| Failure::bad("missing input"))?;
+        let message = input(message.reveal())?;
+        let valid = match (item.signature, item.hmac) {
+            (Some(signature), _) => {
+                check_context(ring.key.kind, &item.signature_context)?;
+                let (number, body) = ring.key.parse(&signature, "signature")?;
+                let body = if manner.jws {
+                    encoding::base64_url(body)
+                } else {
+                    encoding::base64(body)
+                };
+                let body = body.map_err(|_| Failure::bad("invalid base64 signature value"))?;
+                let context = bytes(&item.context)?;
+                let material = ring.material(number, &context)?;
+                material.verify(&message, &body, &manner)?
+            }
+            (None, hmac) => {
+                let hmac = hmac.unwrap_or_default();
+                let (number, body) = ring.key.parse(&hmac, "HMAC to verify")?;
+                let body = bytes(body)?;
+                let right = hashed(ring, number, &manner.hash, &message)?;
+                constant_time::verify_slices_are_equal(&right, &body).is_ok()
+            }
+        };
+        Ok(Verdict { valid })
     });
-    Ok(warnings.into_iter().fold(answer.await??, Answer::warn))
+    Ok(warnings.into_iter().fold(answer.await?, Answer::warn))
 }
 
 fn hashed(ring: &Ring, number: u32, hash: &str, message: &[u8]) -> Result<Vec<u8>, Failure> {
@@ -440,17 +444,14 @@ pub(super) async fn hmac(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
         ));
     }
     ring.load(cx, &ask.name, vec![number]).await?;
-    let count = items.len();
-    ring.at_work(count, move |ring| {
-        items.answer(None, |item| {
-            let message = item
-                .input
-                .ok_or_else(|| Failure::bad("missing input for HMAC"))?;
-            let made = hashed(ring, number, &hash, &input(message.reveal())?)?;
-            Ok(Hashed {
-                hmac: format!("vault:v{number}:{}", BASE64_STANDARD.encode(made)),
-            })
+    ring.answer(items, None, move |ring, item| {
+        let message = item
+            .input
+            .ok_or_else(|| Failure::bad("missing input for HMAC"))?;
+        let made = hashed(ring, number, &hash, &input(message.reveal())?)?;
+        Ok(Hashed {
+            hmac: format!("vault:v{number}:{}", BASE64_STANDARD.encode(made)),
         })
     })
-    .await?
+    .await
 }

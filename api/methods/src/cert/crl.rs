@@ -10,6 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Kept, Name,
+    aside::aside,
     memory::{Ages, Memory},
     pem,
     remote::{Call, CallError, Trust},
@@ -73,22 +74,26 @@ pub(super) fn parse(list: &[u8]) -> Option<Revoked> {
     })
 }
 
+async fn download(call: Call<'_>) -> Result<Revoked, CallError> {
+    let response = call.send().await?;
+    if !response.is_success() {
+        return Err(CallError::Broken(format!(
+            "the server responds with status {}",
+            response.status
+        )));
+    }
+    let parsed = aside(move || parse(&response.body)).await;
+    let parsed = parsed.map_err(|error| CallError::Broken(error.to_string()))?;
+    parsed.ok_or_else(|| CallError::Broken("the response is not a CRL".to_owned()))
+}
+
 async fn fetched(url: &str, ages: Ages) -> Result<Arc<Revoked>, CallError> {
     let fetch = async {
         let trust = Trust::default();
         let call = Call::get(url, &trust)
             .with("accept", "*/*")
             .at_most(MAX_LIST);
-        let list = call.send().await.and_then(|response| {
-            if !response.is_success() {
-                return Err(CallError::Broken(format!(
-                    "the server responds with status {}",
-                    response.status
-                )));
-            }
-            parse(&response.body)
-                .ok_or_else(|| CallError::Broken("the response is not a CRL".to_owned()))
-        });
+        let list = download(call).await;
         list.inspect_err(
             |error| tracing::warn!(%error, "failed to fetch a CRL; the stored copy stays in use"),
         )
@@ -178,7 +183,11 @@ pub(super) async fn change(cx: Cx<'_>, New { name, crl, url }: New) -> Result<()
                 list.map_err(|why| Failure::BadRequest(format!("error fetching CRL: {why}")))?;
             Revoked::clone(&list)
         }
-        (crl, _) => parse(crl.as_bytes()).ok_or_else(|| Failure::bad("failed to parse CRL"))?,
+        (crl, _) => {
+            let crl = crl.to_owned();
+            let parsed = aside(move || parse(crl.as_bytes())).await?;
+            parsed.ok_or_else(|| Failure::bad("failed to parse CRL"))?
+        }
     };
     let url = if crl.is_empty() { url } else { String::new() };
     cx.store.put(&name.to_lowercase(), &List { url, revoked })

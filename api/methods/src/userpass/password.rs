@@ -1,7 +1,7 @@
 //! Hashes of passwords: argon2id, slow on purpose.
 //!
 //! Invariants
-//! - Hashing has threads of its own, half as many as there are processors: other requests go on, however many people log in.
+//! - Hashing runs in the CPU pool, on at most half of the processors: other requests go on, however many people log in.
 //! - A check takes as long for a user who does not exist.
 
 use std::{str::FromStr, sync::LazyLock, thread::available_parallelism};
@@ -11,11 +11,8 @@ use argon2::{
     password_hash::{self, phc::PasswordHash},
 };
 use bcrypt::HashParts;
-use strongroom_kit::{Failure, Secret};
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    task::spawn_blocking,
-};
+use strongroom_kit::{Failure, Secret, aside::aside};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| {
     let processors = available_parallelism().map_or(1, usize::from);
@@ -72,13 +69,12 @@ impl Turn {
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Failure> {
-        let done = spawn_blocking(move || {
+        aside(move || {
             let done = work();
             drop(self);
             done
-        });
-        done.await
-            .map_err(|_| Failure::Internal("the password hashing task failed".to_owned()))
+        })
+        .await
     }
 }
 

@@ -286,7 +286,7 @@ struct Generated {
 
 async fn generate(cx: Cx<'_, impl Sync>, name: Name) -> Result<Data<Generated>, Failure> {
     let Data(PasswordPolicy { policy, .. }) = show_password_policy(cx, name).await?;
-    let password = password::generate(&policy)?;
+    let password = password::generate_aside(&policy).await?;
     Ok(Data(Generated { password }))
 }
 

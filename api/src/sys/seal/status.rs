@@ -240,12 +240,15 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
         &wanted.recovery_pgp_keys
     };
     let owners = owners.as_deref().unwrap_or_default();
-    let owners = PgpKey::parse_all(owners, now_ms)?;
+    let owners = PgpKey::read_all(owners, now_ms).await?;
     let root_key = wanted.root_token_pgp_key.as_ref();
     let root_key = root_key.filter(|key| !key.is_empty());
-    let root_key = root_key.map(|key| PgpKey::parse(key, now_ms)).transpose()?;
+    let root_key = match root_key {
+        Some(key) => Some(PgpKey::read(key, now_ms).await?),
+        None => None,
+    };
     let keepers = wanted.break_glass_pgp_keys.as_deref().unwrap_or_default();
-    let keepers = PgpKey::parse_all(keepers, now_ms)?;
+    let keepers = PgpKey::read_all(keepers, now_ms).await?;
     let made = node.init(wanted).await?;
     let root_token = match root_key {
         Some(key) => BASE64
@@ -253,11 +256,11 @@ async fn init(cx: At<'_>, wanted: InitRequest) -> Result<Plain<NewKeys>, Failure
             .into(),
         None => made.root_token.into(),
     };
-    let keys = under_pgp(made.recovery_keys, &owners)?;
+    let keys = under_pgp(made.recovery_keys, &owners).await?;
     let keys = keys.iter().map(|key| key.as_slice());
     let base64 = keys.clone().map(|key| BASE64.encode(key).into()).collect();
     let hex = keys.map(|key| hex::encode(key).into()).collect();
-    let break_glass = under_pgp(made.break_glass_keys, &keepers)?;
+    let break_glass = under_pgp(made.break_glass_keys, &keepers).await?;
     let break_glass_keys_base64 = break_glass
         .iter()
         .map(|key| BASE64.encode(key).into())

@@ -3,6 +3,7 @@
 pub(crate) mod files;
 pub(crate) mod harden;
 pub(crate) mod hsm_helper;
+pub(crate) mod low_priority;
 pub(crate) mod memory;
 pub(crate) mod options;
 pub(crate) mod scheduling;

@@ -34,7 +34,7 @@ pub(crate) fn no_interrupting() {
 
 /// The priority that leaves a nice value (-20 to 19) as it is: the crate maps 0 to 99 onto those and sets one together with the
 /// policy.
-fn keeping(nice: i32) -> Result<ThreadPriority, String> {
+pub(super) fn keeping(nice: i32) -> Result<ThreadPriority, String> {
     // The middle of the values that are mapped there: it calculates with floats.
     let from_top = ((nice + 20) * 99 + 49) / 39;
     let value = u8::try_from(99 - from_top.min(99)).map_err(|error| error.to_string())?;

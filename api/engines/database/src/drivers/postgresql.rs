@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use postgres_protocol::{escape::escape_literal, password::scram_sha_256};
-use strongroom_kit::{Failure, Secret};
+use strongroom_kit::{Failure, Secret, aside::aside};
 use tokio_postgres::Client;
 
 use self::{
@@ -166,7 +166,8 @@ impl Server for Postgresql {
     }
 
     async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError> {
-        let password = self.stored_form(user.password);
+        let password = self.stored_form(user.password).await;
+        let password = password.map_err(CreateError::atomic)?;
         let values = [
             ("name", user.name),
             ("username", user.name),
@@ -183,7 +184,7 @@ impl Server for Postgresql {
         name: &str,
         password: &Secret,
     ) -> Result<(), Failure> {
-        let password = self.stored_form(password);
+        let password = self.stored_form(password).await?;
         let values = [
             ("name", name),
             ("username", name),
@@ -228,11 +229,12 @@ impl Server for Postgresql {
 
 impl Postgresql {
     /// The password as the database gets it.
-    fn stored_form(&self, password: &Secret) -> Secret {
+    async fn stored_form(&self, password: &Secret) -> Result<Secret, Failure> {
+        let password = password.clone();
         if self.hashes {
-            scram_sha_256(password.reveal().as_bytes()).into()
+            aside(move || scram_sha_256(password.reveal().as_bytes()).into()).await
         } else {
-            password.clone()
+            Ok(password)
         }
     }
 }

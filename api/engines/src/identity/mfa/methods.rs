@@ -362,15 +362,12 @@ async fn app_key(cx: Cx<'_>, method_id: &str, entity_id: &str) -> Result<Answer,
     let key = codes::encode(&made::bytes(size)?);
     let url = method.manner.url(&key, &method.issuer, &entity.id);
     let size = u32::try_from(method.qr_size).unwrap_or_default();
-    let barcode = (size > 0).then(|| codes::barcode(url.reveal(), size));
+    let barcode = codes::barcode_of(&url, size).await?;
     let kept = AppKey {
         key: Secret::from(key.to_string()),
     };
     cx.store.put(&place, &kept)?;
-    Answer::of(&Setup {
-        barcode: barcode.transpose()?,
-        url,
-    })
+    Answer::of(&Setup { barcode, url })
 }
 
 /// Makes the key for the caller's.

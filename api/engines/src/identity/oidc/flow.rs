@@ -527,16 +527,17 @@ async fn tokens(
     // Nobody can check it for longer.
     let lasts = client.access_token_ttl.min(key.verification_ttl).0;
     let signer = key.signer(cx.store, &client.key, cx.request.now_ms).await?;
-    let access = signer.sign(&Access {
+    let access = Access {
         aud: [&issuer, "/userinfo"].concat(),
         iss: issuer.clone(),
         sub: who.entity.id.clone(),
         client_id: client.client_id.clone(),
         scope: code.scopes.clone(),
         exp: now.saturating_add(lasts),
-    })?;
+    };
+    let access = signer.sign(&access).await?;
     let ttl = client.id_token_ttl.min(key.verification_ttl).0;
-    let id_token = signer.sign(&IdClaims {
+    let claims = IdClaims {
         iss: &issuer,
         sub: &who.entity.id,
         aud: &client.client_id,
@@ -548,7 +549,8 @@ async fn tokens(
         nonce: &code.nonce,
         auth_time: code.auth_time,
         more: more(cx, provider, &code.scopes, who).await?,
-    })?;
+    };
+    let id_token = signer.sign(&claims).await?;
     Ok(Tokens {
         access_token: access,
         expires_in: lasts,

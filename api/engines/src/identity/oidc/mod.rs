@@ -259,7 +259,7 @@ async fn token(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Token>, Failure> 
     let signer = key.signer(store, &role.key, cx.request.now_ms).await?;
     Ok(Data(Token {
         client_id: role.client_id,
-        token: signer.sign(&claims)?,
+        token: signer.sign(&claims).await?,
         ttl,
     }))
 }

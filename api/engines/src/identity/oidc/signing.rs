@@ -17,7 +17,7 @@ use aws_lc_rs::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use strongroom_kit::{Failure, Kept, Secret, aside::aside, made};
+use strongroom_kit::{Failure, Kept, Secret, aside, made};
 use zeroize::Zeroizing;
 
 /// Signing algorithm of tokens.
@@ -130,7 +130,7 @@ fn encode(bytes: impl AsRef<[u8]>) -> String {
 /// A new key. RSA takes some tenths of a second.
 pub(crate) async fn make(algorithm: Algorithm) -> Result<(PrivateKey, PublicKey), Failure> {
     match algorithm.scheme().0 {
-        Scheme::Rsa(_) => aside(move || make_now(algorithm)).await?,
+        Scheme::Rsa(_) => aside::long(move || make_now(algorithm)).await?,
         Scheme::Ecdsa(..) | Scheme::Ed25519 => make_now(algorithm),
     }
 }
@@ -225,7 +225,7 @@ impl PrivateKey {
     }
 
     /// A token that says `claims`.
-    pub(crate) fn sign(&self, claims: &impl Serialize) -> Result<Secret, Failure> {
+    pub(crate) async fn sign(&self, claims: &(impl Serialize + Sync)) -> Result<Secret, Failure> {
         let header = Header {
             alg: self.algorithm,
             kid: self.id.clone(),
@@ -235,22 +235,31 @@ impl PrivateKey {
         let text = [&encode(header), ".", &encode(claims)].concat();
         let key = BASE64_URL_SAFE_NO_PAD.decode(self.key.reveal());
         let key = Zeroizing::new(key.map_err(failed)?);
+        let algorithm = self.algorithm;
+        let is_heavy = !matches!(algorithm, Algorithm::Es256 | Algorithm::EdDsa);
+        aside::aside_if(is_heavy, move || algorithm.signed(&key, text)).await?
+    }
+}
+
+impl Algorithm {
+    /// `text` followed by its signature. `key` is PKCS#8.
+    fn signed(self, key: &[u8], text: String) -> Result<Secret, Failure> {
         let random = SystemRandom::new();
-        let signature = match self.algorithm.scheme().0 {
+        let signature = match self.scheme().0 {
             Scheme::Rsa(scheme) => {
-                let pair = rsa::KeyPair::from_pkcs8(&key).map_err(failed)?;
+                let pair = rsa::KeyPair::from_pkcs8(key).map_err(failed)?;
                 let mut signature = vec![0; pair.public_modulus_len()];
                 pair.sign(scheme, &random, text.as_bytes(), &mut signature)
                     .map_err(failed)?;
                 signature
             }
             Scheme::Ecdsa(scheme, _) => {
-                let pair = EcdsaKeyPair::from_pkcs8(scheme, &key).map_err(failed)?;
+                let pair = EcdsaKeyPair::from_pkcs8(scheme, key).map_err(failed)?;
                 let signature = pair.sign(&random, text.as_bytes()).map_err(failed)?;
                 signature.as_ref().to_vec()
             }
             Scheme::Ed25519 => {
-                let pair = Ed25519KeyPair::from_pkcs8(&key).map_err(failed)?;
+                let pair = Ed25519KeyPair::from_pkcs8(key).map_err(failed)?;
                 pair.sign(text.as_bytes()).as_ref().to_vec()
             }
         };

@@ -27,7 +27,7 @@ async fn get(mount: &TestMount<'_>, path: &str) -> Value {
 async fn every_algorithm_signs_what_its_public_key_confirms() {
     for algorithm in Algorithm::ALL {
         let (private, public) = make(algorithm).await.unwrap();
-        let token = private.sign(&json!({ "a": 1 })).unwrap();
+        let token = private.sign(&json!({ "a": 1 })).await.unwrap();
         let unchecked = super::Unchecked::parse(token.reveal()).unwrap();
         assert_eq!(unchecked.key, private.id);
         assert_eq!(unchecked.claims::<Value>(&public), Some(json!({ "a": 1 })));

@@ -9,7 +9,7 @@ use aws_lc_rs::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use serde_json::json;
 use strongroom_kit::crypto::Sha256;
-use strongroom_kit::{Secret, made, pem};
+use strongroom_kit::{Secret, aside::aside, made, pem};
 
 use super::CredentialsError::{self, Misconfigured, Unavailable};
 
@@ -17,12 +17,18 @@ use super::CredentialsError::{self, Misconfigured, Unavailable};
 const ASSERTION_TTL: u64 = 600;
 
 /// A JWT for the token endpoint at `url`. `bundle` is PEM with the application's certificate, before any others, and its key.
-pub(super) fn assertion(
-    bundle: &str,
+pub(super) async fn assertion(
+    bundle: Secret,
     client_id: &str,
     url: &str,
     now: u64,
 ) -> Result<Secret, CredentialsError> {
+    let (client_id, url) = (client_id.to_owned(), url.to_owned());
+    let signed = aside(move || sign(bundle.reveal(), &client_id, &url, now)).await;
+    signed.map_err(|error| Unavailable(error.to_string()))?
+}
+
+fn sign(bundle: &str, client_id: &str, url: &str, now: u64) -> Result<Secret, CredentialsError> {
     let why = "AZURE_CLIENT_CERTIFICATE_PATH must be a PEM file with a certificate and its unencrypted RSA key";
     let certificate = pem::certificates(bundle)
         .ok()

@@ -208,8 +208,7 @@ impl Credentials {
             Proof::Certificate(path) | Proof::FederatedToken(path) => {
                 let mut token = read_file(path).await?;
                 if matches!(self.proof, Proof::Certificate(_)) {
-                    token =
-                        certificate::assertion(token.reveal(), &self.client_id, &self.url, now)?;
+                    token = certificate::assertion(token, &self.client_id, &self.url, now).await?;
                 }
                 let proof = [
                     (

@@ -7,11 +7,11 @@ use aws_lc_rs::{
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64_URL};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strongroom_kit::{Secret, pem};
+use strongroom_kit::{Secret, aside::aside, pem};
 
 use super::{
     AccessToken,
-    CredentialsError::{self, Misconfigured},
+    CredentialsError::{self, Misconfigured, Unavailable},
     TOKEN_ENDPOINT, TOKEN_URL, parse,
 };
 use crate::cloud::access_token;
@@ -19,7 +19,7 @@ use crate::cloud::access_token;
 /// Seconds.
 const ASSERTION_TTL: u64 = 600;
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 pub(super) struct ServiceAccount {
     client_email: String,
     private_key: Secret,
@@ -50,7 +50,12 @@ impl ServiceAccount {
         now: u64,
     ) -> Result<AccessToken, CredentialsError> {
         let url = self.token_uri.as_deref().unwrap_or(TOKEN_URL);
-        let assertion = self.sign(&claims(&self.client_email, scopes, subject, url, now))?;
+        let (account, claims) = (
+            self.clone(),
+            claims(&self.client_email, scopes, subject, url, now),
+        );
+        let assertion = aside(move || account.sign(&claims)).await;
+        let assertion = assertion.map_err(|error| Unavailable(error.to_string()))??;
         exchange(url, &assertion, now).await
     }
 

@@ -113,7 +113,7 @@ async fn begin(cx: At<'_>, wanted: Begin) -> Result<Data<Shown>, Failure> {
         let chosen_here = password.to_string();
         (Cover::Password(password), chosen_here)
     } else {
-        let key = PgpKey::parse(&wanted.pgp_key, cx.request.now_ms)?;
+        let key = PgpKey::read(&wanted.pgp_key, cx.request.now_ms).await?;
         (Cover::Key(Box::new(key)), String::new())
     };
     let mut state = attempts(cx)?.0.lock().await;

@@ -17,7 +17,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Answer, AtTop, Data, Endpoint, Failure, Kept, Plain, Reply as _, Rights, Secret, Unsupported,
-    Where, delete, read, write,
+    Where, aside::background, delete, read, write,
 };
 use zeroize::Zeroizing;
 
@@ -250,7 +250,7 @@ async fn begin(cx: At<'_>, wanted: Begin) -> Result<Answer, Failure> {
     let with_token = enter(cx).await?;
     let (asked, needed) = (asked(cx)?, needed(cx).await?);
     let wanted = match asked.target {
-        Target::Shares => wanted.shares(cx)?,
+        Target::Shares => wanted.shares(cx).await?,
         Target::RootKey => wanted.root_key()?,
     };
     // Who makes the first shares can make root tokens with them.
@@ -281,7 +281,7 @@ async fn first_shares(cx: At<'_>, state: &State<Rekey>) -> Result<GivenOut, Fail
 }
 
 impl Begin {
-    fn shares(self, cx: At<'_>) -> Result<Rekey, Failure> {
+    async fn shares(self, cx: At<'_>) -> Result<Rekey, Failure> {
         let bad = |why| Failure::BadRequest(format!("invalid recovery configuration: {why}"));
         let sharing = sharing(self.secret_shares, self.secret_threshold).map_err(bad)?;
         if !self.pgp_keys.is_empty() && self.pgp_keys.len() != usize::from(sharing.shares) {
@@ -295,7 +295,7 @@ impl Begin {
         }
         Ok(Rekey {
             sharing,
-            pgp_keys: PgpKey::parse_all(&self.pgp_keys, cx.request.now_ms)?,
+            pgp_keys: PgpKey::read_all(&self.pgp_keys, cx.request.now_ms).await?,
             backup: self.backup,
             must_be_verified: self.require_verification,
             unverified: None,
@@ -423,7 +423,7 @@ struct GivenOut {
 /// Makes a new key and its shares.
 async fn give_out(cx: At<'_>, nonce: &str, wanted: &Rekey) -> Result<GivenOut, Failure> {
     let NewShares { key, shares } = cx.engine.node.new_shares(wanted.sharing)?;
-    let keys = under_pgp(shares, &wanted.pgp_keys)?;
+    let keys = under_pgp(shares, &wanted.pgp_keys).await?;
     let backup = wanted
         .backup
         .then(|| Backup::of(nonce, &wanted.pgp_keys, &keys));
@@ -446,19 +446,20 @@ async fn give_out(cx: At<'_>, nonce: &str, wanted: &Rekey) -> Result<GivenOut, F
 }
 
 /// Each share as its owner gets it: what PGP encrypts is hexadecimal.
-pub(in crate::sys) fn under_pgp(
+pub(in crate::sys) async fn under_pgp(
     shares: Vec<Zeroizing<Vec<u8>>>,
     pgp_keys: &[PgpKey],
 ) -> Result<Vec<Zeroizing<Vec<u8>>>, Failure> {
     if pgp_keys.is_empty() {
         return Ok(shares);
     }
-    let pairs = shares.iter().zip(pgp_keys);
+    let pairs = shares.into_iter().zip(pgp_keys.to_vec());
     let encrypted = pairs.map(|(share, key)| {
-        let text = Zeroizing::new(hex::encode(share));
+        let text = Zeroizing::new(hex::encode(&share));
         key.encrypt(text.as_bytes()).map(Zeroizing::new)
     });
-    encrypted.collect()
+    // Never rejected: after initialization, these are the only copies.
+    background(move || encrypted.collect()).await?
 }
 
 /// Puts `key` in the place of the operators' key.

@@ -1,0 +1,209 @@
+//! The priority of the CPU pool's threads.
+//!
+//! They run at a higher nice value than the rest of the server. If the process is allowed to leave `SCHED_IDLE` again, they also run under
+//! that policy, the only one that a waking `SCHED_BATCH` thread preempts. `node/DESIGN.md` gives the reasons.
+//!
+//! Invariant: only the watchdog puts a thread under `SCHED_IDLE`, and it takes a thread out that gets no CPU time. It does not allocate
+//! to do so, because a starved thread may hold a lock of the allocator.
+//!
+//! Source: sched(7), proc_pid_stat(5).
+
+use std::{
+    fs::File,
+    io,
+    os::unix::fs::FileExt as _,
+    sync::{LazyLock, mpsc},
+    time::Duration,
+};
+
+use rustix::process::{getpriority_process, setpriority_process};
+use thread_priority::{
+    NormalThreadSchedulePolicy::{Batch, Idle, Other},
+    ThreadId, ThreadPriority, ThreadSchedulePolicy, set_thread_priority_and_policy,
+    thread_native_id, thread_schedule_policy,
+};
+
+use super::scheduling::keeping;
+
+/// Added to the nice value: against one busy thread of the server, a pool thread gets a quarter of a processor.
+const NICER: i32 = 5;
+const MAX_NICE: i32 = 19;
+/// A runnable thread that gains no clock tick (10 ms) of CPU time in this period is starved.
+const POLL: Duration = Duration::from_millis(100);
+/// Polls for which a starved thread stays out of `SCHED_IDLE`.
+const RELIEF: u32 = 20;
+
+/// Starts the watchdog, which inherits its priority from the first thread that uses this.
+static WATCHDOG: LazyLock<io::Result<mpsc::Sender<Watched>>> = LazyLock::new(|| {
+    let (sender, threads) = mpsc::channel();
+    let thread = std::thread::Builder::new().name("cpu-watchdog".to_owned());
+    thread.spawn(move || watch(&threads)).map(|_| sender)
+});
+
+/// Lowers the priority of the calling thread, which must never end.
+pub(crate) fn lower() {
+    if let Err(reason) = try_lower() {
+        static LOGGED: std::sync::Once = std::sync::Once::new();
+        LOGGED.call_once(|| tracing::info!(%reason, "the CPU pool does not use SCHED_IDLE"));
+    }
+}
+
+fn try_lower() -> io::Result<()> {
+    let watchdog = WATCHDOG.as_ref();
+    let nice = (getpriority_process(None)? + NICER).min(MAX_NICE);
+    // Leaving `SCHED_IDLE` needs the same permission as this step back.
+    setpriority_process(None, (nice + 1).min(MAX_NICE))?;
+    if nice == MAX_NICE || setpriority_process(None, nice).is_err() {
+        return Err(io::Error::other(format!(
+            "its threads could not leave it again: that needs a nice limit (RLIMIT_NICE) that allows {nice}"
+        )));
+    }
+    let Ok(policy @ ThreadSchedulePolicy::Normal(Batch | Other)) = thread_schedule_policy() else {
+        return Err(io::Error::other("another scheduling policy is set"));
+    };
+    let thread = Watched {
+        id: thread_native_id(),
+        policy,
+        stat: File::open("/proc/thread-self/stat")?,
+        progress: Progress::default(),
+    };
+    let watchdog = watchdog.map_err(|error| io::Error::other(error.to_string()))?;
+    let sent = watchdog.send(thread);
+    sent.map_err(|_| io::Error::other("the watchdog has ended"))
+}
+
+struct Watched {
+    id: ThreadId,
+    /// Its policy outside `SCHED_IDLE`.
+    policy: ThreadSchedulePolicy,
+    stat: File,
+    progress: Progress,
+}
+
+fn watch(new: &mpsc::Receiver<Watched>) {
+    // The crate sets the policy of the given thread, and then the nice value of the calling one. Its result does not tell which step
+    // failed, so nothing depends on it: a thread that could not enter `SCHED_IDLE` just stays as it is.
+    let Ok(own) = keeping(getpriority_process(None).unwrap_or_default()) else {
+        return;
+    };
+    let set = |thread: &Watched, is_idle: bool| {
+        let (priority, policy) = if is_idle {
+            (ThreadPriority::Min, ThreadSchedulePolicy::Normal(Idle))
+        } else {
+            (own, thread.policy)
+        };
+        let _ = set_thread_priority_and_policy(thread.id, priority, policy);
+    };
+    // No polling before there is a thread.
+    let mut threads: Vec<Watched> = new.recv().into_iter().collect();
+    threads.iter().for_each(|thread| set(thread, true));
+    loop {
+        match new.recv_timeout(POLL) {
+            Ok(thread) => {
+                set(&thread, true);
+                threads.push(thread);
+            }
+            Err(mpsc::RecvTimeoutError::Timeout) => {
+                for thread in &mut threads {
+                    if let Some(is_idle) = thread.progress.observe(Sample::read(&thread.stat)) {
+                        set(thread, is_idle);
+                    }
+                }
+            }
+            Err(mpsc::RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Sample {
+    is_runnable: bool,
+    /// CPU time in clock ticks.
+    ticks: u64,
+}
+
+impl Sample {
+    fn read(stat: &File) -> Option<Self> {
+        let mut line = [0; 512];
+        let len = stat.read_at(&mut line, 0).ok()?;
+        // The thread's name, in parentheses, may contain anything.
+        let (_, fields) = str::from_utf8(line.get(..len)?).ok()?.rsplit_once(") ")?;
+        let mut fields = fields.split(' ');
+        let is_runnable = fields.next()? == "R";
+        let user: u64 = fields.nth(10)?.parse().ok()?;
+        let system: u64 = fields.next()?.parse().ok()?;
+        Some(Self {
+            is_runnable,
+            ticks: user + system,
+        })
+    }
+}
+
+#[derive(Default)]
+struct Progress {
+    last: Sample,
+    /// Polls until the thread returns to `SCHED_IDLE`; 0 while it is there.
+    relief: u32,
+}
+
+impl Progress {
+    /// Whether the thread should enter (`true`) or leave `SCHED_IDLE`, if either. One that cannot be sampled counts as starved.
+    fn observe(&mut self, sample: Option<Sample>) -> Option<bool> {
+        let is_starved = sample.is_none_or(|now| now.is_runnable && now == self.last);
+        self.last = sample.unwrap_or_default();
+        if is_starved {
+            self.relief = RELIEF;
+            return Some(false);
+        }
+        self.relief = self.relief.checked_sub(1)?;
+        (self.relief == 0).then_some(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_starved_thread_leaves_sched_idle_and_it_returns() {
+        let mut progress = Progress::default();
+        let mut observe =
+            |is_runnable, ticks| progress.observe(Some(Sample { is_runnable, ticks }));
+        for (is_runnable, ticks) in [(false, 0), (false, 0), (true, 0), (true, 9), (true, 10)] {
+            assert_eq!(observe(is_runnable, ticks), None);
+        }
+        assert_eq!(observe(true, 10), Some(false));
+        assert!((1..RELIEF).all(|_| observe(false, 11).is_none()));
+        assert_eq!(observe(false, 11), Some(true));
+        assert_eq!(observe(false, 11), None);
+        assert_eq!(progress.observe(None), Some(false));
+    }
+
+    #[test]
+    fn a_sample_has_the_state_and_the_cpu_time() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "7 (a) S b) S 1 7 7 0 -1 64 90 0 3 0 20 3 500 600\n").unwrap();
+        let sleeping = Sample {
+            is_runnable: false,
+            ticks: 23,
+        };
+        assert_eq!(Sample::read(file.as_file()), Some(sleeping));
+        let own = File::open("/proc/thread-self/stat").unwrap();
+        assert!(Sample::read(&own).unwrap().is_runnable);
+    }
+
+    #[test]
+    fn only_the_calling_thread_is_lowered() {
+        let before = getpriority_process(None).unwrap();
+        let (sender, lowered) = mpsc::channel();
+        std::thread::spawn(move || {
+            lower();
+            sender.send(getpriority_process(None).unwrap()).unwrap();
+            loop {
+                std::thread::park();
+            }
+        });
+        assert!(lowered.recv().unwrap() >= (before + NICER).min(MAX_NICE));
+        assert_eq!(getpriority_process(None).unwrap(), before);
+    }
+}
