@@ -10,8 +10,9 @@ use std::{
     fmt::Display,
     net::IpAddr,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll, Waker},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    task::{Context, Poll, Wake, Waker},
+    time::Duration,
 };
 
 use async_trait::async_trait;
@@ -230,17 +231,30 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         }
     }
 
-    /// The same as [`TestMount::run`] without a runtime, for handlers that wait for nothing but storage.
+    /// The same as [`TestMount::run`] without a runtime, for handlers that wait for nothing but storage and the CPU pool.
     pub fn ask(
         &self,
         operation: Operation,
         path: &str,
         body: impl Display,
     ) -> Result<Answer, Failure> {
-        let work = pin!(self.run(operation, path, body));
-        match work.poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(answer) => answer,
-            Poll::Pending => Err(Failure::Internal("it waits: use `run`".to_owned())),
+        struct Signal(mpsc::Sender<()>);
+        impl Wake for Signal {
+            fn wake(self: Arc<Self>) {
+                let _ = self.0.send(());
+            }
+        }
+        let (signal, woken) = mpsc::channel();
+        let waker = Waker::from(Arc::new(Signal(signal)));
+        // Inside a runtime, an exhausted budget would wait for this very thread to yield.
+        let mut work = pin!(tokio::task::unconstrained(self.run(operation, path, body)));
+        loop {
+            if let Poll::Ready(answer) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
+                return answer;
+            }
+            if woken.recv_timeout(Duration::from_secs(60)).is_err() {
+                return Err(Failure::Internal("it waits: use `run`".to_owned()));
+            }
         }
     }
 

@@ -614,6 +614,28 @@ fn a_mistake_in_a_batch_is_its_items_own() {
 }
 
 #[test]
+fn a_batch_in_the_cpu_pool_keeps_its_order_and_its_errors() {
+    let mount = TestMount::new(&super::super::TRANSIT);
+    let text = |at: usize| match at {
+        700 => "%".to_owned(),
+        _ => BASE64_STANDARD.encode(at.to_string()),
+    };
+    let item = |at| json!({"plaintext": text(at), "reference": format!("r{at}")});
+    let batch = json!({"batch_input": (0..1000).map(item).collect::<Vec<_>>()});
+    let sealed = mount.data(Operation::Write, "encrypt/k", batch).unwrap();
+    let batch = json!({"batch_input": sealed["batch_results"]});
+    let opened = mount.data(Operation::Write, "decrypt/k", batch).unwrap();
+    for at in 0..1000 {
+        let (field, value) = match at {
+            700 => ("error", "missing ciphertext to decrypt".to_owned()),
+            _ => ("plaintext", text(at)),
+        };
+        let expected = json!({field: value, "reference": format!("r{at}")});
+        assert_eq!(opened["batch_results"][at], expected);
+    }
+}
+
+#[test]
 fn a_key_is_rotated_at_its_first_use_after_its_time() {
     let mut mount = TestMount::new(&super::super::TRANSIT);
     let hour = json!({"auto_rotate_period": "1h"});

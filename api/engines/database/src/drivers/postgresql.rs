@@ -167,7 +167,7 @@ impl Server for Postgresql {
 
     async fn make(&self, statements: &[String], user: User<'_>) -> Result<(), CreateError> {
         let password = self.stored_form(user.password).await;
-        let password = password.map_err(CreateError::atomic)?;
+        let password = password.map_err(CreateError::not_started)?;
         let values = [
             ("name", user.name),
             ("username", user.name),
