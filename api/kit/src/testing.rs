@@ -247,7 +247,9 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         let (signal, woken) = mpsc::channel();
         let waker = Waker::from(Arc::new(Signal(signal)));
         // Inside a runtime, an exhausted budget would wait for this very thread to yield.
-        let mut work = pin!(tokio::task::unconstrained(self.run(operation, path, body)));
+        let mut work = pin!(tokio::task::coop::unconstrained(
+            self.run(operation, path, body)
+        ));
         loop {
             if let Poll::Ready(answer) = work.as_mut().poll(&mut Context::from_waker(&waker)) {
                 return answer;
