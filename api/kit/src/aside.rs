@@ -6,6 +6,7 @@
 //! | Many such items: a batch | [`each`] |
 //! | Longer, and cannot be split: generating an RSA key | [`long`] |
 //! | The server's own jobs, and work that must not be rejected | [`background`] |
+//! | On borrowed data: parsing or auditing a large request | [`in_turn`] |
 //!
 //! Work that takes less than about 200 µs is cheaper inline. Work must never wait for an HSM, a disk, the network or other work.
 //!
@@ -16,6 +17,7 @@
 //!
 //! Tokio does not know these threads: a paused clock advances while a test waits for them.
 
+mod in_place;
 mod pool;
 mod queues;
 #[cfg(test)]
@@ -27,6 +29,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+pub use self::in_place::{in_place, in_turn};
 use self::{pool::Pool, queues::Class};
 use super::Failure;
 

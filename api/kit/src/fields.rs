@@ -40,7 +40,38 @@ impl From<Map<String, Value>> for Fields {
     }
 }
 
+/// Whether hashing or decoding `values` one by one would hold up other requests. It stops counting when it knows.
+fn are_large<'v>(mut values: impl Iterator<Item = &'v Value>) -> bool {
+    /// A value costs about as much as hashing so many more bytes.
+    const PER_VALUE: usize = 512;
+    fn exceeds(value: &Value, bytes: &mut usize) -> bool {
+        *bytes += PER_VALUE + value.as_str().map_or(0, str::len);
+        *bytes > crate::aside::INLINE_BYTES
+            || match value {
+                Value::Array(items) => items.iter().any(|item| exceeds(item, bytes)),
+                Value::Object(fields) => fields.values().any(|field| exceeds(field, bytes)),
+                Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => false,
+            }
+    }
+    let mut bytes = 0;
+    values.any(|value| exceeds(value, &mut bytes))
+}
+
+/// As [`Fields::is_large`].
+pub(crate) fn is_large(sent: &[Sent<'_>]) -> bool {
+    are_large(sent.iter().filter_map(|sent| match sent.form {
+        Form::Json(value) => Some(value),
+        Form::Path(_) | Form::Text(_) | Form::Empty | Form::Absent => None,
+    }))
+}
+
 impl Fields {
+    /// Whether hashing or decoding them would hold up other requests.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        are_large(self.0.values())
+    }
+
     /// Rejects a request that sets a field of Vault's which is not implemented, and which would be unsafe to ignore. An empty, `false`
     /// or zero value is accepted, because clients send those for settings that they do not use.
     pub fn refuse(&self, is_unsupported: impl Fn(&str) -> bool) -> Result<(), Failure> {

@@ -113,7 +113,10 @@ fn call<E: Sync + 'static, A: Ask, R: 'static, T: Send + 'static>(
 ) -> Call<E, T> {
     Box::new(move |cx, sent| {
         let mut unknown = Vec::new();
-        match A::take(sent, &mut unknown).map(|ask| handler.start(cx, ask)) {
+        let ask = crate::aside::in_place(crate::fields::is_large(sent), || {
+            A::take(sent, &mut unknown)
+        });
+        match ask.map(|ask| handler.start(cx, ask)) {
             // Not an `async` block, which would have room for `work` twice.
             Ok(work) => Box::pin(work.map(move |reply| finish(reply?, unknown))),
             Err(failure) => Box::pin(ready(Err(failure))),

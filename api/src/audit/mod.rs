@@ -35,7 +35,10 @@ use arc_swap::ArcSwap;
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesUnordered};
 use metrics::counter;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Secret};
+use strongroom_kit::{
+    Failure, Fields, Kept, Secret,
+    aside::{in_place, in_turn},
+};
 use tokio::{sync::oneshot, time::timeout};
 
 use self::{
@@ -54,6 +57,8 @@ pub use self::{
 const PATIENCE: Duration = Duration::from_secs(10);
 /// A longer record, bytes, is not kept in memory while its request is carried out.
 const MAX_KEPT: usize = 16 << 10;
+/// Bytes of response data whose hashing would hold up other requests.
+const LARGE_RESPONSE: usize = 32 << 10;
 
 /// All that is stored about auditing: one value, so that its log index tells whether what a node works with is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -288,7 +293,8 @@ impl Audit {
         let mut queued = Queued::new(&METRICS.request);
         for (at, device) in devices.wanted(record) {
             let writing = device.writing(&devices.headers);
-            let text = writing.map(|writing| writing.record(record, None, None));
+            let write = || writing.map(|writing| writing.record(record, None, None));
+            let text = in_turn(record.fields.is_some_and(Fields::is_large), write).await;
             queued.add(device, text.as_ref()).await;
             let kept = text.filter(|text| text.bytes.len() <= MAX_KEPT && !text.is_truncated);
             texts.extend(kept.map(|text| (at, text)));
@@ -310,7 +316,11 @@ impl Audit {
         for (at, device) in devices.wanted(record) {
             let first = begun.and_then(|begun| begun.text_of(at));
             let writing = device.writing(&devices.headers);
-            let text = writing.map(|writing| writing.record(record, Some(answer), first));
+            let is_large = answer.data.is_some_and(|data| data.len() > LARGE_RESPONSE)
+                || record.fields.is_some_and(Fields::is_large);
+            // It waits for no turn: the request may have committed, and its record must not be lost to the deadline.
+            let write = || writing.map(|writing| writing.record(record, Some(answer), first));
+            let text = in_place(is_large, write);
             queued.add(device, text.as_ref()).await;
         }
         self.written(queued).await

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use strongroom_kit::Where;
+use strongroom_kit::{Where, aside::in_turn};
 
 use super::{
     Connection, RequestBody, Server,
@@ -28,6 +28,9 @@ use crate::{
         diagnostics::{metrics, monitor},
     },
 };
+
+/// Bytes of a body whose parsing would hold up other requests.
+const LARGE_BODY: usize = 32 << 10;
 
 impl Server {
     /// Leaves `body` where it is unless it is needed.
@@ -77,7 +80,8 @@ impl Server {
         let fields = if facts.takes_bytes {
             serde_json::Map::new()
         } else if has_body {
-            room.fields(self, &head.headers, &body)?
+            let parse = || room.fields(self, &head.headers, &body);
+            in_turn(body.len() > LARGE_BODY, parse).await?
         } else {
             request::query_fields(&head.query)
         };

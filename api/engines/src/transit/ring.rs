@@ -5,7 +5,10 @@
 //! - No version is written without the settings: `recent.rs` relies on that.
 //! - A key is rotated when it is time and it is used: no clock has to be watched, and every node sees the same.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -257,6 +260,28 @@ pub(super) fn encoded(bytes: &[u8]) -> Secret {
     BASE64_STANDARD.encode(bytes).into()
 }
 
+/// The automatic rotation of an RSA key, by its name and the time of its latest version. Meanwhile, other requests use that version
+/// instead of each generating a key of their own.
+struct Rotation((String, u64));
+
+static ROTATIONS: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
+
+impl Rotation {
+    /// `None` if it is in progress already.
+    fn begin(name: &str, made: u64) -> Option<Self> {
+        let id = (name.to_owned(), made);
+        let mut rotations = ROTATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+        rotations.insert(id.clone()).then(|| Self(id))
+    }
+}
+
+impl Drop for Rotation {
+    fn drop(&mut self) {
+        let mut rotations = ROTATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+        rotations.remove(&self.0);
+    }
+}
+
 /// A named key and those of its versions that a request needs.
 #[derive(Clone)]
 pub(super) struct Ring {
@@ -294,6 +319,10 @@ impl Ring {
         let is_due = period > 0 && cx.request.now_ms >= made.saturating_add(period);
         // A key that this build may not rotate stays usable.
         if is_due && is_allowed && key.check_approved().is_ok() {
+            let rotation = key.kind.is_rsa().then(|| Rotation::begin(name, made));
+            if matches!(rotation, Some(None)) {
+                return Ok(Some(ring));
+            }
             Box::pin(Arc::make_mut(&mut ring.key).rotate(cx, name)).await?;
         }
         Ok(Some(ring))

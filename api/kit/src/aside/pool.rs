@@ -74,6 +74,10 @@ impl Pool {
         })
     }
 
+    pub(super) fn width(&self) -> usize {
+        self.max_threads - 1
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -87,16 +91,18 @@ impl Pool {
         let submitted = Instant::now();
         let job = Box::new(move || drop(sender.send((submitted.elapsed(), work()))));
         let closure = TypeId::of::<F>();
-        let _ticket = self.submit(Kind { closure, class }, job)?;
+        let ticket = self.submit(Kind { closure, class }, job)?;
         let panicked = |_| Failure::Internal("a job in the CPU pool panicked".to_owned());
         let (waited, done) = result.await.map_err(panicked)?;
+        // Nothing to cancel, and the thread that has just finished is about to take the lock.
+        std::mem::forget(ticket);
         self.wait.record(waited);
         Ok(done)
     }
 
     fn submit(self: &Arc<Self>, kind: Kind, job: Job) -> Result<Ticket<'_>, Failure> {
         self.queued.increment(1);
-        let pushed = self.state().queues.push(kind, job);
+        let pushed = self.state().queues.push(kind, job, Instant::now());
         let Ok(number) = pushed else {
             self.queued.decrement(1);
             self.rejected.increment(1);

@@ -3,7 +3,11 @@
 use std::{
     any::TypeId,
     collections::{BTreeMap, VecDeque},
+    time::{Duration, Instant},
 };
+
+/// A queue whose oldest job has waited this long is full: a new job would only end at its request's deadline.
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) type Job = Box<dyn FnOnce() + Send>;
 
@@ -25,8 +29,16 @@ pub(super) struct Kind {
 struct Queue {
     kind: Kind,
     /// By ticket, so the oldest is first.
-    jobs: BTreeMap<u64, Job>,
+    jobs: BTreeMap<u64, (Instant, Job)>,
     running: usize,
+}
+
+impl Queue {
+    fn is_full(&self, limit: usize, now: Instant) -> bool {
+        let oldest = self.jobs.values().next();
+        let is_slow = oldest.is_some_and(|(since, _)| now.duration_since(*since) >= MAX_WAIT);
+        self.kind.class != Class::Background && (is_slow || self.jobs.len() >= limit)
+    }
 }
 
 pub(super) struct Queues {
@@ -56,19 +68,19 @@ impl Queues {
     }
 
     /// Returns the job's ticket, or the job if its queue is full.
-    pub(super) fn push(&mut self, kind: Kind, job: Job) -> Result<u64, Job> {
+    pub(super) fn push(&mut self, kind: Kind, job: Job, now: Instant) -> Result<u64, Job> {
         self.last_ticket += 1;
         let (ticket, limit) = (self.last_ticket, self.limit);
         match self.queue(kind) {
-            Some(queue) if queue.jobs.len() >= limit && kind.class != Class::Background => {
+            Some(queue) if queue.is_full(limit, now) => {
                 return Err(job);
             }
             Some(queue) => {
-                queue.jobs.insert(ticket, job);
+                queue.jobs.insert(ticket, (now, job));
             }
             None => self.queues.push_front(Queue {
                 kind,
-                jobs: BTreeMap::from([(ticket, job)]),
+                jobs: BTreeMap::from([(ticket, (now, job))]),
                 running: 0,
             }),
         }
@@ -77,7 +89,7 @@ impl Queues {
 
     /// Removes a job, unless it has started.
     pub(super) fn cancel(&mut self, kind: Kind, ticket: u64) -> Option<Job> {
-        self.queue(kind)?.jobs.remove(&ticket)
+        self.queue(kind)?.jobs.remove(&ticket).map(|(_, job)| job)
     }
 
     fn next_queue(&self) -> Option<usize> {
@@ -96,7 +108,7 @@ impl Queues {
     /// The next job. It counts as running until [`Self::finish`].
     pub(super) fn start(&mut self) -> Option<(Kind, Job)> {
         let mut queue = self.queues.remove(self.next_queue()?)?;
-        let (kind, (_, job)) = (queue.kind, queue.jobs.pop_first()?);
+        let (kind, (_, (_, job))) = (queue.kind, queue.jobs.pop_first()?);
         queue.running += 1;
         self.running_long += usize::from(kind.class != Class::Short);
         self.queues.push_back(queue);

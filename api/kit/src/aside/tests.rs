@@ -11,7 +11,7 @@ use futures_util::{FutureExt as _, future::join_all};
 use tokio::sync::oneshot;
 
 use super::{
-    queues::{Kind, Queues},
+    queues::{Kind, MAX_WAIT, Queues},
     *,
 };
 
@@ -21,7 +21,7 @@ fn kind<T: 'static>(class: Class) -> Kind {
 }
 
 fn push(queues: &mut Queues, kind: Kind) -> bool {
-    queues.push(kind, Box::new(|| ())).is_ok()
+    queues.push(kind, Box::new(|| ()), Instant::now()).is_ok()
 }
 
 fn start(queues: &mut Queues) -> Option<Kind> {
@@ -53,6 +53,28 @@ fn background_work_is_neither_rejected_nor_starved() {
         queues.finish(expected);
     }
     assert!(push(&mut queues, kind::<u32>(Class::Short)));
+}
+
+#[test]
+fn a_queue_that_moves_too_slowly_is_full() {
+    let (mut queues, now) = (Queues::new(1, 100), Instant::now());
+    let mut push_at = |at| {
+        queues
+            .push(kind::<u8>(Class::Long), Box::new(|| ()), at)
+            .is_ok()
+    };
+    assert!(push_at(now) && push_at(now + MAX_WAIT / 2));
+    assert!(!push_at(now + MAX_WAIT));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn other_tasks_continue_beside_work_in_place() {
+    let work = in_turn(true, || {
+        let (sender, received) = mpsc::channel();
+        tokio::spawn(async move { sender.send(7) });
+        received.recv().unwrap()
+    });
+    assert_eq!(tokio::spawn(work).await.unwrap(), 7);
 }
 
 #[tokio::test]

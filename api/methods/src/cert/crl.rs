@@ -10,7 +10,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Kept, Name,
-    aside::aside,
+    aside::{background, long},
     memory::{Ages, Memory},
     pem,
     remote::{Call, CallError, Trust},
@@ -82,7 +82,7 @@ async fn download(call: Call<'_>) -> Result<Revoked, CallError> {
             response.status
         )));
     }
-    let parsed = aside(move || parse(&response.body)).await;
+    let parsed = background(move || parse(&response.body)).await;
     let parsed = parsed.map_err(|error| CallError::Broken(error.to_string()))?;
     parsed.ok_or_else(|| CallError::Broken("the response is not a CRL".to_owned()))
 }
@@ -185,7 +185,7 @@ pub(super) async fn change(cx: Cx<'_>, New { name, crl, url }: New) -> Result<()
         }
         (crl, _) => {
             let crl = crl.to_owned();
-            let parsed = aside(move || parse(crl.as_bytes())).await?;
+            let parsed = long(move || parse(crl.as_bytes())).await?;
             parsed.ok_or_else(|| Failure::bad("failed to parse CRL"))?
         }
     };

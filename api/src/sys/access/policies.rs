@@ -245,7 +245,8 @@ async fn change_password_policy(
     if policy.is_empty() {
         return Err(Failure::listed("missing policy"));
     }
-    password::check(&policy)?;
+    let text = policy.clone();
+    strongroom_kit::aside::aside(move || password::check(&text)).await??;
     hcl::require_level(&policy, cx.store.feature_level())?;
     let mut entropy_source = written.entropy_source;
     let mut answer = match entropy_source.as_str() {
