@@ -5,13 +5,14 @@
 //! - No version is written without the settings: `recent.rs` relies on that.
 //! - A key is rotated when it is time and it is used: no clock has to be watched, and every node sees the same.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, PoisonError},
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{
-    Cx, Failure, Kept, Seconds, Secret, Transaction, aside::aside, encoding, fips, made,
-};
+use strongroom_kit::{Cx, Failure, Kept, Seconds, Secret, Transaction, encoding, fips, made};
 
 use super::{
     bytes,
@@ -116,8 +117,6 @@ impl Kept for Version {
     const WRAPPED: bool = true;
 }
 
-/// Items of a batch that are not worth a thread.
-const MANY: usize = 64;
 pub(super) const NO_CONTEXT: &str = "missing 'context' for key derivation; the key was created using a derived key, which means additional, \
      per-request information must be included in order to perform operations with the key";
 
@@ -261,7 +260,30 @@ pub(super) fn encoded(bytes: &[u8]) -> Secret {
     BASE64_STANDARD.encode(bytes).into()
 }
 
+/// The automatic rotation of an RSA key, by its name and the time of its latest version. Meanwhile, other requests use that version
+/// instead of each generating a key of their own.
+struct Rotation((String, u64));
+
+static ROTATIONS: Mutex<BTreeSet<(String, u64)>> = Mutex::new(BTreeSet::new());
+
+impl Rotation {
+    /// `None` if it is in progress already.
+    fn begin(name: &str, made: u64) -> Option<Self> {
+        let id = (name.to_owned(), made);
+        let mut rotations = ROTATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+        rotations.insert(id.clone()).then(|| Self(id))
+    }
+}
+
+impl Drop for Rotation {
+    fn drop(&mut self) {
+        let mut rotations = ROTATIONS.lock().unwrap_or_else(PoisonError::into_inner);
+        rotations.remove(&self.0);
+    }
+}
+
 /// A named key and those of its versions that a request needs.
+#[derive(Clone)]
 pub(super) struct Ring {
     pub(super) key: Arc<Key>,
     /// Whether later requests get this very `key`, and the mount allows caching: only then are its versions kept.
@@ -297,6 +319,10 @@ impl Ring {
         let is_due = period > 0 && cx.request.now_ms >= made.saturating_add(period);
         // A key that this build may not rotate stays usable.
         if is_due && is_allowed && key.check_approved().is_ok() {
+            let rotation = key.kind.is_rsa().then(|| Rotation::begin(name, made));
+            if matches!(rotation, Some(None)) {
+                return Ok(Some(ring));
+            }
             Box::pin(Arc::make_mut(&mut ring.key).rotate(cx, name)).await?;
         }
         Ok(Some(ring))
@@ -377,18 +403,6 @@ impl Ring {
         let Loaded { key, hmac_key, .. } = &**self.versions.get(&number).ok_or_else(missing)?;
         let is_whole = self.key.kind == Kind::Hmac;
         Ok(if is_whole { key } else { hmac_key })
-    }
-
-    /// Carries out work on so many items with it; what takes long does so on a thread of its own.
-    pub(super) async fn at_work<T: Send + 'static>(
-        self,
-        items: usize,
-        work: impl FnOnce(&Self) -> T + Send + 'static,
-    ) -> Result<T, Failure> {
-        if self.key.kind.is_slow() || items > MANY {
-            return aside(move || work(&self)).await;
-        }
-        Ok(work(&self))
     }
 }
 

@@ -245,7 +245,8 @@ async fn change_password_policy(
     if policy.is_empty() {
         return Err(Failure::listed("missing policy"));
     }
-    password::check(&policy)?;
+    let text = policy.clone();
+    strongroom_kit::aside::aside(move || password::check(&text)).await??;
     hcl::require_level(&policy, cx.store.feature_level())?;
     let mut entropy_source = written.entropy_source;
     let mut answer = match entropy_source.as_str() {
@@ -286,7 +287,7 @@ struct Generated {
 
 async fn generate(cx: Cx<'_, impl Sync>, name: Name) -> Result<Data<Generated>, Failure> {
     let Data(PasswordPolicy { policy, .. }) = show_password_policy(cx, name).await?;
-    let password = password::generate(&policy)?;
+    let password = password::generate_aside(&policy).await?;
     Ok(Data(Generated { password }))
 }
 
