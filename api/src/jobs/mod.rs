@@ -1,7 +1,9 @@
 //! The leader's background work. What is left to do is stored, so the next leader continues it.
 
 mod namespace_removal;
+mod poll;
 pub(crate) mod rewrap;
 pub mod seal_wrap;
 pub(crate) mod sweep;
+mod token_cleanup;
 mod workers;

@@ -37,7 +37,7 @@ pub(crate) async fn remove(
         return Ok(());
     };
     // Only root tokens have no lease, and there are none in here.
-    sys::mounts::leases::end_all_under(storage, namespace.path(), &id, clock).await?;
+    leases::end_all_under(storage, namespace.path(), &id, clock).await?;
     for mount in table.of(namespace).all() {
         if leases::owes(storage, &mount.uuid).await? {
             return Ok(());

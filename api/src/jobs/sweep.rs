@@ -16,25 +16,25 @@ use std::{
 
 use metrics::{counter, describe_counter};
 
-use super::workers::Workers;
+use super::{token_cleanup::Cleanup, workers::Workers};
 use crate::{
     message::error::ApiError,
     ports::{BarrierError, Expect, RequestId},
     state::{
         core::Core,
         leases, rights,
-        token::{self, BUCKET, ENDED, EXPIRY},
+        token::{self, BUCKET, EXPIRY},
     },
-    storage::{Batch, Layer, MAX_LISTED, Storage, StorageError},
+    storage::{Batch, Cursor, Layer, MAX_LISTED, Storage, StorageError},
     sys::cluster::versions,
 };
 
 /// For a step.
 const STEP: Duration = Duration::from_secs(10);
 /// What one command ends or removes.
-const TOGETHER: usize = 100;
+pub(super) const TOGETHER: usize = 100;
 /// Steps after which something else has its turn.
-const STEPS: usize = 100;
+pub(super) const STEPS: usize = 100;
 /// The first bucket that may not be empty.
 const NEXT: &str = "sys/expiry-next";
 /// Empty buckets after which that is written down, though nothing was found.
@@ -47,8 +47,8 @@ const EXPIRED: &str = "vault.expire.lease_expiration";
 /// How far the leader is. A new one begins with a new one of these.
 #[derive(Default)]
 pub struct Broom {
-    /// The first bucket that is to be looked at, as far as is known.
-    next: Option<u64>,
+    expiry: Expiry,
+    cleanup: Cleanup,
     /// That this version leads is written down.
     recorded: bool,
     /// What goes on beside it.
@@ -66,8 +66,8 @@ impl Broom {
             recorded = versions::record(core, now_ms, deadline()).await;
             self.recorded = recorded.is_ok();
         }
-        let cleared = clear_all(core, now_ms).await;
-        let expired = expire(core, &mut self.next, now_ms).await;
+        let cleared = self.cleanup.run(core, now_ms).await;
+        let expired = self.expiry.run(core, now_ms).await;
         self.workers.attend(core, now_ms).await?;
         recorded.and(expired).and(cleared)
     }
@@ -82,45 +82,68 @@ fn deadline() -> Instant {
     Instant::now() + STEP
 }
 
-async fn commit(storage: &Storage, batch: Batch) -> Result<(), ApiError> {
+pub(super) async fn commit(storage: &Storage, batch: Batch) -> Result<(), ApiError> {
     storage
         .commit_maintenance(batch, &RequestId::random(), deadline())
         .await?;
     Ok(())
 }
 
-/// Ends what is out of time. `next`: the first bucket that is to be looked at, as far as this leader knows.
-async fn expire(core: &Core, next: &mut Option<u64>, now_ms: u64) -> Result<(), ApiError> {
-    let storage = core.storage();
-    let current = now_ms / 1000 / BUCKET;
-    let stored = storage.get(NEXT, Layer::Barrier).await?;
-    let stored: Option<u64> =
-        stored.and_then(|stored| std::str::from_utf8(&stored.value).ok()?.parse().ok());
-    let first = match next.or(stored) {
-        // The clock was wrong for a while: nobody knows what was passed over.
-        Some(first) if first > current => 0,
-        first => first.unwrap_or(current),
-    };
-    let mut found = false;
-    for bucket in buckets(storage, first, current).await? {
-        let folder = format!("{EXPIRY}/{}", token::bucket(bucket * BUCKET * 1000));
-        loop {
-            let names = storage.some_of(&folder, TOGETHER).await?;
-            if names.is_empty() {
+/// How far the leader is with what has expired.
+#[derive(Default)]
+struct Expiry {
+    /// The first bucket that has not been added to `due`, as far as is known.
+    next: Option<u64>,
+    /// Buckets that are over and may not be empty.
+    due: BTreeSet<u64>,
+    /// A bucket, and the position in it.
+    position: (u64, Cursor),
+}
+
+impl Expiry {
+    /// Ends what has expired in a bounded number of steps, and requests another round if that was not enough.
+    async fn run(&mut self, core: &Core, now_ms: u64) -> Result<(), ApiError> {
+        let storage = core.storage();
+        let current = now_ms / 1000 / BUCKET;
+        let stored = storage.get(NEXT, Layer::Barrier).await?;
+        let stored: Option<u64> =
+            stored.and_then(|stored| std::str::from_utf8(&stored.value).ok()?.parse().ok());
+        let first = match self.next.or(stored) {
+            // The clock was wrong for a while: nobody knows what was passed over.
+            Some(first) if first > current => 0,
+            first => first.unwrap_or(current),
+        };
+        self.due.extend(buckets(storage, first, current).await?);
+        self.due.retain(|bucket| *bucket < current);
+        self.next = Some(current);
+        let mut steps = 0;
+        while let Some(&bucket) = self.due.first() {
+            if steps == STEPS {
+                core.sweep_soon();
                 break;
             }
-            found = true;
-            end_expired(core, &folder, &names, now_ms).await?;
+            if self.position.0 != bucket {
+                self.position = (bucket, Cursor::default());
+            }
+            let folder = format!("{EXPIRY}/{}", token::bucket(bucket * BUCKET * 1000));
+            let names = self.position.1.remaining_names(storage, &folder, TOGETHER);
+            let names = names.await?;
+            if names.is_empty() {
+                self.due.remove(&bucket);
+            } else {
+                steps += 1;
+                end_expired(core, &folder, &names, now_ms).await?;
+            }
         }
+        let is_right = |stored: &u64| (0..=QUIET).contains(&current.wrapping_sub(*stored));
+        if steps > 0 || !stored.as_ref().is_some_and(is_right) {
+            let next = self.due.first().copied().unwrap_or(current);
+            let mut batch = Batch::default();
+            batch.put(NEXT, next.to_string().into_bytes(), Layer::Barrier);
+            commit(storage, batch).await?;
+        }
+        Ok(())
     }
-    *next = Some(current);
-    let is_right = |stored: &u64| (0..=QUIET).contains(&current.wrapping_sub(*stored));
-    if found || !stored.as_ref().is_some_and(is_right) {
-        let mut batch = Batch::default();
-        batch.put(NEXT, current.to_string().into_bytes(), Layer::Barrier);
-        commit(storage, batch).await?;
-    }
-    Ok(())
 }
 
 /// Those before `current` that may not be empty. Those before `first` were empty when they were last read.
@@ -181,7 +204,7 @@ async fn end_expired(
 }
 
 /// A token's entry; `None` too if nobody will ever be able to read it.
-async fn read(storage: &Storage, id: &str) -> Result<Option<token::Read>, StorageError> {
+pub(super) async fn read(storage: &Storage, id: &str) -> Result<Option<token::Read>, StorageError> {
     match token::read(storage, id).await {
         Err(StorageError::Malformed(_) | StorageError::Barrier(BarrierError::Damaged)) => {
             tracing::warn!(
@@ -191,66 +214,4 @@ async fn read(storage: &Storage, id: &str) -> Result<Option<token::Read>, Storag
         }
         other => other,
     }
-}
-
-/// Clears away what ended tokens have left: the tokens below them, leases, and secrets of their own.
-async fn clear_all(core: &Core, now_ms: u64) -> Result<(), ApiError> {
-    let storage = core.storage();
-    for _ in 0..STEPS {
-        let ended = storage.some_of(ENDED, TOGETHER).await?;
-        if ended.is_empty() {
-            return Ok(());
-        }
-        let (mut batch, mut room) = (Batch::default(), TOGETHER);
-        for id in ended {
-            if room > 0 {
-                clear(core, &id, now_ms, &mut room, &mut batch).await?;
-            }
-        }
-        commit(storage, batch).await?;
-    }
-    core.sweep_soon();
-    Ok(())
-}
-
-/// Clears away what the token with this id has left, as far as there is `room`; with the last of it the note goes.
-async fn clear(
-    core: &Core,
-    id: &str,
-    now_ms: u64,
-    room: &mut usize,
-    batch: &mut Batch,
-) -> Result<(), ApiError> {
-    let storage = core.storage();
-    let note = format!("{ENDED}/{id}");
-    let Some(owner) = storage.get(&note, Layer::Barrier).await? else {
-        return Ok(());
-    };
-    for child in token::children(storage, id, *room).await? {
-        *room -= 1;
-        batch.delete(format!("{}/{id}/{child}", token::CHILDREN));
-        if let Some(found) = read(storage, &child).await? {
-            token::end(storage, &child, &found.entry, batch).await?;
-        }
-    }
-    if *room > 0 {
-        leases::end_of_token(storage, id, now_ms, room, batch).await?;
-    }
-    let mounts = core.mounts().current(storage).await?;
-    let owner = String::from_utf8_lossy(&owner.value);
-    let (namespace, owner) = owner.split_at(owner.rfind('/').map_or(0, |at| at + 1));
-    let cubbyhole = mounts.mounts.get(&[namespace, "cubbyhole/"].concat());
-    if let Some(cubbyhole) = cubbyhole.filter(|mount| mount.kind == "cubbyhole")
-        && *room > 0
-    {
-        let folder = format!("{}/{owner}", cubbyhole.folder());
-        for secret in storage.stored_keys(&folder, *room).await? {
-            *room -= 1;
-            batch.delete_stored(secret.to_vec());
-        }
-    }
-    if *room > 0 {
-        batch.delete(note);
-    }
-    Ok(())
 }

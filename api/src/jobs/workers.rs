@@ -14,15 +14,15 @@ use std::{
 use metrics::gauge;
 use tokio::task::{Id, JoinSet};
 
-use super::namespace_removal;
+use super::{namespace_removal, poll::Poll};
 use crate::{
     message::error::ApiError,
     ports::RequestId,
     state::{
         core::Core,
         leases::{
-            DEBTS, Errand,
-            revoke::{Clock, Settled, due_queues, settle_due},
+            DEBTS, Errand, due_queues,
+            revoke::{Clock, Settled, settle_due},
             run,
         },
         namespaces::Namespace,
@@ -74,6 +74,8 @@ pub(crate) struct Workers {
     of_tenants: HashMap<Id, (Work, String)>,
     /// When it was last counted what is left.
     counted: Option<Instant>,
+    /// Of the queues in which a revocation is due.
+    due_poll: Poll,
 }
 
 /// Another node counts from now on.
@@ -100,7 +102,12 @@ impl Workers {
             .values()
             .map(|mount| (mount.uuid.as_str(), mount))
             .collect();
-        let queues: HashSet<_> = due_queues(core.storage()).await?.into_iter().collect();
+        let (storage, mut queues) = (core.storage(), HashSet::new());
+        let is_scanned = self.due_poll.begin(storage.applied());
+        if is_scanned {
+            queues.extend(self.due_poll.read(due_queues(storage)).await?);
+            self.due_poll.end(queues.is_empty());
+        }
         for queue in queues {
             let mount = queue.split_once('/').and_then(|(uuid, _)| mounts.get(uuid));
             let tenant = mount.and_then(|mount| mount.namespace.tenant());
@@ -114,7 +121,7 @@ impl Workers {
             .is_none_or(|counted| counted.elapsed() > COUNT_EVERY)
         {
             self.counted = Some(now);
-            let left = core.storage().count(DEBTS, MAX_LISTED).await?;
+            let left = storage.count(DEBTS, MAX_LISTED).await?;
             gauge!(LEFT).set(u32::try_from(left).unwrap_or(u32::MAX));
         }
         for mount in mounts.values().filter(|mount| !mount.tainted) {
@@ -143,8 +150,9 @@ impl Workers {
             });
         }
         // Mounts that are gone, and systems that are well.
-        self.states
-            .retain(|_, state| state.task.is_some() || state.next.is_some_and(|next| next > now));
+        self.states.retain(|(work, _), state| {
+            !state.is_ready(now) || (*work == Work::TakeBack && !is_scanned)
+        });
         Ok(())
     }
 

@@ -14,6 +14,7 @@
 mod batch;
 mod cache;
 mod commit;
+mod cursor;
 mod error;
 mod layer;
 mod list;
@@ -35,6 +36,7 @@ use self::cache::{CACHE_BYTES, Caches, FREQUENT_KEYS, PARSED_BYTES, cache};
 pub use self::{batch::Batch, commit::Guard, error::StorageError, layer::Layer, list::MAX_LISTED};
 pub(crate) use self::{
     batch::{Encrypted, KnownKeys, PARTLY_WRAPPED, encrypt},
+    cursor::Cursor,
     layer::LayerSource,
     reencrypt::{Looked, Renewed},
 };

@@ -14,9 +14,12 @@ use serde_json::{Value, json};
 use strongroom_api::engines;
 use strongroom_kit::{Answer, Cx, Endpoints, Failure, Lease, Seconds, Where, read, write};
 
-use crate::support::{
-    Answer as Answered, Fault,
-    lab::{Lab, may, token_in},
+use crate::{
+    bulk::{MANY, scanned},
+    support::{
+        Answer as Answered, Fault,
+        lab::{Lab, may, token_in},
+    },
 };
 
 /// The other system, as a mount knows it.
@@ -518,4 +521,62 @@ async fn a_namespace_goes_only_when_all_is_revoked_or_given_up() {
         assert_eq!(things.there(), usize::from(gives_up));
         things.has_no_traces();
     }
+}
+
+#[tokio::test]
+async fn many_leases_are_revoked_in_linear_time() {
+    for cause in ["prefix", "expiry", "token"] {
+        let things = Things::new(1).await;
+        let (lab, token) = (&things.lab, things.token(json!({})).await);
+        for _ in 0..MANY {
+            things.lease(&token).await;
+        }
+        let keys = scanned(lab, async {
+            if cause == "prefix" {
+                lab.set("sys/leases/revoke-prefix/things", Value::Null)
+                    .await;
+                return;
+            }
+            if cause == "token" {
+                lab.set("auth/token/revoke", json!({ "token": token }))
+                    .await;
+            } else {
+                lab.cluster.pass(120);
+            }
+            lab.sweep().await;
+        });
+        let keys = keys.await;
+        assert!(keys < 9 * MANY, "{cause}: {keys}");
+        assert_eq!(things.there(), 0, "{cause}");
+        things.has_no_traces();
+    }
+}
+
+#[tokio::test]
+async fn revoking_one_lease_scans_no_pending_revocations() {
+    let things = Things::new(1).await;
+    let lab = &things.lab;
+    let queued = things.lease(&lab.root).await;
+    for _ in 0..250 {
+        things.lease(&lab.root).await;
+    }
+    let in_background = json!({ "sync": false });
+    things.post("revoke-prefix/things", in_background).await;
+    let live = things.lease(&lab.root).await;
+    for (id, left) in [(live, 251), (queued, 250)] {
+        let keys = scanned(lab, async {
+            lab.set("sys/leases/revoke", json!({ "lease_id": id }))
+                .await;
+        });
+        let keys = keys.await;
+        assert!(keys < 10, "{keys}");
+        assert_eq!(things.there(), left);
+    }
+    things.mood(Some(Failure::Away("no answer".to_owned())));
+    lab.cluster.pass(120);
+    let count = "GET sys/leases/count?type=irrevocable";
+    let count = lab.ask(0, count, &lab.root, Value::Null).await.json();
+    assert_eq!(count["data"]["counts"][&things.accessor], 250);
+    lab.set("sys/leases/revoke-force/things", Value::Null).await;
+    things.has_no_traces();
 }

@@ -10,6 +10,7 @@
 )]
 
 mod audit;
+mod bulk;
 mod cluster;
 mod deposed;
 mod direct_wrap;

@@ -13,7 +13,7 @@ use std::{
 
 use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamily, ColumnFamilyDescriptor, DB, LogLevel, Options,
-    ReadOptions,
+    PrefixRange, ReadOptions,
 };
 use rustix::fs::{Mode, OFlags};
 
@@ -89,6 +89,14 @@ pub(crate) fn once() -> ReadOptions {
     let mut once = ReadOptions::default();
     once.fill_cache(false);
     once
+}
+
+/// For reading the keys that start with `prefix`. Without the bound, an iterator that leaves the prefix steps over every tombstone up to
+/// the next live key: after a bulk deletion, a scan of an empty folder would take as long as one of all that was deleted beside it.
+pub(crate) fn under(prefix: &[u8]) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_iterate_range(PrefixRange(prefix));
+    options
 }
 
 /// For reading one row, which is kept by itself or not at all. Made once: every request reads.

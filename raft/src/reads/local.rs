@@ -112,6 +112,8 @@ impl Reads {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use openraft::EntryPayload;
+    use rocksdb::perf::{self, PerfContext, PerfMetric, PerfStatsLevel};
 
     use super::*;
     use crate::{
@@ -120,6 +122,7 @@ mod tests {
             state::tests::{append, apply, identity, put},
         },
         reads::readers::tests::hold,
+        types::command::{Command, Op},
     };
 
     /// Nothing of what is written while it is in flight.
@@ -168,6 +171,34 @@ mod tests {
             state.walk_at(0, b"0", visit).unwrap();
             let want: Vec<_> = names(0, from + 1).chain(names(to, 100)).collect();
             assert_eq!(found, want, "{past}");
+        }
+        stores.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_scan_steps_over_no_tombstone_outside_its_prefix() {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
+        let delete = |n| Op::Delete {
+            key: format!("b{n}").into(),
+        };
+        let deletes = Command {
+            ops: (0..100).map(delete).collect(),
+            ..Command::default()
+        };
+        let mut entry = put(2, "");
+        entry.payload = EntryPayload::Normal(deletes.encode());
+        apply(&stores, vec![put(0, "a"), put(1, "c"), entry]).await;
+        let state = stores.state();
+        perf::set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counts = PerfContext::default();
+        for (prefix, tombstones) in [("a", 0), ("aa", 0), ("b", 200)] {
+            counts.reset();
+            state.keys_at(0, prefix.as_bytes(), None, 9).unwrap();
+            let visit = |_: &[u8]| ControlFlow::Continue(None);
+            state.walk_at(0, prefix.as_bytes(), visit).unwrap();
+            let skipped = counts.metric(PerfMetric::InternalDeleteSkippedCount);
+            assert_eq!(skipped, tombstones, "{prefix}");
         }
         stores.close().await;
     }

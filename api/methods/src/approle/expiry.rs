@@ -1,7 +1,9 @@
 //! Clears away secret ids whose time has passed. They are worthless by then: it only makes room.
 //!
-//! No clock calls: one in sixteen who make a secret id clears some others, so that never more pile up than were made lately. What is due
+//! The leader does it periodically, so that creating a secret ID costs the same however many have expired or were destroyed. What is due
 //! is found by its time, at `due/<day>/<minute>/<folder of the role>.<accessor>`; without an accessor it is all that a removed role has left.
+
+use std::time::Duration;
 
 use strongroom_kit::{
     Answer, Cx, Failure,
@@ -11,8 +13,12 @@ use strongroom_kit::{
 use super::secret_id::SecretId;
 
 const DUE: &str = "due";
-/// Secret ids that one request removes at most: a command has a largest size.
+/// Secret IDs that are removed together with their role: a command has a largest size.
 const MOST: usize = 1000;
+/// Secret IDs that one command of a tidy removes.
+const BATCH: usize = 100;
+/// Between two automatic tidies.
+pub(super) const INTERVAL: Duration = Duration::from_secs(300);
 
 /// Digits enough that the order of paths is that of time.
 fn folder(ms: u64) -> String {
@@ -39,37 +45,59 @@ pub(super) fn forget(cx: Cx<'_>, place: &str, expires_ms: u64) {
     }
 }
 
-/// Removes up to `most` secret ids that are due.
-pub(super) async fn clear(cx: Cx<'_>, most: usize) -> Result<(), Failure> {
+/// Removes all secret IDs that are due, in steps. Lists each folder once.
+pub(super) async fn clear(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     let now = folder(cx.request.now_ms);
-    let mut left = most;
     for day in cx.store.list(DUE).await? {
         for minute in cx.store.list(&format!("{DUE}/{day}")).await? {
             let folder = format!("{DUE}/{day}{}", minute.trim_end_matches('/'));
-            if folder >= now || left == 0 {
+            if folder >= now {
                 return Ok(());
             }
-            for name in cx.store.list(&folder).await?.into_iter().take(left) {
-                left -= 1;
-                cx.store.write(format!("{folder}/{name}"), None, false);
-                match name.split_once('.') {
-                    Some((role, accessor)) => {
-                        cx.store.remove::<SecretId>(&format!("{role}/{accessor}"))
-                    }
-                    None => return clear_role(cx, &name).await,
+            let mut names = cx.store.list(&folder).await?;
+            let roles: Vec<_> = names.extract_if(.., |name| !name.contains('.')).collect();
+            for names in names.chunks(BATCH) {
+                clear_expired(cx, &folder, names).await?;
+            }
+            for role in roles {
+                for accessors in cx.store.names::<SecretId>(&role).await?.chunks(BATCH) {
+                    remove(cx, &role, accessors);
+                    cx.store.save().await?;
                 }
+                cx.store.write(format!("{folder}/{role}"), None, false);
+                cx.store.save().await?;
             }
         }
     }
     Ok(())
 }
 
+async fn clear_expired(cx: Cx<'_>, folder: &str, names: &[String]) -> Result<(), Failure> {
+    for name in names {
+        let due = format!("{folder}/{name}");
+        // A custom secret ID that is registered again loses this entry, and must stay.
+        if cx.store.has(&due, false).await? {
+            cx.store.write(due, None, false);
+            cx.store.remove::<SecretId>(&name.replacen('.', "/", 1));
+        }
+    }
+    match cx.store.save().await {
+        // Another tidy has removed them, or the next one will.
+        Err(Failure::Overtaken) => Ok(()),
+        saved => saved,
+    }
+}
+
+fn remove(cx: Cx<'_>, role: &str, accessors: &[String]) {
+    for accessor in accessors {
+        cx.store.remove::<SecretId>(&format!("{role}/{accessor}"));
+    }
+}
+
 /// Removes the secret ids in the folder of a role that is gone; if there are very many, the rest later.
 pub(super) async fn clear_role(cx: Cx<'_>, role: &str) -> Result<(), Failure> {
     let accessors = cx.store.names::<SecretId>(role).await?;
-    for accessor in accessors.iter().take(MOST) {
-        cx.store.remove::<SecretId>(&format!("{role}/{accessor}"));
-    }
+    remove(cx, role, accessors.get(..MOST).unwrap_or(&accessors));
     if accessors.len() > MOST {
         remember(cx, role, cx.request.now_ms);
     }
@@ -77,7 +105,7 @@ pub(super) async fn clear_role(cx: Cx<'_>, role: &str) -> Result<(), Failure> {
 }
 
 pub(super) async fn tidy(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    clear(cx, MOST).await?;
+    clear(cx, ()).await?;
     let answer = warning("Tidy operation successfully started.")?;
     Ok(Answer {
         status: Some(202),

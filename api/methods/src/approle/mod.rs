@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Endpoints, Failure, Kept, Name, Seconds, Secret, Unsupported,
+    Answer, Change, Cx, Data, Endpoints, Failure, Kept, Name, Seconds, Secret, Unsupported, Where,
     addresses, delete,
     fields::{from_json, json},
     list, made, names, read,
@@ -58,8 +58,9 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("role/{name}/secret-id-accessor/lookup",  secret_id::show_accessor,     "Reads the properties of a secret ID by its accessor"),
         write ("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
         delete("role/{name}/secret-id-accessor/destroy", secret_id::destroy_accessor,  "Destroys a secret ID by its accessor"),
-        write ("tidy/secret-id",                         expiry::tidy,                 "Deletes expired secret IDs from storage"),
+        write ("tidy/secret-id",                         expiry::tidy,                 "Deletes expired secret IDs from storage, which also happens automatically").runs(Where::Leader),
     ])
+    .regularly(expiry::INTERVAL, expiry::clear)
     .renews_by(login::renew)
     .tells_roles_by(login::role_name)
 }

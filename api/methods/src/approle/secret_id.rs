@@ -190,10 +190,6 @@ pub(super) async fn take(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Made>, Failu
     };
     cx.store.put(&place, &made)?;
     expiry::remember(cx, &place, made.expires_ms);
-    // One in sixteen.
-    if accessor.starts_with('0') {
-        expiry::clear(cx, 64).await?;
-    }
     Ok(Data(Made {
         secret_id: wanted.secret_id,
         secret_id_accessor: accessor,

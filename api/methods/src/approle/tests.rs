@@ -498,6 +498,25 @@ fn what_a_removed_role_leaves_is_cleared_away_later() {
 }
 
 #[tokio::test]
+async fn the_periodic_task_removes_all_expired_secret_ids_and_a_new_one_removes_none() {
+    let mut mount = mount();
+    mount.ask(Write, "role/web", "{}").unwrap();
+    let others = mount.data.all().len();
+    for _ in 0..1100 {
+        make(&mount, "role/web/secret-id", json!({"ttl": "1m"})).unwrap();
+    }
+    mount.now_ms += 120_000;
+    for _ in 0..100 {
+        make(&mount, "role/web/secret-id", json!({})).unwrap();
+    }
+    assert_eq!(mount.data.all().len(), others + 2 * 1100 + 100);
+    let work = async |cx: strongroom_kit::Cx<'_>| table("approle").unwrap().work(cx).await;
+    let fields = strongroom_kit::Fields::default();
+    mount.within(&fields, work).await.unwrap();
+    assert_eq!(mount.data.all().len(), others + 100);
+}
+
+#[tokio::test]
 async fn logins_that_meet_use_a_secret_id_once() {
     let mount = mount();
     mount.ask(Write, "role/web", r#"{"role_id":"id"}"#).unwrap();

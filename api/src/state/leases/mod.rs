@@ -11,6 +11,8 @@
 
 mod early;
 mod errand;
+mod pending;
+mod prefix;
 pub(crate) mod revoke;
 
 use serde::{Deserialize, Serialize};
@@ -19,13 +21,15 @@ use strongroom_kit::{Failure, Lease, Text, answer, made};
 pub(crate) use self::{
     early::{Early, Owner},
     errand::{Errand, run},
-    revoke::{Clock, debts, owes, settle_now},
+    pending::{Pending, debts, due_queues, owes},
+    prefix::end_all_under,
+    revoke::{Clock, settle_now, settle_one},
 };
 use super::token::{self, EXPIRY, LEASES};
 use crate::{
     message::error::ApiError,
     ports::Expect,
-    storage::{Batch, Layer, Storage, StorageError},
+    storage::{Batch, Cursor, Layer, Storage, StorageError},
 };
 
 /// `<token's id>/<name>`: leases that end with the token.
@@ -211,8 +215,8 @@ fn delete(found: &Found, batch: &mut Batch) {
     }
 }
 
-/// Ends a lease: what is left of it is a debt. Applied only if nobody else has changed it.
-pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<(), ApiError> {
+/// Ends a lease: what is left of it is the debt that is returned. Applied only if nobody else has changed it.
+pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<Debt, ApiError> {
     delete(found, batch);
     let Found { id, entry, .. } = found;
     let debt = Debt {
@@ -227,7 +231,7 @@ pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<(), A
     let place = debt.place();
     batch.put(format!("{DEBTS}/{place}"), json(&debt)?, Layer::Barrier);
     batch.put(format!("{DUE}/{place}"), Vec::new(), Layer::Barrier);
-    Ok(())
+    Ok(debt)
 }
 
 async fn text_at(storage: &Storage, path: &str) -> Result<Option<String>, StorageError> {
@@ -275,22 +279,23 @@ pub(crate) async fn is_time(
     Ok(true)
 }
 
-/// Ends leases of a token that has ended, as far as there is `room`.
+/// Ends leases of a token that has ended, from `cursor` on and as far as there is `room`.
 pub(crate) async fn end_of_token(
     storage: &Storage,
     token: &str,
+    cursor: &mut Cursor,
     now_ms: u64,
     room: &mut usize,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
     let folder = format!("{BY_TOKEN}/{token}");
-    for name in storage.some_of(&folder, *room).await? {
+    for name in cursor.names(storage, &folder, *room).await? {
         *room -= 1;
         let place = format!("{folder}/{name}");
         let id = text_at(storage, &place).await?.unwrap_or_default();
         batch.delete(place);
         match read(storage, &id).await {
-            Ok(Some(found)) => end(&found, now_ms, batch)?,
+            Ok(Some(found)) => drop(end(&found, now_ms, batch)?),
             Ok(None) => {}
             Err(error @ StorageError::Malformed(_)) => {
                 tracing::warn!(%error, "failed to read a lease of a revoked token; it remains until it expires");
@@ -302,14 +307,14 @@ pub(crate) async fn end_of_token(
 }
 
 /// Ends the leases with these names in a folder, and whatever else stands there under such a name.
-pub(crate) async fn end_named(
+async fn end_named(
     storage: &Storage,
     id: &str,
     now_ms: u64,
     batch: &mut Batch,
 ) -> Result<(), ApiError> {
     match read(storage, id).await? {
-        Some(found) => end(&found, now_ms, batch),
+        Some(found) => end(&found, now_ms, batch).map(drop),
         None => {
             batch.delete(at(id));
             Ok(())

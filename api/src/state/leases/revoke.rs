@@ -5,7 +5,6 @@
 //! - What cannot be revoked holds up no other revocation: it is tried again by itself, each time later.
 
 use std::{
-    collections::HashSet,
     pin::pin,
     time::{Duration, Instant},
 };
@@ -14,7 +13,10 @@ use futures_util::{StreamExt as _, stream};
 use metrics::{counter, describe_counter};
 use strongroom_kit::Failure;
 
-use super::{AGAIN, DEBTS, DUE, Debt, Errand, UNREADABLE_RETRY_MS, errand, json, name};
+use super::{
+    AGAIN, DEBTS, DUE, Debt, Errand, Pending, UNREADABLE_RETRY_MS, errand, json, name,
+    pending::{STEP, read},
+};
 use crate::{
     message::error::ApiError,
     ports::{Expect, RequestId, Timer},
@@ -22,13 +24,11 @@ use crate::{
         core::Core,
         token::{self, EXPIRY},
     },
-    storage::{Batch, Layer, MAX_LISTED, Storage, StorageError},
+    storage::{Batch, Cursor, Layer, Storage, StorageError},
 };
 
 /// Debts of one mount that are settled at a time.
 pub(super) const TOGETHER: usize = 8;
-/// Debts that are looked at in one step.
-const STEP: usize = 100;
 /// Times that a settlement is decided anew because something of the mount has changed.
 const ATTEMPTS: usize = 8;
 /// Seconds until the second attempt; then twice as many each time, up to [`LONGEST`].
@@ -97,18 +97,6 @@ impl Debt {
     pub(super) fn place(&self) -> String {
         format!("{}/{}/{}", self.mount, self.system, name(&self.id))
     }
-}
-
-async fn read(storage: &Storage, place: &str) -> Result<Option<(Debt, u64)>, StorageError> {
-    let stored = storage
-        .get(&format!("{DEBTS}/{place}"), Layer::Barrier)
-        .await?;
-    let Some(stored) = stored else {
-        return Ok(None);
-    };
-    let debt = strongroom_kit::record::decode(&stored.value);
-    let debt = debt.map_err(|_| StorageError::Malformed("debt"))?;
-    Ok(Some((debt, stored.mod_index)))
 }
 
 /// Tries to settle the debt at this place, and writes down how that went.
@@ -251,9 +239,9 @@ pub(crate) async fn settle_due(
     clock: Clock,
     tries: bool,
 ) -> Result<Settled, ApiError> {
-    let due = format!("{DUE}/{queue}");
+    let (due, mut cursor) = (format!("{DUE}/{queue}"), Cursor::default());
     loop {
-        let mut names = core.storage().some_of(&due, STEP).await?;
+        let mut names = cursor.remaining_names(core.storage(), &due, STEP).await?;
         if tries && !names.is_empty() {
             // Not always the same, should it be the only one that does not work.
             let moment = usize::try_from(clock.now_ms()).unwrap_or_default();
@@ -311,84 +299,53 @@ async fn settle_these(
     Ok(settled)
 }
 
-/// Folders of folders, as `<one>/<other>`.
-async fn queues(storage: &Storage, folder: &str) -> Result<Vec<String>, StorageError> {
-    let mut queues = Vec::new();
-    for mount in storage.some_of(folder, MAX_LISTED).await? {
-        let mount = mount.trim_end_matches('/');
-        for system in storage.list(&format!("{folder}/{mount}")).await? {
-            queues.push(format!("{mount}/{}", system.trim_end_matches('/')));
-        }
+/// Settles one debt now.
+///
+/// # Errors
+/// As [`settle_now`].
+pub(crate) async fn settle_one(core: &Core, debt: &Debt, clock: Clock) -> Result<(), Failure> {
+    match settle_these(core, vec![debt.place()], clock).await?.pop() {
+        Some((_, Settled::Refused(error) | Settled::Away(error))) => Err(error),
+        Some((_, Settled::Yes)) | None => Ok(()),
     }
-    Ok(queues)
 }
 
-/// Queues in which something is due.
-pub(crate) async fn due_queues(storage: &Storage) -> Result<Vec<String>, StorageError> {
-    queues(storage, DUE).await
-}
-
-/// Whether the mount with this UUID has something to revoke.
-pub(crate) async fn owes(storage: &Storage, mount: &str) -> Result<bool, StorageError> {
-    Ok(storage.count(&format!("{DEBTS}/{mount}"), 1).await? > 0)
-}
-
-/// Debts of `mount`, or all, that `is_wanted` says; at most `most`.
-pub(crate) async fn debts(
-    storage: &Storage,
-    mount: Option<&str>,
-    most: usize,
-    is_wanted: impl Fn(&Debt) -> bool + Send + Sync,
-) -> Result<Vec<Debt>, ApiError> {
-    let mut found = Vec::new();
-    for queue in queues(storage, DEBTS).await? {
-        if mount.is_some_and(|mount| !queue.starts_with(mount)) {
-            continue;
-        }
-        for name in storage.list(&format!("{DEBTS}/{queue}")).await? {
-            if found.len() >= most {
-                return Ok(found);
-            }
-            let debt = read(storage, &format!("{queue}/{name}")).await?;
-            found.extend(debt.map(|(debt, _)| debt).filter(&is_wanted));
-        }
-    }
-    Ok(found)
-}
-
-/// Settles these debts now. `by_force`: what cannot be revoked is forgotten.
+/// Settles now those of `pending` whose lease ID `is_wanted`. `by_force`: what cannot be revoked is forgotten.
 ///
 /// # Errors
 /// What the engine said, if something is left. It is tried again without anybody asking.
 pub(crate) async fn settle_now(
     core: &Core,
-    debts: &[Debt],
+    mut pending: Pending,
+    is_wanted: impl Fn(&str) -> bool + Send + Sync,
     by_force: bool,
     clock: Clock,
 ) -> Result<(), Failure> {
-    let mut places: Vec<_> = debts.iter().map(Debt::place).collect();
-    let (mut failure, mut settled_ones) = (None, HashSet::new());
-    // By force no system is waited for again and again.
-    for (place, settled) in settle_these(core, places.clone(), clock).await? {
-        match settled {
-            Settled::Yes => {
-                settled_ones.insert(place);
-            }
-            Settled::Refused(error) | Settled::Away(error) => {
-                failure.get_or_insert(error);
+    let (mut failure, mut is_away) = (None, false);
+    while let Some(mut page) = pending.page(core.storage()).await? {
+        page.retain(|debt| is_wanted(&debt.id));
+        let mut left: Vec<_> = page.iter().map(Debt::place).collect();
+        // By force no system is waited for again and again.
+        if !is_away {
+            for (place, settled) in settle_these(core, left.clone(), clock).await? {
+                is_away |= matches!(settled, Settled::Away(_));
+                match settled {
+                    Settled::Yes => left.retain(|other| *other != place),
+                    Settled::Refused(error) | Settled::Away(error) => {
+                        failure.get_or_insert(error);
+                    }
+                }
             }
         }
-    }
-    if !by_force {
-        return failure.map_or(Ok(()), Err);
-    }
-    places.retain(|place| !settled_ones.contains(place));
-    for some in places.chunks(STEP) {
-        let mut batch = Batch::default();
-        for place in some {
-            forget(place, &mut batch);
+        if by_force {
+            let mut batch = Batch::default();
+            for place in &left {
+                forget(place, &mut batch);
+            }
+            commit(core.storage(), batch, clock.deadline()).await?;
+        } else if is_away {
+            break;
         }
-        commit(core.storage(), batch, clock.deadline()).await?;
     }
-    Ok(())
+    failure.filter(|_| !by_force).map_or(Ok(()), Err)
 }

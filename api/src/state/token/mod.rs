@@ -8,7 +8,7 @@
 //! - A token that carries the policy `root` is sealed by the HSM itself, in a folder of its own, and no other is accepted: an attacker
 //!   who has seen the keys in a node's memory and can write to its disk still cannot make one.
 //! - A token is dead on every node from the moment at which its entry, or that of one it descends from, is gone or out of time. What it
-//!   leaves behind is cleared away by the leader (`jobs/sweep.rs`).
+//!   leaves behind is cleared away by the leader (`jobs/token_cleanup.rs`).
 
 mod entry;
 pub(crate) mod issue;
@@ -30,7 +30,7 @@ use super::{core::Core, namespaces::Namespace, rights};
 use crate::{
     message::error::ApiError,
     ports::{Barrier, BarrierError, Expect, RequestId, StoreError},
-    storage::{Batch, Layer, Storage, StorageError},
+    storage::{Batch, Cursor, Layer, Storage, StorageError},
 };
 
 /// Vault's prefix of service tokens; some clients check it together with the length of 28.
@@ -228,12 +228,19 @@ pub(crate) async fn end_other_roots(
     keep: &str,
     deadline: Instant,
 ) -> Result<usize, ApiError> {
-    let (storage, mut ended) = (core.storage(), 0);
+    let (storage, mut ended, mut cursor) = (core.storage(), 0, Cursor::default());
     loop {
-        // Again and again: with one of them others may just have been made.
-        let mut others = storage.some_of(ROOT, TOGETHER + 1).await?;
+        let is_from_start = cursor.is_at_start();
+        let mut others = cursor.names(storage, ROOT, TOGETHER).await?;
+        if others.len() < TOGETHER {
+            // Again and again: with one of them others may just have been made.
+            cursor = Cursor::default();
+        }
         others.retain(|id| id != keep);
         if others.is_empty() {
+            if !is_from_start {
+                continue;
+            }
             core.sweep_soon();
             return Ok(ended);
         }
@@ -263,16 +270,20 @@ pub(crate) async fn end_other_roots(
 }
 
 /// Revokes the tokens without a TTL whose lease ID `is_wanted`. Version 0.1.0 stores no lease for them, so they are found among the root
-/// tokens, which they all are.
+/// tokens, which they all are. `deadline`: that of each command.
 pub(crate) async fn revoke_without_ttl(
     storage: &Storage,
     is_wanted: impl Fn(&str) -> bool + Send + Sync,
-    deadline: Instant,
+    deadline: impl Fn() -> Instant + Send + Sync,
 ) -> Result<(), ApiError> {
-    let ids = storage.list(ROOT).await?;
-    for ids in ids.chunks(TOGETHER) {
+    let mut cursor = Cursor::default();
+    loop {
+        let ids = cursor.names(storage, ROOT, TOGETHER).await?;
+        if ids.is_empty() {
+            return Ok(());
+        }
         let mut batch = Batch::default();
-        for id in ids {
+        for id in &ids {
             let entry = match read(storage, id).await {
                 Ok(Some(found)) => found.entry,
                 // Nobody can use it, and it must not keep the others alive.
@@ -289,10 +300,9 @@ pub(crate) async fn revoke_without_ttl(
         if batch.changes() {
             rights::changed(&mut batch);
             let id = RequestId::random();
-            storage.commit_maintenance(batch, &id, deadline).await?;
+            storage.commit_maintenance(batch, &id, deadline()).await?;
         }
     }
-    Ok(())
 }
 
 /// Whether neither the token nor an ancestor has expired or was revoked. The entry of an invalid token stays until the next sweep.
@@ -342,15 +352,6 @@ pub(crate) async fn is_free(
         batch.check(at, Expect::Absent);
     }
     Ok(true)
-}
-
-/// Ids of up to `most` of the tokens directly below `id`.
-pub(crate) async fn children(
-    storage: &Storage,
-    id: &str,
-    most: usize,
-) -> Result<Vec<String>, StorageError> {
-    storage.some_of(&format!("{CHILDREN}/{id}"), most).await
 }
 
 /// The id of the token that `accessor` stands for.

@@ -16,19 +16,20 @@ use strongroom_kit::{
 };
 
 use super::{
-    leases,
+    bulk, leases,
     mount_fields::{self, Tuning, checked_path, is_reserved, requested},
 };
 use crate::{
     ports::RequestId,
     state::{
-        leases::Clock,
+        core::Core,
+        leases::{Clock, end_all_under},
         mounts::{
             AUTH, Change, ENGINE_VERSION, Mount, MountConfig, MountError, MountTable,
             seal_wrap::{Mode, SealWrapConfig},
         },
     },
-    storage::{Batch, Storage},
+    storage::{Batch, Cursor, Storage},
     sys::{At, Sys, level, seal::wrap_config::check_mode},
 };
 
@@ -420,8 +421,8 @@ async fn disable_auth(cx: At<'_>, AtPath { path }: AtPath) -> Result<(), Failure
     remove(cx, &mount_fields::checked_auth_path(&path)?).await
 }
 
-/// Takes the mount out of routing, ends what it has given out, removes its data in batches, then the mount itself. Cut off in between, the
-/// mount stays out of routing and the same request goes on.
+/// Takes the mount out of routing, ends what it has given out, removes its data in batches, then the mount itself. After an error in between,
+/// the mount stays out of routing and a retry does the rest.
 ///
 /// From the second step on it is about the mount that was found out of routing, not about the path: another copy of the request may
 /// have finished, and somebody may have made a new mount there.
@@ -451,32 +452,36 @@ async fn remove(cx: At<'_>, path: &str) -> Result<(), Failure> {
     else {
         return Ok(());
     };
-    leases::end_all(sys, path).await?;
+    let (core, mount) = (Arc::clone(core), Mount::clone(mount));
+    let (id, clock) = (sys.request_id.clone(), Clock::new(sys.node.now_ms(), None));
+    bulk::complete(async move { remove_tainted(&core, &mount, &id, clock).await }).await
+}
+
+async fn remove_tainted(
+    core: &Core,
+    mount: &Mount,
+    request_id: &RequestId,
+    clock: Clock,
+) -> Result<(), Failure> {
+    let storage = core.storage();
+    end_all_under(storage, &mount.path, request_id, clock).await?;
     // Only the engine can revoke them, by what it has stored.
-    leases::settle_mount(sys, mount).await?;
-    remove_data(sys, mount).await?;
+    leases::settle_mount(core, mount, clock).await?;
+    remove_folder(storage, &mount.folder(), request_id, clock).await?;
     let forget = |table: &MountTable| {
-        let there = table.of(&cx.engine.namespace).get(path);
+        let there = table.of(&mount.namespace).get(mount.local_path());
         let same = there.filter(|there| there.uuid == mount.uuid);
         Ok(same.map(|mount| (Mount::clone(mount), Change::Remove)))
     };
-    let id = sys.request_id.step(&format!("remove {}", mount.uuid));
-    mounts.change(storage, &id, sys.deadline, forget).await?;
+    let id = request_id.step(&format!("remove {}", mount.uuid));
+    let mounts = core.mounts();
+    mounts
+        .change(storage, &id, clock.deadline(), forget)
+        .await?;
     // What was routed before the mount went out of routing, and written after its data was removed.
-    remove_data(sys, mount).await?;
+    remove_folder(storage, &mount.folder(), request_id, clock).await?;
     tracing::info!(kind = %mount.kind, "disabled a mount");
     Ok(())
-}
-
-async fn remove_data(sys: &Sys, mount: &Mount) -> Result<(), Failure> {
-    let clock = Clock::new(sys.node.now_ms(), Some(sys.deadline));
-    remove_folder(
-        sys.core()?.storage(),
-        &mount.folder(),
-        &sys.request_id,
-        clock,
-    )
-    .await
 }
 
 /// Removes all that is stored under `folder`, in steps.
@@ -486,8 +491,9 @@ pub(crate) async fn remove_folder(
     request_id: &RequestId,
     clock: Clock,
 ) -> Result<(), Failure> {
+    let mut cursor = Cursor::default();
     loop {
-        let keys = storage.stored_keys(folder, REMOVE_BATCH).await?;
+        let keys = cursor.remaining_keys(storage, folder, REMOVE_BATCH).await?;
         if keys.is_empty() {
             return Ok(());
         }

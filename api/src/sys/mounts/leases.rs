@@ -1,11 +1,11 @@
 //! Leases: what was given out for a time. Each has an id, `<path that gave it out>/<name>`, which of a token is `h<its id>`.
 //!
 //! Invariants
-//! - What a revocation by prefix finds is dead one batch after the other, all of it when it has been answered. Cut off in between, the same
-//!   request goes on.
+//! - What a revocation by prefix finds is dead one batch after the other, all of it when it has been answered. It continues if the request
+//!   ends before that; after an error, a retry does the rest.
 //! - Who is answered that something was revoked need not look after it, unless he did not want to wait: else he hears what went wrong.
 
-use std::collections::{BTreeMap, HashSet};
+use std::{collections::BTreeMap, sync::Arc};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,21 +13,20 @@ use strongroom_kit::{
     Answer, Data, Endpoint, Failure, Keys, Lifetime, Renewal, Seconds, Where, list, read, write,
 };
 
+use super::bulk;
 use crate::{
-    ports::{Expect, RequestId},
+    ports::Expect,
     state::{
         core::Core,
-        leases::{self, Clock, Debt, Errand, Found},
+        leases::{self, Clock, Debt, Errand, Found, Pending},
         mounts::Mount,
-        rights,
+        namespaces::Namespace,
         token::{self, LEASES, Read},
     },
-    storage::{Batch, MAX_LISTED, Storage},
+    storage::{Batch, MAX_LISTED},
     sys::{At, Sys},
 };
 
-/// Leases that one command ends.
-const TOGETHER: usize = 100;
 /// Leases that are shown at most unless somebody wants all; Vault's number.
 const SHOWN: usize = 10_000;
 
@@ -110,20 +109,14 @@ async fn full(sys: &Sys, local: &str) -> Result<String, Failure> {
     claimed.map_err(Failure::BadRequest)
 }
 
-/// Up to `most` of the debts of the request's namespace that `is_wanted` says.
-async fn own_debts(
-    sys: &Sys,
-    most: usize,
-    is_wanted: impl Fn(&Debt) -> bool + Send + Sync,
-) -> Result<Vec<Debt>, Failure> {
-    let mounts = sys.mounts().await?;
-    let own: HashSet<_> = mounts
-        .of(&sys.namespace)
-        .all()
-        .map(|mount| &mount.uuid)
-        .collect();
-    let is_wanted = |debt: &Debt| own.contains(&debt.mount) && is_wanted(debt);
-    leases::debts(sys.core()?.storage(), None, most, is_wanted).await
+/// The pending revocations of a namespace.
+async fn pending_in(core: &Core, namespace: &Namespace) -> Result<Pending, Failure> {
+    let mounts = core.mounts().current(core.storage()).await?;
+    let is_own = |uuid: &str| {
+        let mount = mounts.with_uuid(uuid);
+        mount.is_some_and(|mount| mount.namespace == *namespace)
+    };
+    Ok(Pending::of(core.storage(), is_own).await?)
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -300,48 +293,44 @@ fn done(sync: Option<bool>) -> Answer {
 }
 
 async fn revoke(cx: At<'_>, asked: OfLease) -> Result<Answer, Failure> {
-    let id = &*asked.id(cx.engine).await?;
-    end_one(cx, id).await?;
-    if leases::is_engines(id) {
+    let (core, id) = (cx.engine.core()?, &*asked.id(cx.engine).await?);
+    let mut debt = end_one(cx, id).await?;
+    if !leases::is_engines(id) {
+        return Ok(done(asked.sync));
+    }
+    if asked.sync == Some(false) {
+        core.sweep_soon();
+        return Ok(done(asked.sync));
+    }
+    if debt.is_none() {
         // Perhaps it had ended before, and is still to be revoked.
-        return settle(cx, asked.sync, |ended| ended == id, false).await;
+        let pending = pending_in(core, &cx.engine.namespace).await?;
+        debt = pending.find(core.storage(), id).await?;
+    }
+    if let Some(debt) = debt {
+        let clock = Clock::new(cx.request.now_ms, Some(cx.engine.deadline));
+        leases::settle_one(core, &debt, clock).await?;
     }
     Ok(done(asked.sync))
 }
 
-/// Ends the lease with this stored ID, if there is one. An engine's secret is still to be revoked afterwards.
-async fn end_one(cx: At<'_>, id: &str) -> Result<(), Failure> {
+/// Ends the lease with this stored ID, if there is one. Returns what an engine still has to revoke.
+async fn end_one(cx: At<'_>, id: &str) -> Result<Option<Debt>, Failure> {
     let (core, mut batch) = (cx.engine.core()?, Batch::default());
     if let Some(found) = leases::read(core.storage(), id).await? {
-        leases::end(&found, cx.request.now_ms, &mut batch)?;
+        let debt = leases::end(&found, cx.request.now_ms, &mut batch)?;
         let fresh = cx.engine.request_id.fresh();
         let ended = core.storage().commit(batch, &fresh, cx.engine.deadline);
         ended.await?;
-    } else if let Some((id, found)) = leased(core, id, cx.request.now_ms).await? {
+        return Ok(Some(debt));
+    }
+    if let Some((id, found)) = leased(core, id, cx.request.now_ms).await? {
         if token::end(core.storage(), &id, &found.entry, &mut batch).await? {
             cx.engine.changes_rights();
         }
         cx.engine.commits(batch);
     }
-    Ok(())
-}
-
-/// Revokes the secrets of those ended leases whose ids are wanted.
-async fn settle(
-    cx: At<'_>,
-    sync: Option<bool>,
-    is_wanted: impl Fn(&str) -> bool + Send + Sync,
-    by_force: bool,
-) -> Result<Answer, Failure> {
-    let core = cx.engine.core()?;
-    if sync == Some(false) && !by_force {
-        core.sweep_soon();
-        return Ok(done(sync));
-    }
-    let clock = Clock::new(cx.request.now_ms, Some(cx.engine.deadline));
-    let debts = own_debts(cx.engine, MAX_LISTED, |debt| is_wanted(&debt.id));
-    leases::settle_now(core, &debts.await?, by_force, clock).await?;
-    Ok(done(sync))
+    Ok(None)
 }
 
 async fn revoke_prefix(cx: At<'_>, asked: Prefix) -> Result<Answer, Failure> {
@@ -357,80 +346,46 @@ async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, 
     if prefix.is_empty() {
         return Err(Failure::bad("a prefix must be specified"));
     }
+    let sys = cx.engine;
     // A whole lease ID is a prefix too.
-    let whole = &*stored_id(cx.engine, prefix).await?;
-    let folder = &*format!("{}/", full(cx.engine, prefix).await?);
-    end_all(cx.engine, prefix).await?;
-    end_one(cx, whole).await?;
-    // Root tokens exist in the root namespace only, and reading them may need the HSM.
-    if folder == "auth/" || folder.starts_with("auth/token/") {
-        let (storage, deadline) = (cx.engine.core()?.storage(), cx.engine.deadline);
-        token::revoke_without_ttl(storage, |id| id.starts_with(folder), deadline).await?;
-    }
-    let is_covered = |id: &str| id == whole || id.starts_with(folder);
-    settle(cx, asked.sync, is_covered, by_force).await
+    let whole = stored_id(sys, prefix).await?;
+    end_one(cx, &whole).await?;
+    let folder = format!("{}/", full(sys, prefix).await?);
+    let (core, namespace) = (Arc::clone(sys.core()?), sys.namespace.clone());
+    let (id, clock) = (sys.request_id.clone(), Clock::new(cx.request.now_ms, None));
+    let waits = asked.sync != Some(false) || by_force;
+    bulk::complete(async move {
+        let storage = core.storage();
+        leases::end_all_under(storage, &folder, &id, clock).await?;
+        let is_covered = |id: &str| id == whole || id.starts_with(&folder);
+        // Root tokens exist in the root namespace only, and reading them may need the HSM.
+        if folder == "auth/" || folder.starts_with("auth/token/") {
+            let is_under = |id: &str| id.starts_with(&folder);
+            token::revoke_without_ttl(storage, is_under, || clock.deadline()).await?;
+        }
+        if !waits {
+            core.sweep_soon();
+            return Ok(());
+        }
+        let pending = pending_in(&core, &namespace).await?;
+        leases::settle_now(&core, pending, is_covered, by_force, clock).await
+    })
+    .await?;
+    Ok(done(asked.sync))
 }
 
 /// Ends everything that was given out under a local path of the request's namespace.
 pub(super) async fn end_all(sys: &Sys, prefix: &str) -> Result<(), Failure> {
-    let prefix = full(sys, prefix).await?;
-    let clock = Clock::new(sys.node.now_ms(), Some(sys.deadline));
-    end_all_under(sys.core()?.storage(), &prefix, &sys.request_id, clock).await
-}
-
-/// Ends everything that was given out under a full path, in steps.
-pub(crate) async fn end_all_under(
-    storage: &Storage,
-    prefix: &str,
-    request_id: &RequestId,
-    clock: Clock,
-) -> Result<(), Failure> {
-    let mut folders = vec![format!("{LEASES}/{}", prefix.trim_matches('/'))];
-    while let Some(folder) = folders.pop() {
-        let names = storage.some_of(&folder, TOGETHER).await?;
-        if names.is_empty() {
-            continue;
-        }
-        let (mut batch, mut had_children) = (Batch::default(), false);
-        let (deeper, here): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.ends_with('/'));
-        let under = folder.strip_prefix(LEASES).unwrap_or_default();
-        let under = under.trim_start_matches('/');
-        for name in here {
-            let id = format!("{under}/{name}");
-            if leases::is_engines(&id) {
-                leases::end_named(storage, &id, clock.now_ms(), &mut batch).await?;
-                continue;
-            }
-            let id = name.strip_prefix('h').unwrap_or(name);
-            batch.delete(format!("{folder}/{name}"));
-            if let Some(found) = token::read(storage, id).await? {
-                had_children |= token::end(storage, id, &found.entry, &mut batch).await?;
-            }
-        }
-        // Until it is empty; first what lies in it.
-        folders.push(folder.clone());
-        let deeper = deeper.into_iter();
-        folders.extend(deeper.map(|name| format!("{folder}/{}", name.trim_end_matches('/'))));
-        if !batch.changes() {
-            continue;
-        }
-        if had_children {
-            rights::changed(&mut batch);
-        }
-        // A repetition finds others, and what it ends twice has ended.
-        storage
-            .commit_maintenance(batch, &request_id.fresh(), clock.deadline())
-            .await?;
-    }
-    Ok(())
+    let (core, prefix) = (Arc::clone(sys.core()?), full(sys, prefix).await?);
+    let (id, clock) = (sys.request_id.clone(), Clock::new(sys.node.now_ms(), None));
+    bulk::complete(async move { leases::end_all_under(core.storage(), &prefix, &id, clock).await })
+        .await
 }
 
 /// Revokes all that `mount` has given out: it is about to be removed.
-pub(super) async fn settle_mount(sys: &Sys, mount: &Mount) -> Result<(), Failure> {
-    let core = sys.core()?;
-    let clock = Clock::new(sys.node.now_ms(), Some(sys.deadline));
-    let debts = leases::debts(core.storage(), Some(&mount.uuid), MAX_LISTED, |_| true).await?;
-    let settled = leases::settle_now(core, &debts, false, clock).await;
+pub(super) async fn settle_mount(core: &Core, mount: &Mount, clock: Clock) -> Result<(), Failure> {
+    let pending = Pending::of(core.storage(), |uuid| uuid == mount.uuid).await?;
+    let settled = leases::settle_now(core, pending, |_| true, false, clock).await;
     settled.map_err(|error| {
         Failure::BadRequest(format!(
             "the mount is disabled, but cannot be removed yet: failed to revoke its leases: {error}; try again, or discard the leases with sys/leases/revoke-force/{}",
@@ -491,7 +446,8 @@ async fn left(cx: At<'_>, most: usize) -> Result<Vec<Left>, Failure> {
     let core = cx.engine.core()?;
     let now_ms = cx.request.now_ms;
     let is_late = |debt: &Debt| debt.is_irrevocable(now_ms);
-    let mut debts = own_debts(cx.engine, most, is_late).await?;
+    let pending = pending_in(core, &cx.engine.namespace).await?;
+    let mut debts = pending.collect(core.storage(), most, is_late).await?;
     debts.sort_by(|one, other| (one.since_ms, &one.id).cmp(&(other.since_ms, &other.id)));
     let mounts = core.mounts().current(core.storage()).await?;
     let accessor = |uuid: &str| {
@@ -549,10 +505,18 @@ struct Count {
 
 async fn count(cx: At<'_>, kind: Kind) -> Result<Data<Count>, Failure> {
     kind.check()?;
-    let mut count = Count::default();
-    for left in left(cx, MAX_LISTED).await? {
-        count.lease_count += 1;
-        *count.counts.entry(left.mount_id).or_default() += 1;
+    let (core, mut count) = (cx.engine.core()?, Count::default());
+    let mounts = cx.engine.mounts().await?;
+    let mut pending = pending_in(core, &cx.engine.namespace).await?;
+    while let Some(page) = pending.page(core.storage()).await? {
+        for debt in page {
+            if let Some(mount) = mounts.with_uuid(&debt.mount)
+                && debt.is_irrevocable(cx.request.now_ms)
+            {
+                count.lease_count += 1;
+                *count.counts.entry(mount.accessor.clone()).or_default() += 1;
+            }
+        }
     }
     Ok(Data(count))
 }

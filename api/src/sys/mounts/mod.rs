@@ -1,5 +1,6 @@
 //! Mounts, their leases and their managed keys.
 
+mod bulk;
 pub(super) mod catalog;
 pub(crate) mod endpoints;
 pub(crate) mod leases;

@@ -20,11 +20,11 @@ use crate::{
     state::{
         rights::Caller,
         token::{
-            Read, Remembered, TokenEntry, accessors, auth, children, end, has_family, id_behind,
+            CHILDREN, Read, Remembered, TokenEntry, accessors, auth, end, has_family, id_behind,
             is_live, put, read as read_entry, replace, time,
         },
     },
-    storage::Batch,
+    storage::{Batch, Cursor},
     sys::Sys,
 };
 
@@ -430,18 +430,15 @@ async fn revoke_orphan(cx: Cx<'_, Sys>, OfToken { token, .. }: OfToken) -> Resul
     if !is_live(storage, &found.entry, cx.request.now_ms).await? {
         return Err(not_found());
     }
+    let (children, mut cursor) = (format!("{CHILDREN}/{}", found.id), Cursor::default());
     loop {
-        let below = children(storage, &found.id, TOGETHER).await?;
+        let below = cursor.remaining_names(storage, &children, TOGETHER).await?;
         if below.is_empty() {
             break;
         }
         let mut batch = Batch::default();
         for child in below {
-            batch.delete(format!(
-                "{}/{}/{child}",
-                crate::state::token::CHILDREN,
-                found.id
-            ));
+            batch.delete(format!("{children}/{child}"));
             if let Some(Read {
                 mut entry,
                 at,

@@ -7,7 +7,7 @@ mod seal_report;
 pub(crate) mod wait;
 
 use std::{
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     ops::ControlFlow,
     sync::{
@@ -79,6 +79,21 @@ pub(crate) struct State {
     outcomes: HashMap<[u8; 16], Remembered>,
     /// Batches applied, repetitions not counted.
     pub(crate) applied: usize,
+    /// Deleted keys, which scans step over as in RocksDB before a compaction.
+    tombstones: BTreeSet<Vec<u8>>,
+    /// Keys and tombstones that scans have stepped over.
+    pub(crate) scanned: Arc<AtomicUsize>,
+}
+
+impl State {
+    /// Counts a scan under `prefix` that began at `from`, and has stopped at `until` or at the end.
+    fn count_scan(&self, prefix: &[u8], from: &[u8], until: Option<&[u8]>, keys: usize) {
+        let tombstones = self.tombstones.range(from.to_vec()..).take_while(|key| {
+            key.starts_with(prefix) && until.is_none_or(|until| key.as_slice() < until)
+        });
+        self.scanned
+            .fetch_add(keys + tombstones.count(), Ordering::SeqCst);
+    }
 }
 
 /// Shared by all nodes: one state, as if replication took no time.
@@ -356,6 +371,7 @@ impl Cluster {
         }
         for key in batch.deletes {
             state.map.remove(&key);
+            state.tombstones.insert(key);
         }
         Ok(Committed { index, first: None })
     }
@@ -432,12 +448,16 @@ impl Store for TestStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Vec<Bytes>, StoreError> {
-        let is_wanted = |key: &&Vec<u8>| {
-            key.starts_with(prefix) && after.is_none_or(|after| key.as_slice() > after)
-        };
+        self.cluster.walks.fetch_add(1, Ordering::SeqCst);
+        let after = after.filter(|after| *after >= prefix);
+        let from = after.map_or_else(|| prefix.to_vec(), |after| [after, &[0]].concat());
         let found = self.cluster.seen_by(self.id, |state| {
-            let keys = state.map.keys().filter(is_wanted).take(limit);
-            keys.map(|key| Bytes::copy_from_slice(key)).collect()
+            let keys = state.map.range(from.clone()..).map(|(key, _)| key);
+            let keys = keys.take_while(|key| key.starts_with(prefix)).take(limit);
+            let keys: Vec<_> = keys.map(|key| Bytes::copy_from_slice(key)).collect();
+            let until = keys.last().filter(|_| keys.len() == limit);
+            state.count_scan(prefix, &from, until.map(|key| &key[..]), keys.len());
+            keys
         });
         self.cluster
             .write_meanwhile(&mut self.cluster.state.lock().unwrap());
@@ -447,17 +467,21 @@ impl Store for TestStore {
     async fn walk(&self, prefix: &[u8], mut visit: Visit) -> Result<(), StoreError> {
         self.cluster.walks.fetch_add(1, Ordering::SeqCst);
         self.cluster.seen_by(self.id, |state| {
-            let mut past = Vec::new();
+            let (mut past, mut visited) = (Vec::new(), 0);
             let from = state.map.range(prefix.to_vec()..).map(|(key, _)| key);
             for key in from.take_while(|key| key.starts_with(prefix)) {
                 if *key <= past {
                     continue;
                 }
+                visited += 1;
                 match visit(key) {
                     ControlFlow::Continue(next) => past = next.unwrap_or_default(),
-                    ControlFlow::Break(()) => break,
+                    ControlFlow::Break(()) => {
+                        return state.count_scan(prefix, prefix, Some(key), visited);
+                    }
                 }
             }
+            state.count_scan(prefix, prefix, None, visited);
         });
         self.cluster
             .write_meanwhile(&mut self.cluster.state.lock().unwrap());

@@ -280,7 +280,7 @@ impl State {
         };
         self.read(restores, |Generation { db, .. }, family| {
             // Values are not copied.
-            let mut rows = db.raw_iterator_cf(cf(db, family)?);
+            let mut rows = db.raw_iterator_cf_opt(cf(db, family)?, rocks::under(prefix));
             rows.seek(&start);
             let mut found = Vec::new();
             while let Some(key) = rows.key().filter(|key| key.starts_with(prefix))
@@ -307,7 +307,7 @@ impl State {
         mut visit: impl FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>>,
     ) -> Result<(), StateError> {
         self.read(Some(restores), |Generation { db, .. }, family| {
-            let mut rows = db.raw_iterator_cf(cf(db, family)?);
+            let mut rows = db.raw_iterator_cf_opt(cf(db, family)?, rocks::under(prefix));
             rows.seek(prefix);
             while let Some(key) = rows.key().filter(|key| key.starts_with(prefix)) {
                 match visit(key) {

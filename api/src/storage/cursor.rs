@@ -1,0 +1,83 @@
+//! Reads a folder page by page, in the order of its stored keys.
+//!
+//! Bulk deletions need this: a scan from the start of a folder steps over the tombstone of every key that was deleted there and not yet
+//! compacted away, so one such scan for each batch is quadratic.
+
+use bytes::Bytes;
+
+use super::{Storage, StorageError};
+
+/// A position in one folder. Pages are no snapshot: a key that is written behind the position is not returned.
+#[derive(Default)]
+pub(crate) struct Cursor {
+    after: Option<Bytes>,
+}
+
+impl Cursor {
+    /// Whether it has not passed any key.
+    pub(crate) fn is_at_start(&self) -> bool {
+        self.after.is_none()
+    }
+
+    /// The next stored keys under `folder`, at any depth; empty at the end.
+    pub(crate) async fn keys(
+        &mut self,
+        storage: &Storage,
+        folder: &str,
+        limit: usize,
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let keys = storage.keys_after(folder, self.after.as_deref(), limit);
+        let keys = keys.await?;
+        if let Some(last) = keys.last() {
+            self.after = Some(last.clone());
+        }
+        Ok(keys)
+    }
+
+    /// The next names in a folder that has no subfolders; empty at the end.
+    pub(crate) async fn names(
+        &mut self,
+        storage: &Storage,
+        folder: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, StorageError> {
+        let keys = self.keys(storage, folder, limit).await?;
+        names(storage, folder, &keys)
+    }
+
+    /// As [`Cursor::keys`], for a caller that deletes what it gets. It starts over at the end, and is empty only if the folder is.
+    pub(crate) async fn remaining_keys(
+        &mut self,
+        storage: &Storage,
+        folder: &str,
+        limit: usize,
+    ) -> Result<Vec<Bytes>, StorageError> {
+        let keys = self.keys(storage, folder, limit).await?;
+        if keys.is_empty() && self.after.take().is_some() {
+            return self.keys(storage, folder, limit).await;
+        }
+        Ok(keys)
+    }
+
+    /// As [`Cursor::remaining_keys`], for the names in a folder that has no subfolders.
+    pub(crate) async fn remaining_names(
+        &mut self,
+        storage: &Storage,
+        folder: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, StorageError> {
+        let keys = self.remaining_keys(storage, folder, limit).await?;
+        names(storage, folder, &keys)
+    }
+}
+
+fn names(storage: &Storage, folder: &str, keys: &[Bytes]) -> Result<Vec<String>, StorageError> {
+    let name = |key: &Bytes| {
+        let child = storage.barrier().child(folder, key)?;
+        if child.is_folder {
+            return Err(StorageError::Malformed("index"));
+        }
+        Ok(child.name)
+    };
+    keys.iter().map(name).collect()
+}
