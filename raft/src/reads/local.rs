@@ -76,7 +76,7 @@ impl Reads {
         limit: usize,
     ) -> Result<Vec<Bytes>, StateError> {
         let (prefix, after) = (prefix.to_vec(), after.map(<[u8]>::to_vec));
-        self.handed_over(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
+        self.scan(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
             .await
     }
 
@@ -90,12 +90,22 @@ impl Reads {
         let place = Arc::clone(&self.walks).acquire_owned().await;
         let place = place.map_err(io::Error::other)?;
         let prefix = prefix.to_vec();
-        self.handed_over(move |state| {
+        self.scan(move |state| {
             // Until it ends, also when nobody waits for it any more.
             let _place = place;
             state.walk_at(restores, &prefix, visit)
         })
         .await
+    }
+
+    /// Steps over keys on another thread.
+    async fn scan<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce(&State) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
+        let state = Arc::clone(&self.state);
+        let scanned = self.readers.scan(move || scan(&state)).await;
+        scanned.unwrap_or_else(|error| Err(io::Error::other(error).into()))
     }
 
     /// Reads on another thread.

@@ -4,7 +4,8 @@
 //!
 //! Handing work to a thread and waking it costs more than a read of what the kernel has cached. So as long as reads are quick, one
 //! reader takes whatever has come together. Once they are slow every read has a reader of its own; and when the one reader is
-//! held up, by a disk that hangs or a long listing, those that wait have others begin, twice as many every millisecond.
+//! held up by a disk that hangs, those that wait have others begin, twice as many every millisecond. A scan may take long on any disk,
+//! so nothing waits behind one.
 //!
 //! Invariants
 //! - At most [`MAX_READERS`] run. Work that is not waited for any more, and has not begun, is gone at once, so that no more is here
@@ -51,6 +52,8 @@ struct Queue {
     hurried: Instant,
     /// How long the work took lately: each counts an eighth.
     typical: Duration,
+    /// Each scan holds a clone while it waits or runs.
+    scans: Arc<()>,
 }
 
 type Work = Box<dyn FnOnce() + Send>;
@@ -85,6 +88,7 @@ impl Readers {
             taken: Instant::now(),
             hurried: Instant::now(),
             typical: Duration::ZERO,
+            scans: Arc::default(),
         })))
     }
 
@@ -111,14 +115,31 @@ impl Readers {
         }
     }
 
+    /// As [`Readers::run`], for work that steps over many keys.
+    ///
+    /// # Errors
+    /// When it panicked.
+    pub(crate) async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, GivenUp> {
+        let counted = Arc::clone(&lock(&self.0).scans);
+        self.run(move || {
+            let _counted = counted;
+            work()
+        })
+        .await
+    }
+
     fn enqueue(&self, work: Work) -> Place<'_> {
         let mut queue = lock(&self.0);
         let number = queue.next;
         queue.next += 1;
         queue.waiting.push_back((number, work));
         // Nobody who runs would come to it soon.
+        let scans = Arc::strong_count(&queue.scans) - 1;
         let alone =
-            queue.running == 0 || queue.typical > QUICK || queue.taken.elapsed() >= PATIENCE;
+            queue.running <= scans || queue.typical > QUICK || queue.taken.elapsed() >= PATIENCE;
         let begin = if alone { queue.admit(1) } else { 0 };
         drop(queue);
         let place = Place {
@@ -263,6 +284,21 @@ pub(crate) mod tests {
             held.0.push(release);
         }
         held
+    }
+
+    #[tokio::test]
+    async fn a_read_does_not_wait_behind_a_scan() {
+        let readers = Readers::new();
+        never_late(&readers);
+        let (release, released) = mpsc::channel::<()>();
+        let mut scan = std::pin::pin!(readers.scan(move || released.recv().is_err()));
+        assert!((&mut scan).now_or_never().is_none());
+        // Nobody hurries this one, so it runs only if it gets a reader at once.
+        let (sender, done) = oneshot::channel();
+        let _place = readers.enqueue(Box::new(move || sender.send(()).unwrap()));
+        done.await.unwrap();
+        drop(release);
+        assert!(scan.await.unwrap());
     }
 
     /// However long this test is held up, no reader is taken for one that is.
