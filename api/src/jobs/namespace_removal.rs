@@ -45,6 +45,8 @@ pub(crate) async fn remove(
     }
     loop {
         sys::mounts::endpoints::remove_folder(storage, &folder, &id, clock).await?;
+        // Otherwise all but one of the namespaces that are deleted together would lose the race for the table, and wait for another round.
+        let _turn = core.mounts().turn().await;
         let table = core.mounts().current(storage).await?;
         let others = table
             .of(namespace)

@@ -132,6 +132,21 @@ async fn disabling_a_large_mount_is_linear() {
 }
 
 #[tokio::test]
+async fn namespaces_that_are_deleted_together_go_in_one_round() {
+    let lab = Lab::new(1).await;
+    let mounts = lab.stored("core/mounts/");
+    for method in ["POST", "DELETE"] {
+        for n in 0..30 {
+            let request = format!("{method} sys/namespaces/n{n}");
+            let response = lab.ask(0, &request, &lab.root, Value::Null).await;
+            assert_eq!(response.code(), 200);
+        }
+    }
+    lab.sweep().await;
+    assert_eq!(lab.stored("core/mounts/"), mounts);
+}
+
+#[tokio::test]
 async fn bulk_work_continues_after_its_client_has_disconnected() {
     for (request, mounts_removed) in [(REVOKE, 0), ("DELETE sys/auth/approle", 1)] {
         let lab = Lab::new(1).await;
