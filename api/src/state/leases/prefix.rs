@@ -36,7 +36,7 @@ struct Ending {
     batch: Batch,
     /// One is of a token that may have children.
     has_children: bool,
-    /// One is of an orphan that another token has created.
+    /// One is of an orphan that another token has created, or of a token that is gone and may have been one.
     has_orphan: bool,
 }
 
@@ -48,21 +48,28 @@ pub(crate) async fn end_all_under(
     clock: Clock,
 ) -> Result<(), Failure> {
     let folder = format!("{LEASES}/{}", prefix.trim_matches('/'));
+    let covers_token_store =
+        folder.ends_with("/auth") || format!("{folder}/").contains("/auth/token/");
     for pass in 1..=MAX_PASSES {
-        let (mut cursor, mut has_orphan) = (Cursor::default(), false);
+        let (mut cursor, mut found, mut has_orphan) = (Cursor::default(), 0, false);
         loop {
             let keys = cursor.keys(storage, &folder, TOGETHER).await?;
-            if keys.is_empty() {
+            found += keys.len();
+            if !keys.is_empty() {
+                has_orphan |= end_page(storage, &keys, request_id, clock).await?;
+            }
+            if keys.len() < TOGETHER {
                 break;
             }
-            has_orphan |= end_page(storage, &keys, request_id, clock).await?;
         }
-        if cursor.is_at_start() || (pass >= PASSES && !has_orphan) {
+        // Only a single page is a snapshot: between two, an orphan can create another behind the cursor and revoke itself.
+        let may_have_orphan = covers_token_store && (has_orphan || found >= TOGETHER);
+        if found == 0 || (pass >= PASSES && !may_have_orphan) {
             return Ok(());
         }
     }
     Err(Failure::Refused(
-        "orphan tokens are still being created under the prefix; stop the client or remove its permission, then revoke again"
+        "tokens are still being created under the prefix; stop the client or remove its permission, then revoke again"
             .to_owned(),
     ))
 }
@@ -111,6 +118,7 @@ async fn ending(storage: &Storage, key: &[u8], now_ms: u64) -> Result<Ending, Fa
     let token_id = name(id).strip_prefix('h').unwrap_or(name(id));
     let entry = token::read(storage, token_id).await?;
     let entry = entry.map(|found| found.entry);
+    ending.has_orphan = entry.is_none();
     if let Some(entry) = &entry {
         ending.has_children = token::end(storage, token_id, entry, &mut ending.batch).await?;
         let path = entry.namespace.local(&entry.path);

@@ -321,11 +321,13 @@ pub(crate) async fn settle_now(
     by_force: bool,
     clock: Clock,
 ) -> Result<(), Failure> {
-    let (mut failure, mut is_away) = (None, false);
+    let (mut failure, mut away_queue) = (None, None);
     while let Some(mut page) = pending.page(core.storage()).await? {
         page.retain(|debt| is_wanted(&debt.id));
         let mut left: Vec<_> = page.iter().map(Debt::place).collect();
-        // By force no system is waited for again and again.
+        // By force no system is waited for again and again, but each is tried.
+        let queue = page.first().map(|it| format!("{}/{}", it.mount, it.system));
+        let mut is_away = queue.is_some() && queue == away_queue;
         if !is_away {
             for (place, settled) in settle_these(core, left.clone(), clock).await? {
                 is_away |= matches!(settled, Settled::Away(_));
@@ -336,6 +338,9 @@ pub(crate) async fn settle_now(
                     }
                 }
             }
+        }
+        if is_away {
+            away_queue = queue;
         }
         if by_force {
             let mut batch = Batch::default();

@@ -387,6 +387,13 @@ pub(super) async fn settle_mount(core: &Core, mount: &Mount, clock: Clock) -> Re
     let pending = Pending::of(core.storage(), |uuid| uuid == mount.uuid).await?;
     let settled = leases::settle_now(core, pending, |_| true, false, clock).await;
     settled.map_err(|error| {
+        // No reason to discard a lease.
+        if matches!(
+            error,
+            Failure::NotLeader | Failure::NoLeader | Failure::Sealed | Failure::OutcomeUnknown
+        ) {
+            return error;
+        }
         Failure::BadRequest(format!(
             "the mount is disabled, but cannot be removed yet: failed to revoke its leases: {error}; try again, or discard the leases with sys/leases/revoke-force/{}",
             mount.local_path().trim_end_matches('/')

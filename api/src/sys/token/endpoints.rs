@@ -451,9 +451,13 @@ async fn revoke_orphan(cx: Cx<'_, Sys>, OfToken { token, .. }: OfToken) -> Resul
             }
         }
         // A repetition finds fewer children, and changes only those.
-        storage
-            .commit_maintenance(batch, &sys.request_id.fresh(), sys.deadline)
-            .await?;
+        let id = sys.request_id.fresh();
+        let committed = storage.commit_maintenance(batch, &id, sys.deadline).await;
+        match committed.map_err(Failure::from) {
+            // A child was renewed meanwhile: the cursor returns to these.
+            Ok(_) | Err(Failure::Overtaken) => {}
+            Err(error) => return Err(error),
+        }
     }
     ends(cx, &found.id, &found.entry).await
 }
