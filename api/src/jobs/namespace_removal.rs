@@ -37,7 +37,7 @@ pub(crate) async fn remove(
         return Ok(());
     };
     // Only root tokens have no lease, and there are none in here.
-    sys::mounts::leases::end_all_under(storage, namespace.path(), &id, clock).await?;
+    leases::end_all_under(storage, namespace.path(), &id, clock).await?;
     for mount in table.of(namespace).all() {
         if leases::owes(storage, &mount.uuid).await? {
             return Ok(());
@@ -45,6 +45,8 @@ pub(crate) async fn remove(
     }
     loop {
         sys::mounts::endpoints::remove_folder(storage, &folder, &id, clock).await?;
+        // Otherwise all but one of the namespaces that are deleted together would lose the race for the table, and wait for another round.
+        let _turn = core.mounts().turn().await;
         let table = core.mounts().current(storage).await?;
         let others = table
             .of(namespace)

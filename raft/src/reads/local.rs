@@ -76,7 +76,7 @@ impl Reads {
         limit: usize,
     ) -> Result<Vec<Bytes>, StateError> {
         let (prefix, after) = (prefix.to_vec(), after.map(<[u8]>::to_vec));
-        self.handed_over(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
+        self.scan(move |state| state.keys_at(restores, &prefix, after.as_deref(), limit))
             .await
     }
 
@@ -90,12 +90,22 @@ impl Reads {
         let place = Arc::clone(&self.walks).acquire_owned().await;
         let place = place.map_err(io::Error::other)?;
         let prefix = prefix.to_vec();
-        self.handed_over(move |state| {
+        self.scan(move |state| {
             // Until it ends, also when nobody waits for it any more.
             let _place = place;
             state.walk_at(restores, &prefix, visit)
         })
         .await
+    }
+
+    /// Steps over keys on another thread.
+    async fn scan<T: Send + 'static>(
+        &self,
+        scan: impl FnOnce(&State) -> Result<T, StateError> + Send + 'static,
+    ) -> Result<T, StateError> {
+        let state = Arc::clone(&self.state);
+        let scanned = self.readers.scan(move || scan(&state)).await;
+        scanned.unwrap_or_else(|error| Err(io::Error::other(error).into()))
     }
 
     /// Reads on another thread.
@@ -112,6 +122,8 @@ impl Reads {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use openraft::EntryPayload;
+    use rocksdb::perf::{self, PerfContext, PerfMetric, PerfStatsLevel};
 
     use super::*;
     use crate::{
@@ -120,6 +132,7 @@ mod tests {
             state::tests::{append, apply, identity, put},
         },
         reads::readers::tests::hold,
+        types::command::{Command, Op},
     };
 
     /// Nothing of what is written while it is in flight.
@@ -168,6 +181,34 @@ mod tests {
             state.walk_at(0, b"0", visit).unwrap();
             let want: Vec<_> = names(0, from + 1).chain(names(to, 100)).collect();
             assert_eq!(found, want, "{past}");
+        }
+        stores.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_scan_steps_over_no_tombstone_outside_its_prefix() {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
+        let delete = |n| Op::Delete {
+            key: format!("b{n}").into(),
+        };
+        let deletes = Command {
+            ops: (0..100).map(delete).collect(),
+            ..Command::default()
+        };
+        let mut entry = put(2, "");
+        entry.payload = EntryPayload::Normal(deletes.encode());
+        apply(&stores, vec![put(0, "a"), put(1, "c"), entry]).await;
+        let state = stores.state();
+        perf::set_perf_stats(PerfStatsLevel::EnableCount);
+        let mut counts = PerfContext::default();
+        for (prefix, tombstones) in [("a", 0), ("aa", 0), ("b", 200)] {
+            counts.reset();
+            state.keys_at(0, prefix.as_bytes(), None, 9).unwrap();
+            let visit = |_: &[u8]| ControlFlow::Continue(None);
+            state.walk_at(0, prefix.as_bytes(), visit).unwrap();
+            let skipped = counts.metric(PerfMetric::InternalDeleteSkippedCount);
+            assert_eq!(skipped, tombstones, "{prefix}");
         }
         stores.close().await;
     }
