@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Name, Transaction, fields::Texts};
 
 use super::{
-    check,
+    check, deletion,
     records::{Entity, by_external_id, by_id, by_name, groups_of, save},
     views::{AliasName, AliasView, Listed, MOST_DETAILS, filled},
 };
@@ -166,8 +166,8 @@ pub(crate) struct EntityView {
 impl EntityView {
     pub(crate) async fn of(cx: Cx<'_>, entity: Entity) -> Result<Self, Failure> {
         let (direct, inherited) = groups_of(cx.store, &entity).await?;
-        let direct: Vec<_> = direct.into_iter().map(|group| group.id).collect();
-        let inherited: Vec<_> = inherited.into_iter().map(|group| group.id).collect();
+        let direct: Vec<_> = direct.iter().map(|group| group.id.clone()).collect();
+        let inherited: Vec<_> = inherited.iter().map(|group| group.id.clone()).collect();
         let aliases = entity.aliases.iter();
         Ok(Self {
             aliases: aliases
@@ -209,14 +209,13 @@ pub(crate) async fn show_named(
 
 /// Removes one, its aliases, and it from its groups.
 pub(crate) async fn remove(cx: Cx<'_>, Id { id }: Id) -> Result<(), Failure> {
-    let entity = by_id::<Entity>(cx.store, &id).await?;
-    save(cx.store, entity.as_slice(), &[])
+    deletion::delete(cx.store, &[id]).await
 }
 
 /// The same by its name.
 pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     let entity = by_name::<Entity>(cx.store, &name).await?;
-    save(cx.store, entity.as_slice(), &[])
+    deletion::delete(cx.store, entity.map(|entity| entity.id).as_slice()).await
 }
 
 /// Entities to delete.
@@ -227,25 +226,12 @@ pub(crate) struct Batch {
     entity_ids: Vec<String>,
 }
 
-/// Entities that are deleted in one Raft entry.
-const DELETIONS_PER_STEP: usize = 200;
-
 /// Removes many.
 pub(crate) async fn remove_many(cx: Cx<'_>, ask: Batch) -> Result<(), Failure> {
     if ask.entity_ids.is_empty() {
         return Err(Failure::bad("missing entity ids to delete"));
     }
-    for (step, ids) in ask.entity_ids.chunks(DELETIONS_PER_STEP).enumerate() {
-        if step > 0 {
-            cx.store.save().await?;
-        }
-        let mut gone = Vec::new();
-        for id in ids {
-            gone.extend(by_id::<Entity>(cx.store, id).await?);
-        }
-        save(cx.store, &gone, &[])?;
-    }
-    Ok(())
+    deletion::delete(cx.store, &ask.entity_ids).await
 }
 
 /// An entity in a list.

@@ -48,22 +48,28 @@ pub(crate) struct Made {
 
 /// A checked request, of which nothing is written yet.
 struct Update {
-    /// The group, and those that join or leave it: as they are, and as they will be.
-    before: Vec<Group>,
-    after: Vec<Group>,
-    entities: Changes,
-    created: Option<Made>,
+    old: Option<Group>,
+    /// Its members are still the old ones.
+    new: Group,
+    members: Changes,
 }
+
+/// Times that members are removed in steps while other requests add some.
+const ROUNDS: usize = 4;
 
 /// Makes or changes one.
 pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
-    let mut update = prepare(cx, ask.clone()).await?;
-    if update.entities.leave_first(cx.store).await? {
-        update = prepare(cx, ask).await?;
+    for _ in 0..ROUNDS {
+        let Update { old, new, members } = prepare(cx, ask.clone()).await?;
+        if members.leave_first(cx.store).await? {
+            continue;
+        }
+        save(cx.store, old.as_slice(), std::slice::from_ref(&new))?;
+        members.apply(cx.store).await?;
+        let (id, name) = (new.id, new.name);
+        return Ok(old.is_none().then_some(Data(Made { id, name })));
     }
-    save(cx.store, &update.before, &update.after)?;
-    update.entities.apply(cx.store).await?;
-    Ok(update.created.map(Data))
+    Err(Failure::Overtaken)
 }
 
 async fn prepare(cx: Cx<'_>, mut ask: Wanted) -> Result<Update, Failure> {
@@ -132,28 +138,15 @@ async fn prepare(cx: Cx<'_>, mut ask: Wanted) -> Result<Update, Failure> {
             "member groups can't be set for external groups",
         ));
     }
-    let entities = match ask.member_entity_ids {
-        Some(ids) => Changes::plan(store, &new.id, ids).await?,
-        None => Changes::default(),
-    };
-    let (mut before, mut after) = match ask.member_group_ids {
-        Some(ids) => with_groups(store, &mut new, ids, now).await?,
-        None => Default::default(),
-    };
+    let mut members = Changes::of(&new, now);
+    if let Some(ids) = ask.member_entity_ids {
+        members.set_entities(store, ids).await?;
+    }
+    if let Some(ids) = ask.member_group_ids {
+        members.set_subgroups(store, &new, ids).await?;
+    }
     new.touch(now);
-    let made = Made {
-        id: new.id.clone(),
-        name: new.name.clone(),
-    };
-    let is_new = old.is_none();
-    before.extend(old);
-    after.push(new);
-    Ok(Update {
-        before,
-        after,
-        entities,
-        created: is_new.then_some(made),
-    })
+    Ok(Update { old, new, members })
 }
 
 fn is_external(kind: &str, old: Option<&Group>) -> Result<bool, Failure> {
@@ -169,61 +162,6 @@ fn is_external(kind: &str, old: Option<&Group>) -> Result<bool, Failure> {
         (Some(external), _) => Ok(external),
         (None, _) => Err(Failure::bad("invalid group type")),
     }
-}
-
-/// Makes `ids` the groups in `group`. Gives those that this changes: as they are, and as they will be.
-async fn with_groups(
-    store: &Transaction<'_>,
-    group: &mut Group,
-    ids: Vec<String>,
-    now: u64,
-) -> Result<(Vec<Group>, Vec<Group>), Failure> {
-    let wanted: BTreeSet<_> = ids.into_iter().collect();
-    let (mut before, mut after) = (Vec::new(), Vec::new());
-    for id in wanted.symmetric_difference(&group.members) {
-        if *id == group.id {
-            return Err(Failure::listed(
-                "member group ID is same as the ID of the group",
-            ));
-        }
-        let joins = wanted.contains(id);
-        let Some(old) = by_id::<Group>(store, id).await? else {
-            return Err(Failure::listed("invalid member group ID"));
-        };
-        if joins && is_inside(store, &group.id, &old).await? {
-            return Err(Failure::BadRequest(format!(
-                "cyclic relationship detected for member group ID {id:?}"
-            )));
-        }
-        let mut new = old.clone();
-        if joins {
-            new.parents.insert(group.id.clone());
-        } else {
-            new.parents.remove(&group.id);
-        }
-        new.touch(now);
-        before.push(old);
-        after.push(new);
-    }
-    group.members = wanted;
-    Ok((before, after))
-}
-
-/// Whether `id` is in `group`, or in one that is.
-async fn is_inside(store: &Transaction<'_>, id: &str, group: &Group) -> Result<bool, Failure> {
-    let mut known = BTreeSet::new();
-    let mut ahead: Vec<_> = group.members.iter().cloned().collect();
-    while let Some(next) = ahead.pop() {
-        if next == id {
-            return Ok(true);
-        }
-        if known.insert(next.clone())
-            && let Some(group) = store.get::<Group>(&next).await?
-        {
-            ahead.extend(group.members);
-        }
-    }
-    Ok(false)
 }
 
 /// A group.
@@ -323,23 +261,19 @@ pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), 
 }
 
 /// Its entities forget it when they log in.
-async fn take_out(cx: Cx<'_>, group: Option<Group>) -> Result<(), Failure> {
-    let Some(group) = group else {
-        return Ok(());
-    };
-    let (mut before, mut after) = (Vec::new(), Vec::new());
-    for id in group.parents.union(&group.members) {
-        if let Some(old) = cx.store.get::<Group>(id).await? {
-            let mut new = old.clone();
-            new.parents.remove(&group.id);
-            new.members.remove(&group.id);
-            new.touch(cx.request.now_ms);
-            before.push(old);
-            after.push(new);
+async fn take_out(cx: Cx<'_>, mut found: Option<Group>) -> Result<(), Failure> {
+    for _ in 0..ROUNDS {
+        let Some(group) = found else {
+            return Ok(());
+        };
+        let links = Changes::unlinking(cx.store, &group, cx.request.now_ms).await?;
+        if !links.leave_first(cx.store).await? {
+            links.apply(cx.store).await?;
+            return save(cx.store, &[group], &[]);
         }
+        found = by_id(cx.store, &group.id).await?;
     }
-    before.push(group);
-    save(cx.store, &before, &after)
+    Err(Failure::Overtaken)
 }
 
 /// A group in a list.

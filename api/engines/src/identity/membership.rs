@@ -1,73 +1,142 @@
-//! Changes which entities are in a group.
+//! Changes which entities and groups are in a group.
 //!
-//! Each entity that joins or leaves is rewritten, so thousands do not fit one Raft entry, and are committed in steps.
+//! Each one that joins or leaves is rewritten, so thousands do not fit one Raft entry, and are committed in steps.
 //!
 //! Invariants
 //! - Every ID is checked before the first step.
-//! - Entities leave before the group's own record changes, and join after it. So between the steps each has the rights that it had
+//! - Members leave before the group's policies change, and join after that. So between the steps each has the rights that it had
 //!   before the request, or those that it will have.
+//! - Both sides of a link between two groups change in the same step.
+//! - A step is conditional on the group, and on the absence of a cycle.
 //! - Repeating an interrupted request completes it.
 
 use std::collections::BTreeSet;
 
 use strongroom_kit::{Failure, Transaction};
 
-use super::records::{Entity, by_id, members, save, stored_len};
+use super::records::{Entity, Group, STEP_BYTES, by_id, members, save, stored_len};
 
-/// Bytes that one step adds to the Raft log, roughly: a quarter of the default `max_entry_size`.
-const STEP_BYTES: usize = 256 << 10;
-/// What an entity adds besides its record: encrypted paths, a pointer and a condition.
+/// Bytes that a step and the group's own links take together, at most: a little less than the default `max_entry_size`.
+const ENTRY_BYTES: usize = 896 << 10;
+/// What a link to another group adds to a group's record.
+const LINK_BYTES: usize = 39;
+/// What a member adds besides its record: encrypted paths, a pointer and a condition.
 const OVERHEAD_BYTES: usize = 700;
 /// For a step that conflicts with logins of its entities.
 const STEP_ATTEMPTS: usize = 8;
 
-/// The entities that join or leave a group.
-#[derive(Default)]
+/// What joins or leaves a group.
 pub(super) struct Changes {
     group: String,
+    now_ms: u64,
+    step_bytes: usize,
     /// Those that leave come first.
     moves: Vec<Move>,
 }
 
 struct Move {
-    entity: String,
+    id: String,
+    kind: Kind,
     joins: bool,
     bytes: usize,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Entity,
+    Subgroup,
+    /// A group that this one leaves.
+    Parent,
+}
+
 impl Changes {
-    /// What makes `ids` the members of `group`. Writes nothing.
-    pub(super) async fn plan(
+    /// No changes yet. The functions that add some write nothing.
+    pub(super) fn of(group: &Group, now_ms: u64) -> Self {
+        Self {
+            group: group.id.clone(),
+            now_ms,
+            step_bytes: STEP_BYTES,
+            moves: Vec::new(),
+        }
+    }
+
+    /// Adds what makes `ids` the member entities.
+    pub(super) async fn set_entities(
+        &mut self,
         store: &Transaction<'_>,
-        group: &str,
         ids: Vec<String>,
-    ) -> Result<Self, Failure> {
-        let now = members(store, group).await?;
+    ) -> Result<(), Failure> {
+        let now = members(store, &self.group).await?;
         let wanted: BTreeSet<_> = ids.into_iter().collect();
-        let mut moves = Vec::new();
         for id in now.difference(&wanted).chain(wanted.difference(&now)) {
             let joins = wanted.contains(id);
             match stored_len::<Entity>(store, id).await? {
-                Some(len) => moves.push(Move {
-                    entity: id.clone(),
-                    joins,
-                    bytes: len + OVERHEAD_BYTES,
-                }),
+                Some(len) => self.add(id, Kind::Entity, joins, len),
                 None if joins => return Err(Failure::listed("invalid entity ID")),
                 None => {}
             }
         }
-        Ok(Self {
-            group: group.to_owned(),
-            moves,
-        })
+        Ok(())
+    }
+
+    /// Adds what makes `ids` the member groups.
+    pub(super) async fn set_subgroups(
+        &mut self,
+        store: &Transaction<'_>,
+        group: &Group,
+        ids: Vec<String>,
+    ) -> Result<(), Failure> {
+        let wanted: BTreeSet<_> = ids.into_iter().collect();
+        if wanted.contains(&group.id) {
+            return Err(Failure::listed(
+                "member group ID is same as the ID of the group",
+            ));
+        }
+        for id in wanted.symmetric_difference(&group.members) {
+            let joins = wanted.contains(id);
+            match stored_len::<Group>(store, id).await? {
+                None if joins => return Err(Failure::listed("invalid member group ID")),
+                len => self.add(id, Kind::Subgroup, joins, len.unwrap_or_default()),
+            }
+        }
+        // Each step rewrites the group too.
+        let links = group.parents.len() + group.members.len().max(wanted.len());
+        let room = ENTRY_BYTES.saturating_sub(links * LINK_BYTES);
+        self.step_bytes = room.clamp(STEP_BYTES / 16, STEP_BYTES);
+        self.moves.sort_by_key(|one| one.joins);
+        refuse_cycle(store, group, &self.moves).await
+    }
+
+    /// What unlinks `group` from all other groups.
+    pub(super) async fn unlinking(
+        store: &Transaction<'_>,
+        group: &Group,
+        now_ms: u64,
+    ) -> Result<Self, Failure> {
+        let mut changes = Self::of(group, now_ms);
+        changes.set_subgroups(store, group, Vec::new()).await?;
+        for id in &group.parents {
+            let len = stored_len::<Group>(store, id).await?;
+            changes.add(id, Kind::Parent, false, len.unwrap_or_default());
+        }
+        Ok(changes)
+    }
+
+    fn add(&mut self, id: &str, kind: Kind, joins: bool, len: usize) {
+        self.moves.push(Move {
+            id: id.to_owned(),
+            kind,
+            joins,
+            bytes: len + OVERHEAD_BYTES,
+        });
     }
 
     fn needs_steps(&self) -> bool {
-        self.moves.iter().map(|one| one.bytes).sum::<usize>() > STEP_BYTES
+        self.moves.len() > 1
+            && self.moves.iter().map(|one| one.bytes).sum::<usize>() > self.step_bytes
     }
 
-    /// If the changes need several steps, commits those in which entities leave. Returns whether it has: what the request has read is
+    /// If the changes need several steps, commits those in which members leave. Returns whether it has: what the request has read is
     /// then no longer a condition of what it writes.
     pub(super) async fn leave_first(&self, store: &Transaction<'_>) -> Result<bool, Failure> {
         let (leaving, _) = self
@@ -99,22 +168,38 @@ impl Changes {
             let mut bytes = 0;
             let fitting = moves.iter().take_while(|one| {
                 bytes += one.bytes;
-                bytes <= STEP_BYTES
+                bytes <= self.step_bytes
             });
             let (step, rest) = moves.split_at(fitting.count().max(1));
-            self.commit_step(store, step).await.map_err(|cause| {
-                Failure::Unavailable(format!(
-                    "the members of group {} were only partly changed; repeat the request: {cause}",
-                    self.group
-                ))
-            })?;
+            let committed = self.commit_step(store, step).await;
+            committed.map_err(|cause| self.interrupted(&cause))?;
             moves = rest;
         }
         Ok(())
     }
 
+    fn interrupted(&self, cause: &Failure) -> Failure {
+        let partly = format!(
+            "the members of group {} were only partly changed",
+            self.group
+        );
+        if let Failure::BadRequest(why) = cause {
+            Failure::BadRequest(format!("{partly}: {why}"))
+        } else if let Failure::EntryTooLarge(why) = cause {
+            Failure::EntryTooLarge(format!("{partly}: {why}"))
+        } else {
+            Failure::Unavailable(format!("{partly}; repeat the request: {cause}"))
+        }
+    }
+
     async fn commit_step(&self, store: &Transaction<'_>, moves: &[Move]) -> Result<(), Failure> {
         for _ in 0..STEP_ATTEMPTS {
+            if !store.contains::<Group>(&self.group).await? {
+                if moves.iter().any(|one| one.joins) {
+                    return Err(Failure::bad("the group was deleted during the request"));
+                }
+                return Ok(());
+            }
             self.write(store, moves).await?;
             match store.save().await {
                 Err(Failure::Overtaken) => {}
@@ -126,20 +211,102 @@ impl Changes {
 
     async fn write(&self, store: &Transaction<'_>, moves: &[Move]) -> Result<(), Failure> {
         let (mut before, mut after) = (Vec::new(), Vec::new());
-        for Move { entity, joins, .. } in moves {
+        for one in moves.iter().filter(|one| one.kind == Kind::Entity) {
             // An entity that was deleted since is in no group.
-            let Some(old) = by_id::<Entity>(store, entity).await? else {
+            let Some(old) = by_id::<Entity>(store, &one.id).await? else {
                 continue;
             };
             let mut new = old.clone();
-            if *joins {
-                new.groups.insert(self.group.clone());
-            } else {
-                new.groups.remove(&self.group);
-            }
+            set(&mut new.groups, &self.group, one.joins);
             before.push(old);
             after.push(new);
         }
+        if moves.iter().any(|one| one.kind != Kind::Entity) {
+            self.write_links(store, moves).await?;
+        }
         save(store, &before, &after)
     }
+
+    async fn write_links(&self, store: &Transaction<'_>, moves: &[Move]) -> Result<(), Failure> {
+        let stored = store.get::<Group>(&self.group).await?;
+        let stored = stored.ok_or(Failure::Overtaken)?;
+        refuse_cycle(store, &stored, moves).await?;
+        let mut group = stored.clone();
+        let (mut before, mut after) = (vec![stored], Vec::new());
+        for one in moves.iter().filter(|one| one.kind != Kind::Entity) {
+            let is_parent = one.kind == Kind::Parent;
+            let old = by_id::<Group>(store, &one.id).await?;
+            let links = if is_parent {
+                &mut group.parents
+            } else {
+                &mut group.members
+            };
+            set(links, &one.id, one.joins && old.is_some());
+            let Some(old) = old else {
+                continue;
+            };
+            let mut new = old.clone();
+            let links = if is_parent {
+                &mut new.members
+            } else {
+                &mut new.parents
+            };
+            set(links, &self.group, one.joins);
+            new.touch(self.now_ms);
+            before.push(old);
+            after.push(new);
+        }
+        after.push(group);
+        save(store, &before, &after)
+    }
+}
+
+fn set(ids: &mut BTreeSet<String>, id: &str, is_in: bool) {
+    if is_in {
+        ids.insert(id.to_owned());
+    } else {
+        ids.remove(id);
+    }
+}
+
+/// Fails if `group` is inside one of the groups that join it.
+///
+/// Searches upward from `group` and downward from these in turn. Either search decides, so the cost is that of the shorter one.
+async fn refuse_cycle(
+    store: &Transaction<'_>,
+    group: &Group,
+    moves: &[Move],
+) -> Result<(), Failure> {
+    let joining: BTreeSet<&str> = moves
+        .iter()
+        .filter(|one| one.joins && one.kind == Kind::Subgroup)
+        .map(|one| one.id.as_str())
+        .collect();
+    let cyclic = |id: &str| {
+        Err(Failure::BadRequest(format!(
+            "cyclic relationship detected for member group ID {id:?}"
+        )))
+    };
+    let mut up: Vec<_> = group.parents.iter().cloned().collect();
+    let mut down: Vec<_> = joining.iter().map(|id| ((*id).to_owned(), *id)).collect();
+    let (mut above, mut below) = (BTreeSet::new(), BTreeSet::new());
+    while let Some((parent, (member, joiner))) = up.pop().zip(down.pop()) {
+        if joining.contains(parent.as_str()) {
+            return cyclic(&parent);
+        }
+        if member == group.id {
+            return cyclic(joiner);
+        }
+        if above.insert(parent.clone())
+            && let Some(found) = store.shared::<Group>(&parent).await?
+        {
+            up.extend(found.parents.iter().cloned());
+        }
+        if below.insert(member.clone())
+            && let Some(found) = store.shared::<Group>(&member).await?
+        {
+            down.extend(found.members.iter().map(|id| (id.clone(), joiner)));
+        }
+    }
+    Ok(())
 }

@@ -14,9 +14,12 @@
 mod alias_metadata;
 mod aliases;
 mod check;
+mod deletion;
 mod entities;
 mod group_aliases;
 mod groups;
+#[cfg(test)]
+mod growth_tests;
 mod lookup;
 mod membership;
 mod merge;
@@ -30,8 +33,8 @@ mod views;
 
 use strongroom_kit::{Endpoint, Endpoints, Kept, Unsupported, delete, list, read, write};
 
-pub use records::entity_aliases;
 use records::{Entity, Group};
+pub use records::{entity_aliases, is_of_group};
 
 pub use alias_metadata::of_grant;
 pub use mfa::{
@@ -72,11 +75,11 @@ fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
         list  ("entity/id",              entities::ids,          "Lists entities by ID"),
         read  ("entity/id/{id}",         entities::show,         "Reads an entity by ID"),
         write ("entity/id/{id}",         entities::change,       "Updates an entity by ID").changes_rights().unsupported(&[SCIM]).gives::<entities::Made>(),
-        delete("entity/id/{id}",         entities::remove,       "Deletes an entity and its aliases by ID").changes_rights(),
+        delete("entity/id/{id}",         entities::remove,       "Deletes an entity and its aliases by ID").changes_rights().with_effects(),
         list  ("entity/name/{*name}",    entities::names,        "Lists entities by name"),
         read  ("entity/name/{*name}",    entities::show_named,   "Reads an entity by name"),
         write ("entity/name/{*name}",    entities::change,       "Creates or updates an entity by name").changes_rights().unsupported(&[SCIM]).gives::<entities::Made>(),
-        delete("entity/name/{*name}",    entities::remove_named, "Deletes an entity and its aliases by name").changes_rights(),
+        delete("entity/name/{*name}",    entities::remove_named, "Deletes an entity and its aliases by name").changes_rights().with_effects(),
         write ("entity/batch-delete",    entities::remove_many,  "Deletes several entities by ID").changes_rights().with_effects(),
         write ("entity/merge",           merge::merge,           "Merges entities into another entity").changes_rights().gives::<()>(),
         write ("lookup/entity",          lookup::entity,         "Looks up an entity by ID, name or alias"),
@@ -111,11 +114,11 @@ fn group_rows() -> impl IntoIterator<Item = Endpoint> {
         list  ("group/id",               groups::ids,            "Lists groups by ID"),
         read  ("group/id/{id}",          groups::show,           "Reads a group by ID"),
         write ("group/id/{id}",          groups::change,         "Updates a group by ID").changes_rights().with_effects().unsupported(&[SCIM]),
-        delete("group/id/{id}",          groups::remove,         "Deletes a group by ID").changes_rights(),
+        delete("group/id/{id}",          groups::remove,         "Deletes a group by ID").changes_rights().with_effects(),
         list  ("group/name/{*name}",     groups::names,          "Lists groups by name"),
         read  ("group/name/{*name}",     groups::show_named,     "Reads a group by name"),
         write ("group/name/{*name}",     groups::change,         "Creates or updates a group by name").changes_rights().with_effects().unsupported(&[SCIM]),
-        delete("group/name/{*name}",     groups::remove_named,   "Deletes a group by name").changes_rights(),
+        delete("group/name/{*name}",     groups::remove_named,   "Deletes a group by name").changes_rights().with_effects(),
         write ("group-alias",            group_aliases::change,  "Creates or updates a group alias").changes_rights(),
         list  ("group-alias/id",         aliases::ids::<Group>,  "Lists group aliases by ID"),
         read  ("group-alias/id/{id}",    aliases::show::<Group>, "Reads a group alias"),

@@ -8,13 +8,20 @@
 //! - An entity may name a group that is gone, until its next login. Ids are never used again, so that this means nothing.
 //! - Names are compared without case, and stand in paths as hashes: any name will do.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Failure, Kept, Text, Transaction, answer::text, crypto::Sha256, fields::Texts, made,
     table::is_name,
 };
+use tokio::task::coop::consume_budget;
+
+/// Bytes that one step of a large change adds to the Raft log, roughly: a quarter of the default `max_entry_size`.
+pub(super) const STEP_BYTES: usize = 256 << 10;
 
 /// Somebody: a person or a program, whatever way they log in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,6 +187,12 @@ pub fn entity_aliases(mount_accessor: &str) -> String {
     folder
 }
 
+/// Whether a path of the identity store holds a group or a pointer to one. Only the endpoints for groups and their aliases write there.
+#[must_use]
+pub fn is_of_group(path: &str) -> bool {
+    path.starts_with(Group::FOLDER)
+}
+
 /// The folder of pointers for the ids of aliases.
 pub(crate) fn alias_ids<R: Record>() -> String {
     [R::FOLDER, "-alias"].concat()
@@ -245,6 +258,8 @@ pub(crate) async fn stored_len<R: Record>(
     if id.len() > 64 || !is_name(id) {
         return Ok(None);
     }
+    // Called for each of many, and a read from memory does not yield.
+    consume_budget().await;
     let stored = store.glance(&[R::FOLDER, "/", id].concat(), false).await?;
     Ok(stored.map(|stored| stored.len()))
 }
@@ -293,6 +308,17 @@ pub(crate) async fn by_alias<R: Record>(
     follow(store, &of_alias::<R>(mount_accessor, name)).await
 }
 
+/// The ID of the group that a mount calls so.
+pub(crate) async fn group_id_by_alias(
+    store: &Transaction<'_>,
+    mount_accessor: &str,
+    name: &str,
+) -> Result<Option<String>, Failure> {
+    let path = of_alias::<Group>(mount_accessor, name);
+    let id = store.read(&path, false).await?;
+    Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()))
+}
+
 /// The entity with this id, or the one that it has become part of.
 pub(crate) async fn by_id_ever(
     store: &Transaction<'_>,
@@ -313,16 +339,16 @@ pub(crate) async fn members(
     Ok(ids.into_iter().collect())
 }
 
-/// The groups that an entity is in itself, and those that these are in.
+/// The groups that an entity is in itself, and those that these are in. They stay parsed: one may list thousands of subgroups.
 pub(crate) async fn groups_of(
     store: &Transaction<'_>,
     entity: &Entity,
-) -> Result<(Vec<Group>, Vec<Group>), Failure> {
+) -> Result<(Vec<Arc<Group>>, Vec<Arc<Group>>), Failure> {
     let (mut direct, mut inherited) = (Vec::new(), Vec::new());
     let mut known = entity.groups.clone();
     let mut ahead = Vec::new();
     for id in &entity.groups {
-        if let Some(group) = store.get::<Group>(id).await? {
+        if let Some(group) = store.shared::<Group>(id).await? {
             ahead.extend(group.parents.iter().cloned());
             direct.push(group);
         }
@@ -331,7 +357,7 @@ pub(crate) async fn groups_of(
         if !known.insert(id.clone()) {
             continue;
         }
-        if let Some(group) = store.get::<Group>(&id).await? {
+        if let Some(group) = store.shared::<Group>(&id).await? {
             ahead.extend(group.parents.iter().cloned());
             inherited.push(group);
         }

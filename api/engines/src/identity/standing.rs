@@ -1,11 +1,16 @@
 //! Identity look-ups for logins and for the rights of tokens.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Alias, Failure, Transaction, fields::Texts};
 
-use super::records::{self, Entity, Group, by_alias, by_id_ever, groups_of, save};
+use super::records::{
+    self, Entity, Group, by_alias, by_id_ever, group_id_by_alias, groups_of, save,
+};
 
 /// Whom somebody who logs in turned out to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +80,8 @@ pub async fn refresh_groups(
         None => {
             let mut names = Vec::new();
             for id in &old.groups {
-                let alias = store.get::<Group>(id).await?.and_then(|group| group.alias);
+                let group = store.shared::<Group>(id).await?;
+                let alias = group.and_then(|group| group.alias.clone());
                 let kept = alias
                     .filter(|it| it.mount_accessor == mount_accessor && it.changed <= issued_ms);
                 names.extend(kept.map(|alias| alias.name));
@@ -103,17 +109,19 @@ async fn groups_now(
 ) -> Result<BTreeSet<String>, Failure> {
     let mut groups = BTreeSet::new();
     for name in group_aliases {
-        let group = by_alias::<Group>(store, mount_accessor, name).await?;
-        groups.extend(group.map(|group| group.id));
+        groups.extend(group_id_by_alias(store, mount_accessor, name).await?);
     }
     for id in old {
-        let Some(group) = store.get::<Group>(id).await? else {
+        if groups.contains(id) {
+            continue;
+        }
+        let Some(group) = store.shared::<Group>(id).await? else {
             continue;
         };
         let alias = group.alias.as_ref();
         let is_of_mount = alias.is_none_or(|alias| alias.mount_accessor == mount_accessor);
         if !(group.external && is_of_mount) {
-            groups.insert(group.id);
+            groups.insert(id.clone());
         }
     }
     Ok(groups)
@@ -180,12 +188,12 @@ pub async fn standing(
     let (mut groups, inherited) = groups_of(store, &entity).await?;
     groups.extend(inherited);
     let mut policies: BTreeSet<_> = entity.policies.into_iter().collect();
-    let facts = |group: Group| {
-        policies.extend(group.policies);
+    let facts = |group: Arc<Group>| {
+        policies.extend(group.policies.iter().cloned());
         GroupFacts {
-            id: group.id,
-            name: group.name,
-            metadata: group.metadata,
+            id: group.id.clone(),
+            name: group.name.clone(),
+            metadata: group.metadata.clone(),
         }
     };
     let groups = groups.into_iter().map(facts).collect();

@@ -26,13 +26,13 @@ fn mounts() -> BTreeMap<String, (String, String)> {
     BTreeMap::from([mount("a1", "approle"), mount("u1", "userpass")])
 }
 
-fn now<T>(work: impl Future<Output = T>) -> T {
+pub(super) fn now<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     runtime.unwrap().block_on(work)
 }
 
 /// Does something in a transaction, as the server does outside of this mount's endpoints.
-fn within<T>(
+pub(super) fn within<T>(
     data: &MemoryRows,
     work: impl AsyncFnOnce(&Transaction<'_>) -> Result<T, Failure>,
 ) -> T {
@@ -288,7 +288,7 @@ fn an_alias_outlives_its_mount() {
 }
 
 /// All entities or groups.
-fn all<R: Record>(data: &MemoryRows) -> Vec<R> {
+pub(super) fn all<R: Record>(data: &MemoryRows) -> Vec<R> {
     within(data, async |store| {
         let mut all = Vec::new();
         for id in store.names::<R>("").await? {
@@ -299,7 +299,7 @@ fn all<R: Record>(data: &MemoryRows) -> Vec<R> {
 }
 
 /// Storage holds what the records say and nothing else, and they agree with each other.
-fn check(data: &MemoryRows) {
+pub(super) fn check(data: &MemoryRows) {
     let (entities, groups) = (all::<Entity>(data), all::<Group>(data));
     let mut wanted = rows(&entities).unwrap();
     wanted.extend(rows(&groups).unwrap());

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Grant, Kept, Secret, Transaction, made, table::is_name};
 
 use super::{
-    enforcements,
+    enforcements::Enforcement,
     methods::{AppKey, Method, place},
 };
 use crate::{identity::Standing, totp::codes};
@@ -39,10 +39,12 @@ pub async fn demands(
     kind: &str,
 ) -> Result<Constraints, Failure> {
     let mut demands = Constraints::new();
-    for (name, enforcement) in enforcements::all(store).await? {
-        if !enforcement.is_for(who, accessor, kind) {
+    for name in store.names::<Enforcement>("").await? {
+        // It stays parsed: it may name thousands of entities.
+        let found = store.shared::<Enforcement>(&name).await?;
+        let Some(enforcement) = found.filter(|it| it.is_for(who, accessor, kind)) else {
             continue;
-        }
+        };
         let mut any = Vec::new();
         for id in &enforcement.mfa_method_ids {
             let method = store.get::<Method>(id).await?;
