@@ -7,7 +7,7 @@ use super::handle::Execution;
 use crate::{
     message::error::ApiError,
     state::{
-        mounts::{MountRows, gather},
+        mounts::MountRows,
         token::{self, Issued, Login},
     },
     storage::Batch,
@@ -45,7 +45,7 @@ impl Execution<'_> {
             ))?;
             let rows = MountRows::new(self.storage, identities).writing();
             let store = Transaction::new(&rows);
-            let accessor = &self.target.mount.accessor;
+            let (core, accessor) = (self.routed.core, &self.target.mount.accessor);
             let found =
                 identity::of_grant(&store, self.routed.now_ms, accessor, alias, grant).await?;
             if let Some(standing) = identity::standing(&store, &found.entity_id).await? {
@@ -53,14 +53,14 @@ impl Execution<'_> {
                     return Err(ApiError::not_allowed());
                 }
                 if let Some(stopped) = self.second_factor(&store, grant, &standing, batch).await? {
-                    batch.append(gather(&rows, store.finish()));
+                    batch.append(core.gather_login(&rows, store.finish()).await?);
                     return Ok((stopped, found.changed_rights));
                 }
                 policies = standing.policies;
                 policies.retain(|name| name != token::ROOT_POLICY);
             }
             (entity_id, changed) = (found.entity_id, found.changed_rights);
-            batch.append(gather(&rows, store.finish()));
+            batch.append(core.gather_login(&rows, store.finish()).await?);
         }
         // Whoever disables the method ends the tokens that it has given out, and would miss this one.
         self.routed.mounts.stays(batch);

@@ -3,6 +3,7 @@
 pub(crate) mod attempts;
 pub(crate) mod audit_budget;
 pub mod autopilot;
+mod compiled;
 pub mod core;
 pub mod engines;
 pub(crate) mod leases;

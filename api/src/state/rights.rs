@@ -2,27 +2,29 @@
 //!
 //! Invariants
 //! - Whatever changes a policy, an entity, a group, or ends a token that has others below it, writes [`VERSION`] with it. What was derived
-//!   is used only while that row's log index is the same: one lookup for each request, whatever the number of policies.
+//!   is used only while that row's log index is the same: one lookup for each request, whatever the number of policies. After a change,
+//!   an ACL is compiled again only if a row that it was compiled from has changed (`compiled.rs`).
 //! - A token is worth nothing without those above it, or without its namespace. Its policies are that namespace's, and their paths begin there.
 
 use std::{
     collections::HashMap,
-    sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock, Weak},
+    sync::{Arc, LazyLock, OnceLock, PoisonError, RwLock},
 };
 
 use strongroom_engines::identity;
-use strongroom_kit::{Operation, Rights, Transaction};
+use strongroom_kit::{Gathered, Operation, Rights, Transaction};
 
 use super::{
+    compiled::{Acls, Compiled, Sources},
     core::Core,
-    mounts::MountRows,
+    mounts::{MountRows, MountTable, gather},
     namespaces::Namespace,
     policy::{Acl, Policy, RequestPath, StoredPolicy, Subject},
     token::{self, Remembered, TokenEntry},
 };
 use crate::{
     message::error::ApiError,
-    ports::{StoreError, Timer},
+    ports::{Expect, StoreError, Timer},
     storage::{Batch, Layer, StorageError},
 };
 
@@ -39,8 +41,10 @@ pub(super) const POLICIES: &str = "sys/policy";
 const ATTEMPTS: usize = 16;
 /// Most tokens above one another.
 pub(super) const DEEPEST: usize = 256;
-/// Policies remembered, and combinations of them; past that all are forgotten and read again one by one.
+/// Policies remembered; past that all are forgotten and read again one by one.
 const MAX_POLICIES: usize = 4096;
+/// Most rows of groups that a login is conditional on one by one: they take a third of the default `max_entry_size`.
+const MAX_GROUP_CONDITIONS: usize = 1536;
 
 /// What a token may do.
 pub(crate) struct Standing {
@@ -98,54 +102,17 @@ impl Caller {
     }
 }
 
-/// Policies in memory, each with the log index of its last write.
+/// Policies in memory, and the ACLs compiled from them.
 #[derive(Default)]
 pub(crate) struct KnownPolicies {
     /// By where they are stored.
-    texts: RwLock<HashMap<String, (u64, Arc<Policy>)>>,
-    compiled: RwLock<HashMap<Whose, Compiled>>,
+    texts: RwLock<HashMap<String, KnownPolicy>>,
+    acls: Acls,
     version_key: OnceLock<Vec<u8>>,
 }
 
-/// Namespace, entity, and names of policies.
-type Whose = (Namespace, String, Vec<String>);
-
-/// What all tokens of somebody with the same policies have in common, as long as one of them is remembered. It is large.
-struct Compiled {
-    of: (Vec<Arc<Policy>>, Subject),
-    acl: Weak<Acl>,
-}
-
-impl KnownPolicies {
-    fn compile(&self, whose: Whose, policies: Vec<Arc<Policy>>, subject: Subject) -> Arc<Acl> {
-        let is_same = |(others, other): &(Vec<Arc<Policy>>, Subject)| {
-            let mut pairs = others.iter().zip(&policies);
-            others.len() == policies.len()
-                && pairs.all(|(other, policy)| Arc::ptr_eq(other, policy))
-                && *other == subject
-        };
-        {
-            let known = self.compiled.read();
-            let known = known.unwrap_or_else(PoisonError::into_inner);
-            let found = known.get(&whose).filter(|known| is_same(&known.of));
-            if let Some(acl) = found.and_then(|known| known.acl.upgrade()) {
-                return acl;
-            }
-        }
-        let acl = Arc::new(Acl::new(&policies, &subject));
-        let compiled = Compiled {
-            of: (policies, subject),
-            acl: Arc::downgrade(&acl),
-        };
-        let known = self.compiled.write();
-        let mut known = known.unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= MAX_POLICIES {
-            known.clear();
-        }
-        known.insert(whose, compiled);
-        acl
-    }
-}
+/// The log index of a policy's last write, which is `None` for an unchanged built-in one, and the policy.
+type KnownPolicy = (Option<u64>, Arc<Policy>);
 
 /// Adds to a batch that what rights depend on has changed.
 pub(crate) fn changed(batch: &mut Batch) {
@@ -176,20 +143,34 @@ impl Core {
         namespace: &Namespace,
         name: &str,
     ) -> Result<Option<Arc<Policy>>, ApiError> {
+        let sources = &mut Sources::default();
+        self.read_policy(namespace, name, sources).await
+    }
+
+    async fn read_policy(
+        &self,
+        namespace: &Namespace,
+        name: &str,
+        sources: &mut Sources,
+    ) -> Result<Option<Arc<Policy>>, ApiError> {
         let _timing = GET_POLICY.start();
+        let storage = self.storage();
         let path = namespace.stored(format!("{POLICIES}/{name}"));
-        let stored = self.storage().get(&path, Layer::Barrier).await?;
-        let written = stored.as_ref().map_or(0, |stored| stored.mod_index);
+        let key = storage.stored_key(&path)?;
         let known = &self.policies().texts;
         let found = {
             let known = known.read().unwrap_or_else(PoisonError::into_inner);
             known.get(&path).cloned()
         };
         if let Some((at, policy)) = found
-            && at == written
+            && storage.mod_index(&key).await? == at
         {
+            sources.add(key, at);
             return Ok(Some(policy));
         }
+        let stored = storage.read(&path, &key, Some(Layer::Barrier)).await?;
+        let written = stored.as_ref().map(|stored| stored.mod_index);
+        sources.add(key, written);
         let malformed = || StorageError::Malformed("policy");
         let stored = match stored {
             Some(stored) => {
@@ -250,28 +231,60 @@ impl Core {
         if entry.is_expired(now_ms) {
             return Ok(None);
         }
+        let (storage, acls) = (self.storage(), &self.policies().acls);
+        let whose = (
+            entry.namespace.clone(),
+            entry.entity_id.clone(),
+            entry.policies.clone(),
+        );
+        let mut earlier = acls.last(&whose);
         for _ in 0..ATTEMPTS {
+            // Only what was read without a change in between was ever true. Rows that exist prove that by their own log indexes, so a
+            // token with many groups does not have to outrun a stream of unrelated changes.
             let version = self.rights_version().await?;
-            let standing = self.compile(entry, version, now_ms).await?;
-            // Only what was read without a change in between was ever true.
-            if self.rights_version().await? == version {
-                return Ok(standing.map(Arc::new));
+            let mounts = self.mounts().current(storage).await?;
+            let Some(until_ms) = self.valid_until(&mounts, entry, now_ms).await? else {
+                if self.rights_version().await? == version {
+                    return Ok(None);
+                }
+                continue;
+            };
+            let is_fresh = earlier.is_none();
+            let compiled = match earlier.take() {
+                Some(compiled) => compiled,
+                None => self.compile(&mounts, entry).await?,
+            };
+            if !is_fresh && !compiled.sources.are_still_absent(storage).await? {
+                continue;
+            }
+            if self.rights_version().await? != version {
+                earlier = Some(compiled);
+                continue;
+            }
+            if is_fresh || compiled.sources.are_unchanged(storage).await? {
+                acls.keep(&whose, &compiled);
+                return Ok(compiled.acl.map(|acl| {
+                    Arc::new(Standing {
+                        version,
+                        namespace: whose.0,
+                        acl,
+                        identity_policies: compiled.identity_policies.to_vec(),
+                        until_ms,
+                    })
+                }));
             }
         }
         Err(StorageError::from(StoreError::Busy).into())
     }
 
-    async fn compile(
+    /// When the first of the token's ancestors expires, 0 if none does; `None`: one of them, or its namespace, is gone.
+    async fn valid_until(
         &self,
+        mounts: &MountTable,
         entry: &TokenEntry,
-        version: u64,
         now_ms: u64,
-    ) -> Result<Option<Standing>, ApiError> {
-        let (mounts, namespace) = (
-            self.mounts().current(self.storage()).await?,
-            &entry.namespace,
-        );
-        if !mounts.is_alive(namespace) {
+    ) -> Result<Option<u64>, ApiError> {
+        if !mounts.is_alive(&entry.namespace) {
             return Ok(None);
         }
         let (mut above, mut until_ms, mut depth) = (entry.parent.clone(), 0, 0);
@@ -292,36 +305,75 @@ impl Core {
                 return Err(ApiError::bad("the token has too many ancestors"));
             }
         }
+        Ok(Some(until_ms))
+    }
+
+    async fn compile(&self, mounts: &MountTable, entry: &TokenEntry) -> Result<Compiled, ApiError> {
+        let (storage, namespace) = (self.storage(), &entry.namespace);
+        let mut sources = Sources::default();
         let (mut subject, mut identity_policies) = (Subject::default(), Vec::new());
         if !entry.entity_id.is_empty() {
             let mount = mounts.of(namespace).get("identity/");
             let mount = mount.ok_or(StorageError::Malformed("mount table"))?;
-            let rows = MountRows::new(self.storage(), mount);
+            let rows = MountRows::new(storage, mount);
             let store = Transaction::new(&rows);
-            let Some(standing) = identity::standing(&store, &entry.entity_id).await? else {
-                return Ok(None);
-            };
-            if standing.entity.disabled {
-                return Ok(None);
+            let standing = identity::standing(&store, &entry.entity_id).await?;
+            for (path, written_at) in store.finish().reads {
+                sources.add(storage.stored_key(&rows.at(&path))?, written_at);
             }
+            let Some(standing) = standing.filter(|it| !it.entity.disabled) else {
+                return Ok(Compiled {
+                    sources: Arc::new(sources),
+                    acl: None,
+                    identity_policies: Arc::default(),
+                });
+            };
             identity_policies.clone_from(&standing.policies);
             // Who has barrier keys and a disk could else make anybody's entity a root.
             identity_policies.retain(|name| name != token::ROOT_POLICY);
             subject = standing.into();
         }
-        let names = [entry.policies.as_slice(), &identity_policies].concat();
         let mut policies = Vec::new();
-        for name in &names {
-            policies.extend(self.policy(namespace, name).await?);
+        for name in entry.policies.iter().chain(&identity_policies) {
+            policies.extend(self.read_policy(namespace, name, &mut sources).await?);
         }
-        let whose = (namespace.clone(), entry.entity_id.clone(), names);
-        Ok(Some(Standing {
-            version,
-            namespace: namespace.clone(),
-            acl: self.policies().compile(whose, policies, subject),
-            identity_policies,
-            until_ms,
-        }))
+        Ok(Compiled {
+            sources: Arc::new(sources),
+            acl: Some(Arc::new(Acl::new(&policies, &subject))),
+            identity_policies: identity_policies.into(),
+        })
+    }
+
+    /// As [`gather`], for what a login has done in an identity store. Conditions on thousands of groups would not fit one Raft entry, so
+    /// they are checked here and replaced by one on [`VERSION`], which every change of a group writes.
+    pub(crate) async fn gather_login(
+        &self,
+        rows: &MountRows<'_>,
+        mut gathered: Gathered,
+    ) -> Result<Batch, ApiError> {
+        if gathered.reads.len() <= MAX_GROUP_CONDITIONS {
+            return Ok(gather(rows, gathered));
+        }
+        gathered.reads.sort_unstable();
+        gathered.reads.dedup();
+        let is_of_group = |(path, _): &(String, Option<u64>)| identity::is_of_group(path);
+        if gathered.reads.iter().filter(|it| is_of_group(it)).count() <= MAX_GROUP_CONDITIONS {
+            return Ok(gather(rows, gathered));
+        }
+        let (groups, others): (Vec<_>, _) = gathered.reads.into_iter().partition(is_of_group);
+        gathered.reads = others;
+        let (storage, key) = (self.storage(), self.rights_key()?);
+        let version = storage.mod_index(key).await?;
+        for (path, written_at) in groups {
+            let key = storage.stored_key(&rows.at(&path))?;
+            if storage.mod_index(&key).await? != written_at {
+                return Err(ApiError::Overtaken);
+            }
+        }
+        let mut batch = gather(rows, gathered);
+        let expect = version.map_or(Expect::Absent, Expect::ModIndex);
+        batch.check_stored(key.to_vec(), expect);
+        Ok(batch)
     }
 
     /// Who holds `token`, if it is valid. Linearize first.

@@ -252,7 +252,11 @@ pub(crate) fn gather(rows: &MountRows<'_>, gathered: Gathered) -> Batch {
     if has_secrets && rows.mount.may_change_seal_wrap() && !rows.storage.is_guarded() {
         batch.check_layer(rows.mount.layer_source());
     }
-    for (path, written_at) in gathered.reads {
+    let mut reads = gathered.reads;
+    // A login reads each of its groups several times.
+    reads.sort_unstable();
+    reads.dedup();
+    for (path, written_at) in reads {
         let expect = written_at.map_or(Expect::Absent, Expect::ModIndex);
         batch.check(rows.at(&path), expect);
     }

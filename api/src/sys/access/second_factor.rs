@@ -137,11 +137,12 @@ async fn validate(cx: At<'_>, ask: Ask) -> Result<Result<Answer, Failure>, Failu
     }
     let verdict = identity::check(&store, &demands, &who.entity.id, &ask.mfa_payload, now).await?;
     if let Verdict::Wrong(why) = verdict {
-        cx.engine.commits(gather(&rows, store.finish()));
+        let batch = core.gather_login(&rows, store.finish()).await?;
+        cx.engine.commits(batch);
         return Ok(Err(Failure::DeniedBecause(why)));
     }
     store.remove::<Waiting>(&place);
-    batch.append(gather(&rows, store.finish()));
+    batch.append(core.gather_login(&rows, store.finish()).await?);
     mounts.stays(&mut batch);
     let wanted = Login {
         grant: &login.grant,
