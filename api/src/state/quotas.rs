@@ -2,12 +2,13 @@
 //!
 //! Invariants
 //! - Without a quota this costs a request one check of an empty list.
+//! - A request is compared only with the quotas of its own mount and path, and of the namespaces around it.
 //! - Clients are counted by address, on the node that they ask, in bounded memory; an IPv6 network of 64 bits is one client.
 //! - Of several quotas for a path the most specific counts, and no other.
 //! - A caller that may change quotas is never kept from it by one.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
     sync::{Arc, Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
@@ -129,7 +130,68 @@ type Clients = Cache<(String, IpAddr), Arc<Mutex<Window>>>;
 #[derive(Default)]
 struct Counted {
     clients: OnceLock<Clients>,
-    leases: Mutex<HashMap<String, Leases>>,
+    /// By quota. Locked while they are counted, so that concurrent requests do it once.
+    leases: OnceLock<HashMap<String, tokio::sync::Mutex<Option<Leases>>>>,
+    rate_index: OnceLock<Index>,
+    count_index: OnceLock<Index>,
+}
+
+/// The quotas of one type, by the accessor of their mount or, if they have none, the path of their namespace.
+#[derive(Default)]
+struct Index(HashMap<String, Place>);
+
+/// The quotas of one mount or namespace.
+#[derive(Default)]
+struct Place {
+    /// Their names by role, and then by the path inside the mount, without a final `*`.
+    names: HashMap<String, HashMap<String, Vec<String>>>,
+    /// The lengths of these paths.
+    lengths: BTreeSet<usize>,
+}
+
+impl Index {
+    fn new<'q>(scopes: impl Iterator<Item = (&'q String, &'q Scope)>) -> Self {
+        let mut index = Self::default();
+        for (name, scope) in scopes {
+            let key = match scope.mount.as_str() {
+                "" => scope.namespace.path(),
+                accessor => accessor,
+            };
+            let place = index.0.entry(key.to_owned()).or_default();
+            let start = scope.inside.strip_suffix('*').unwrap_or(&scope.inside);
+            place.lengths.insert(start.len());
+            let of_role = place.names.entry(scope.role.clone()).or_default();
+            let names = of_role.entry(start.to_owned()).or_default();
+            names.push(name.clone());
+        }
+        index
+    }
+
+    /// Calls `visit` with the name of every quota that may apply to a request.
+    fn candidates(
+        &self,
+        namespace: &Namespace,
+        (mount, path, role): (&str, &str, &str),
+        mut visit: impl FnMut(&str),
+    ) {
+        let full = namespace.path();
+        let around = full
+            .match_indices('/')
+            .filter_map(|(at, _)| full.get(..=at));
+        let keys = around
+            .chain([""])
+            .chain((!mount.is_empty()).then_some(mount));
+        for place in keys.filter_map(|key| self.0.get(key)) {
+            let roles = [Some(""), (!role.is_empty()).then_some(role)];
+            for of_role in roles.into_iter().filter_map(|role| place.names.get(role?)) {
+                let lengths = place.lengths.range(..=path.len());
+                let found = lengths.filter_map(|len| of_role.get(path.get(..*len)?));
+                for name in found.flatten() {
+                    visit(name);
+                }
+            }
+        }
+    }
 }
 
 impl std::fmt::Debug for Counted {
@@ -188,27 +250,41 @@ fn is_at(pattern: &str, path: &str) -> bool {
 impl Quotas {
     /// The name and the quota that counts in `namespace`, of `all`. `scope` also says whether one is inheritable.
     fn nearest<'q, T>(
-        all: &'q BTreeMap<String, T>,
+        (all, index): (&'q BTreeMap<String, T>, &Index),
         scope: impl Fn(&'q T) -> (&'q Scope, bool),
         (mounts, namespace): (&MountTable, &Namespace),
         (mount, path, role): (&str, &str, &str),
     ) -> Option<(&'q String, &'q T)> {
-        let holding = all.iter().filter_map(|(name, quota)| {
+        let holding = |name: &str| {
+            let (name, quota) = all.get_key_value(name)?;
             let (scope, inheritable) = scope(quota);
             let order = scope.holds(mount, path, role)?;
             let own = &scope.namespace;
             let reaches = own == namespace
                 || (inheritable && own.contains(namespace) && mounts.is_alive(own));
-            reaches.then_some((order, name, quota))
+            reaches.then_some((order, name))
+        };
+        let mut nearest = None;
+        index.candidates(namespace, (mount, path, role), |name| {
+            nearest = holding(name).max(nearest);
         });
-        let nearest = holding.max_by_key(|(order, _, _)| *order)?;
-        Some((nearest.1, nearest.2))
+        all.get_key_value(nearest?.1)
+    }
+
+    fn rate_index(&self) -> &Index {
+        let scopes = self.rates.iter().map(|(name, rate)| (name, &rate.scope));
+        self.counted.rate_index.get_or_init(|| Index::new(scopes))
+    }
+
+    fn count_index(&self) -> &Index {
+        let scopes = self.counts.iter().map(|(name, count)| (name, &count.scope));
+        self.counted.count_index.get_or_init(|| Index::new(scopes))
     }
 
     /// Whether it must be known which role a login to this mount is for.
     pub(crate) fn ask_for_role(&self, mount: &Mount) -> bool {
-        let mut rates = self.rates.values();
-        rates.any(|rate| rate.scope.mount == mount.accessor && !rate.scope.role.is_empty())
+        let place = self.rate_index().0.get(&mount.accessor);
+        place.is_some_and(|place| place.names.keys().any(|role| !role.is_empty()))
     }
 
     /// Counts a request by the client at `address` to `path`, which lies at `inside` of `mount`.
@@ -227,7 +303,7 @@ impl Quotas {
             return None;
         }
         let (name, rate) = Self::nearest(
-            &self.rates,
+            (&self.rates, self.rate_index()),
             |rate| (&rate.scope, rate.inheritable),
             (mounts, mounts.namespace_of(path)),
             (mount, inside, role),
@@ -263,7 +339,7 @@ impl Quotas {
     ) -> Result<(), ApiError> {
         let asked = (mount.accessor.as_str(), "", "");
         let found = Self::nearest(
-            &self.counts,
+            (&self.counts, self.count_index()),
             |count| (&count.scope, count.inheritable),
             (mounts, &mount.namespace),
             asked,
@@ -271,13 +347,16 @@ impl Quotas {
         let Some((name, quota)) = found else {
             return Ok(());
         };
-        let leases = || {
-            let leases = self.counted.leases.lock();
-            leases.unwrap_or_else(PoisonError::into_inner)
+        let all = self.counted.leases.get_or_init(|| {
+            let names = self.counts.keys().cloned();
+            names.map(|name| (name, None.into())).collect()
+        });
+        let Some(leases) = all.get(name) else {
+            return Ok(());
         };
+        let mut leases = leases.lock().await;
         let now = Instant::now();
-        let known = leases().get(name).copied();
-        let known = match known.filter(|known| now < known.until) {
+        let known = match leases.filter(|known| now < known.until) {
             Some(known) => known,
             None => {
                 let under = quota.scope.path(mounts).unwrap_or_default();
@@ -294,7 +373,7 @@ impl Quotas {
             }
         };
         if known.count >= quota.max_leases {
-            leases().insert(name.clone(), known);
+            *leases = Some(known);
             counter!("strongroom.refused_total", "why" => "leases").increment(1);
             count_violation(LEASE_VIOLATIONS, name);
             return Err(ApiError::RateLimited(format!(
@@ -302,7 +381,7 @@ impl Quotas {
             )));
         }
         let count = known.count + 1;
-        leases().insert(name.clone(), Leases { count, ..known });
+        *leases = Some(Leases { count, ..known });
         Ok(())
     }
 }
@@ -439,6 +518,36 @@ mod tests {
             );
             assert_eq!(verdict.map(|verdict| verdict.limit), want, "{path} {role}");
         }
+    }
+
+    #[test]
+    fn a_request_is_compared_with_few_of_many_quotas() {
+        let mut rates = BTreeMap::from([("all".to_owned(), rate("", "", "", 1.0))]);
+        for n in 100..300 {
+            let mut of_namespace = rate("", "", "", 1.0);
+            of_namespace.scope.namespace =
+                Namespace::default().child(&format!("n{n}"), n.to_string());
+            rates.extend([
+                (format!("namespace {n}"), of_namespace),
+                (format!("mount {n}"), rate(&format!("m{n}"), "", "", 1.0)),
+                (
+                    format!("path {n}"),
+                    rate("m100", &format!("{n}/*"), "", 1.0),
+                ),
+                (format!("role {n}"), rate("m100", "", &n.to_string(), 1.0)),
+            ]);
+        }
+        let quotas = Quotas {
+            rates,
+            ..Quotas::default()
+        };
+        let namespace = Namespace::default().child("n101", "101".to_owned());
+        let (index, mut compared) = (quotas.rate_index(), Vec::new());
+        index.candidates(&namespace, ("m100", "102/x", "103"), |name| {
+            compared.push(name.to_owned());
+        });
+        let want = ["namespace 101", "all", "mount 100", "path 102", "role 103"];
+        assert_eq!(compared, want);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::{
     sys::{At, Sys},
 };
 
-/// Quotas of a kind: each request is compared with all of them.
+/// Quotas of a kind: all are stored in one record.
 const MAX_QUOTAS: usize = 1000;
 const ABSOLUTE: &str = "absolute_rate_limit_exempt_paths";
 /// Clients send back the `type` that they have read.
@@ -217,9 +217,10 @@ async fn rates(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
 }
 
 async fn rate(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownRate>, Failure> {
-    let found = stored(cx).await?.rates.remove(&name);
+    let mounts = mounts(cx).await?;
+    let found = mounts.quotas.1.rates.get(&name).cloned();
     let found = found.ok_or(Failure::NotFound)?;
-    let path = found.scope.path(&*mounts(cx).await?);
+    let path = found.scope.path(&mounts);
     Ok(Data(ShownRate {
         r#type: "rate-limit",
         name,
@@ -301,9 +302,10 @@ async fn counts(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
 }
 
 async fn count(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownCount>, Failure> {
-    let found = stored(cx).await?.counts.remove(&name);
+    let mounts = mounts(cx).await?;
+    let found = mounts.quotas.1.counts.get(&name).cloned();
     let found = found.ok_or(Failure::NotFound)?;
-    let path = found.scope.path(&*mounts(cx).await?);
+    let path = found.scope.path(&mounts);
     Ok(Data(ShownCount {
         r#type: "lease-count",
         name,
