@@ -80,10 +80,9 @@ pub(super) async fn moved(
     let home = match subject(api, mount, inside) {
         None => None,
         Some(Subject::Token(token)) => namespace_of(token).await?,
-        Some(Subject::Lease(id)) => id.rsplit_once('.').and_then(|(_, id)| {
-            let mut all = mounts.namespaces.values().map(|system| &system.namespace);
-            all.find(|namespace| namespace.id() == id).cloned()
-        }),
+        Some(Subject::Lease(id)) => id
+            .rsplit_once('.')
+            .and_then(|(_, id)| mounts.namespace_with_id(id).cloned()),
     };
     let asked = &mount.namespace;
     let Some(home) = home.filter(|home| home != asked && mounts.namespace_of(home.path()) == home)

@@ -96,13 +96,13 @@ impl Workers {
         let table = core.mounts().current(core.storage()).await?;
         // Both in another order each time, so that it is not always the same who find no place.
         let mounts: HashMap<_, _> = table
-            .mounts
-            .values()
+            .periodic()
             .map(|mount| (mount.uuid.as_str(), mount))
             .collect();
         let queues: HashSet<_> = due_queues(core.storage()).await?.into_iter().collect();
         for queue in queues {
-            let mount = queue.split_once('/').and_then(|(uuid, _)| mounts.get(uuid));
+            let uuid = queue.split_once('/').map(|(uuid, _)| uuid);
+            let mount = uuid.and_then(|uuid| table.with_uuid(uuid));
             let tenant = mount.and_then(|mount| mount.namespace.tenant());
             self.begin((Work::TakeBack, queue.clone()), tenant, now, |state| {
                 let (core, tries) = (Arc::clone(core), !state.pause.is_zero());

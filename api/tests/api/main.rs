@@ -17,6 +17,7 @@ mod fields;
 mod format0;
 mod generate_root;
 mod here;
+mod identity_growth;
 mod invalid_token;
 mod large;
 mod layers;

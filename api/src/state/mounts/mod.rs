@@ -3,13 +3,14 @@
 //! Secrets engines and auth methods of all [namespaces] are in one table, the latter under `auth/`.
 //! Stored as one entry per mount (`core/mounts/<uuid>`) and
 //! one entry that every change rewrites (`core/mounts-version`). The table in memory is valid as long as the latter's log index is the one
-//! it was read at, which every request checks: nothing has to be invalidated when another node changes a mount. That entry also says what
-//! the last change was about, so that who knows the table before it reads one mount and not all.
+//! it was read at, which every request checks: nothing has to be invalidated when another node changes a mount. A record of recent changes
+//! (`changes.rs`) says which mounts to reload.
 //!
 //! Invariants
 //! - No mount's path is a prefix of another's.
 //! - Changes are guarded by the version they were decided on, so of two concurrent ones the second is decided again.
 
+mod changes;
 mod queue;
 mod rows;
 pub(crate) mod seal_wrap;

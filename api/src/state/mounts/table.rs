@@ -3,24 +3,25 @@
 //! Invariant: a table shares all that is unchanged with the one before it, so a change costs about the same among ten mounts and ten thousand.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, OnceLock},
     time::Instant,
 };
 
 use arc_swap::ArcSwap;
 use rpds::RedBlackTreeMapSync as Map;
-use serde::{Deserialize, Serialize};
-use strongroom_kit::Kept;
+use strongroom_kit::{Feature, Kept};
+use tokio::{sync::Mutex, task::coop::consume_budget};
 
 use super::{
-    Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, parse, put,
+    Change, ENTRY_VERSION, FOLDER, LeaseLimits, Mount, MountRows, VERSION, changes, parse, put,
     queue::{Queue, Turn},
 };
 use crate::{
     audit,
     message::error::ApiError,
     ports::{Expect, RequestId, StoreError},
-    state::{quotas::Quotas, web::Web},
+    state::{namespaces::Namespace, quotas::Quotas, web::Web},
     storage::{Batch, Layer, Storage, StorageError},
 };
 
@@ -38,6 +39,16 @@ pub struct MountTable {
     pub mounts: Map<String, Arc<Mount>>,
     by_uuid: Map<String, Arc<Mount>>,
     by_accessor: Map<String, Arc<Mount>>,
+    /// By the ID of their namespace, and then by full path.
+    by_namespace: Map<(String, String), Arc<Mount>>,
+    /// Those whose engine has periodic work, by UUID.
+    periodic: Map<String, Arc<Mount>>,
+    /// How many there are under each first segment of a path.
+    counts: Map<String, usize>,
+    /// As `namespaces`, by the namespace's ID.
+    namespace_ids: Map<String, Arc<Mount>>,
+    /// The number that the next change gets in the [record](changes); `None` below feature level 2.
+    pub(super) next_number: Option<u64>,
     /// The `sys/` mount of each namespace but the root, by the namespace's path.
     pub(crate) namespaces: Map<String, Arc<Mount>>,
     /// What is stored about auditing, and the log index of its last write.
@@ -87,12 +98,50 @@ impl MountTable {
         self.by_accessor.get(accessor)
     }
 
+    /// The mounts of one namespace, without those of the namespaces below it, in the order of their paths.
+    pub(crate) fn own<'t>(
+        &'t self,
+        namespace: &'t Namespace,
+    ) -> impl Iterator<Item = &'t Arc<Mount>> {
+        let first = (namespace.id().to_owned(), String::new());
+        let mounts = self.by_namespace.range(first..).map(|(_, mount)| mount);
+        mounts.take_while(move |mount| mount.namespace == *namespace)
+    }
+
+    /// The mounts whose engine has periodic work.
+    pub(crate) fn periodic(&self) -> impl Iterator<Item = &Arc<Mount>> {
+        self.periodic.values()
+    }
+
+    /// How many mounts have a path that begins with this segment.
+    pub(crate) fn count_under(&self, segment: &str) -> usize {
+        self.counts.get(segment).copied().unwrap_or_default()
+    }
+
+    /// The namespace with this ID, unless it is the root.
+    pub(crate) fn namespace_with_id(&self, id: &str) -> Option<&Namespace> {
+        self.namespace_ids.get(id).map(|system| &system.namespace)
+    }
+
+    /// Adds a mount whose UUID is not in the table.
     fn insert(&mut self, mount: Mount) {
         let mount = Arc::new(mount);
+        let id = mount.namespace.id().to_owned();
         if mount.kind == "system" && !mount.namespace.is_root() {
             self.namespaces
                 .insert_mut(mount.namespace.path().to_owned(), Arc::clone(&mount));
+            self.namespace_ids
+                .insert_mut(id.clone(), Arc::clone(&mount));
         }
+        if mount.engine().is_some_and(|it| it.every().is_some()) {
+            self.periodic
+                .insert_mut(mount.uuid.clone(), Arc::clone(&mount));
+        }
+        let segment = first_segment(&mount.path);
+        let count = self.count_under(segment) + 1;
+        self.counts.insert_mut(segment.to_owned(), count);
+        self.by_namespace
+            .insert_mut((id, mount.path.clone()), Arc::clone(&mount));
         self.by_uuid
             .insert_mut(mount.uuid.clone(), Arc::clone(&mount));
         self.by_accessor
@@ -104,26 +153,43 @@ impl MountTable {
         let Some(mount) = self.with_uuid(uuid).cloned() else {
             return;
         };
+        let id = mount.namespace.id();
         if mount.kind == "system" {
             self.namespaces.remove_mut(mount.namespace.path());
+            self.namespace_ids.remove_mut(id);
         }
+        self.periodic.remove_mut(uuid);
+        let segment = first_segment(&mount.path);
+        match self.count_under(segment) {
+            0 | 1 => {
+                self.counts.remove_mut(segment);
+            }
+            count => self.counts.insert_mut(segment.to_owned(), count - 1),
+        }
+        self.by_namespace
+            .remove_mut(&(id.to_owned(), mount.path.clone()));
         self.by_uuid.remove_mut(uuid);
         self.by_accessor.remove_mut(&mount.accessor);
         self.mounts.remove_mut(&mount.path);
     }
 
-    /// Of a namespace that is being deleted, all mounts but `sys/` go out of routing.
-    fn taint_deleted(&mut self) {
-        let deleted = self
-            .namespaces
+    /// Of a namespace that is being deleted, all mounts but `sys/` go out of routing. Only the namespaces of the `reloaded` mounts can
+    /// have such mounts left.
+    fn taint_deleted(&mut self, reloaded: &BTreeSet<String>) {
+        let deleted: BTreeSet<_> = reloaded
             .iter()
-            .filter(|(_, system)| system.state.tainted);
+            .filter_map(|uuid| self.system_of(&self.with_uuid(uuid)?.namespace))
+            .filter(|system| system.state.tainted)
+            .map(|system| system.namespace.path())
+            .collect();
         let inside: Vec<_> = deleted
-            .flat_map(|(folder, _)| self.below(folder))
+            .into_iter()
+            .flat_map(|folder| self.below(folder))
             .filter(|mount| mount.kind != "system" && !mount.tainted)
             .map(|mount| Mount::clone(mount))
             .collect();
         for mount in inside {
+            self.remove(&mount.uuid);
             self.insert(Mount {
                 tainted: true,
                 ..mount
@@ -155,15 +221,8 @@ impl MountTable {
         }
         batch.deletes(removed.iter().map(|mount| mount.stored_path()));
         let all = written.iter().chain(removed);
-        let last = LastChange {
-            after: self.version,
-            uuids: all.map(|mount| mount.uuid.clone()).collect(),
-        };
-        let json = serde_json::to_vec(&last);
-        let json = json.map_err(|_| StorageError::Malformed("mount table"))?;
         self.stays(batch);
-        batch.put(VERSION, json, Layer::Barrier);
-        Ok(())
+        changes::note(self, all.map(|mount| mount.uuid.clone()).collect(), batch)
     }
 
     /// Whether another mount has the accessor of `new`. Accessors are short, and quotas and engines' connections go by them.
@@ -178,6 +237,10 @@ impl MountTable {
         let around = self.holder(path).map(|(mount, _)| mount);
         around.or_else(|| self.below(path).next())
     }
+}
+
+fn first_segment(path: &str) -> &str {
+    path.split_once('/').map_or(path, |(first, _)| first)
 }
 
 /// Why a mount was not changed.
@@ -208,6 +271,8 @@ pub struct Mounts {
     version_key: OnceLock<Vec<u8>>,
     limits: LeaseLimits,
     queue: Queue,
+    /// Held while the table is reloaded, so that concurrent requests do it once.
+    reloading: Mutex<()>,
 }
 
 impl Mounts {
@@ -236,53 +301,74 @@ impl Mounts {
     }
 
     async fn read_anew(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
+        let _reloading = self.reloading.lock().await;
+        let mut version = self.version(storage).await?;
+        // Another request may have been quicker.
+        let cached = self.table.load_full();
+        if cached.version == version && version != 0 {
+            return Ok(cached);
+        }
+        // Each of its mounts is as of its version or later, so an attempt continues the one before it.
+        let mut table = MountTable::clone(&cached);
+        let mut reloaded = BTreeSet::new();
         for _ in 0..ATTEMPTS {
-            let version = self.version(storage).await?;
-            // Another request may have been quicker.
-            let cached = self.table.load_full();
-            if cached.version == version && version != 0 {
-                return Ok(cached);
-            }
-            let (mut table, uuids) = match changed_since(storage, cached.version).await? {
-                Some(uuids) => (MountTable::clone(&cached), uuids),
-                None => (MountTable::default(), storage.list(FOLDER).await?),
-            };
-            for uuid in &uuids {
-                table.remove(uuid);
-            }
-            for uuid in &uuids {
-                if let Some(entry) = storage
-                    .get(&format!("{FOLDER}/{uuid}"), Layer::Barrier)
-                    .await?
-                {
-                    let mut mount = parse(&entry, self.limits)?;
-                    if let Some(earlier) = cached.with_uuid(uuid) {
-                        mount.keep_timers(earlier);
-                        if earlier.data_layer().is_cached() && !mount.data_layer().is_cached() {
-                            storage.forget_unwrapped();
-                        }
-                    }
-                    table.insert(mount);
+            let missed = changes::since(storage, table.version).await?;
+            let uuids = match missed.uuids {
+                Some(uuids) => uuids,
+                None => {
+                    table = MountTable::default();
+                    storage.list(FOLDER).await?.into_iter().collect()
                 }
-            }
-            table.taint_deleted();
-            let audit = read_settings(storage, &cached.audit).await?;
-            let quotas = read_settings(storage, &cached.quotas).await?;
-            let web = read_settings(storage, &cached.web).await?;
+            };
+            self.reload(storage, &mut table, &cached, &uuids).await?;
+            reloaded.extend(uuids);
+            table.version = version;
+            table.audit = read_settings(storage, &cached.audit).await?;
+            table.quotas = read_settings(storage, &cached.quotas).await?;
+            table.web = read_settings(storage, &cached.web).await?;
+            version = self.version(storage).await?;
             // Only what was read without a change in between is a table that existed.
-            if self.version(storage).await? == version {
-                let table = Arc::new(MountTable {
-                    version,
-                    audit,
-                    quotas,
-                    web,
-                    ..table
-                });
+            if version == table.version {
+                let may_number = storage.feature_level() >= Feature::VaultSettings.level();
+                let next_number = missed.last_number.and_then(|last| last.checked_add(1));
+                table.next_number = next_number.or(may_number.then_some(1));
+                table.taint_deleted(&reloaded);
+                let table = Arc::new(table);
                 self.table.store(Arc::clone(&table));
                 return Ok(table);
             }
         }
         Err(StoreError::Busy.into())
+    }
+
+    /// Replaces the mounts with these `uuids` in `table` by what is stored. `cached` is the table in use.
+    async fn reload(
+        &self,
+        storage: &Storage,
+        table: &mut MountTable,
+        cached: &MountTable,
+        uuids: &BTreeSet<String>,
+    ) -> Result<(), StorageError> {
+        // All of them first: one may have taken another's path.
+        for uuid in uuids {
+            table.remove(uuid);
+        }
+        for uuid in uuids {
+            consume_budget().await;
+            let path = format!("{FOLDER}/{uuid}");
+            let Some(entry) = storage.get(&path, Layer::Barrier).await? else {
+                continue;
+            };
+            let mut mount = parse(&entry, self.limits)?;
+            if let Some(earlier) = cached.with_uuid(uuid) {
+                mount.keep_timers(earlier);
+                if earlier.data_layer().is_cached() && !mount.data_layer().is_cached() {
+                    storage.forget_unwrapped();
+                }
+            }
+            table.insert(mount);
+        }
+        Ok(())
     }
 
     /// The table as this node knew it last: for what makes no difference if it is old.
@@ -357,13 +443,7 @@ impl Mounts {
                 None => {}
             }
             if let Some((mount, _)) = &decided {
-                let last = LastChange {
-                    after: table.version,
-                    uuids: vec![mount.uuid.clone()],
-                };
-                let json = serde_json::to_vec(&last);
-                let json = json.map_err(|_| StorageError::Malformed("mount table"))?;
-                batch.put(VERSION, json, Layer::Barrier);
+                changes::note(&table, vec![mount.uuid.clone()], &mut batch)?;
             }
             match storage.commit(batch, &request_id, deadline).await {
                 Ok(_) => return Ok(()),
@@ -375,25 +455,6 @@ impl Mounts {
         }
         Err(StorageError::Store(StoreError::Busy).into())
     }
-}
-
-/// What the last change was about.
-#[derive(Serialize, Deserialize)]
-struct LastChange {
-    /// Log index of the change before it.
-    after: u64,
-    /// The mounts'; none: settings have changed.
-    uuids: Vec<String>,
-}
-
-/// UUIDs of the mounts that the last change was about, if `known` is the version before it.
-async fn changed_since(storage: &Storage, known: u64) -> Result<Option<Vec<String>>, StorageError> {
-    let version = storage.get(VERSION, Layer::Barrier).await?;
-    let last = version
-        .and_then(|version| strongroom_kit::record::decode::<LastChange>(&version.value).ok());
-    Ok(last
-        .filter(|last| last.after == known && known != 0)
-        .map(|last| last.uuids))
 }
 
 /// Settings of one kind, if they are not as they were `known`.
@@ -486,6 +547,41 @@ mod tests {
         ] {
             assert_eq!(table.conflict(path).is_some(), conflicts, "{path}");
         }
+    }
+
+    #[test]
+    fn indexes_follow_insertions_and_removals() {
+        let mut table = table(&["kv/"]);
+        let child = |parent: &Namespace, name: &str| parent.child(name, format!("id-{name}"));
+        let root = &namespaces::ROOT;
+        let [a, a_x, a0] = ["a", "a-x", "a0"].map(|name| child(root, name));
+        let inner = child(&a, "inner");
+        let pki = Mount::new("pki/", "pki", "").within(&inner);
+        table.insert(pki.clone());
+        for namespace in [&a, &a_x, &a0, &inner] {
+            for mount in super::super::built_in(namespace) {
+                table.insert(mount);
+            }
+        }
+        let children = |table: &MountTable, parent: &Namespace| -> Vec<Namespace> {
+            let systems = table.children(parent);
+            systems.map(|system| system.namespace.clone()).collect()
+        };
+        let counts = |table: &MountTable| {
+            let own = [root, &a, &inner].map(|namespace| table.own(namespace).count());
+            (own, table.count_under("a"), table.periodic().count())
+        };
+        assert_eq!(children(&table, root), [a_x, a.clone(), a0]);
+        assert_eq!(children(&table, &a), std::slice::from_ref(&inner));
+        assert_eq!(table.namespace_with_id("id-inner"), Some(&inner));
+        assert_eq!(counts(&table), ([1, 4, 5], 9, 1));
+
+        let system = table.system_of(&inner).unwrap().uuid.clone();
+        table.remove(&pki.uuid);
+        table.remove(&system);
+        assert!(children(&table, &a).is_empty());
+        assert_eq!(table.namespace_with_id("id-inner"), None);
+        assert_eq!(counts(&table), ([1, 4, 3], 7, 0));
     }
 
     #[test]

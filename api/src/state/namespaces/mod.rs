@@ -11,7 +11,7 @@
 //!   were asked about this namespace only.
 //! - Nothing that a request gives out in a namespace is committed once its deletion has been.
 
-use std::sync::Arc;
+use std::{iter, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, fields::Texts, table};
@@ -198,10 +198,15 @@ impl MountTable {
         &'t self,
         parent: &'t Namespace,
     ) -> impl Iterator<Item = &'t Arc<Mount>> {
-        let after = self.namespaces.range(parent.path.clone()..);
-        let below = after.take_while(|(path, _)| path.starts_with(&parent.path));
-        let direct = below.filter(|(path, _)| parent.local(path).matches('/').count() == 1);
-        direct.map(|(_, system)| system)
+        let first_from = move |start: String| {
+            let (path, system) = self.namespaces.range(start..).next()?;
+            path.starts_with(&parent.path).then_some(system)
+        };
+        // `0` follows `/`, so this skips a child's descendants.
+        let next = move |child: &&'t Arc<Mount>| {
+            first_from([child.namespace.path.trim_end_matches('/'), "0"].concat())
+        };
+        iter::successors(first_from([parent.path(), "\0"].concat()), next)
     }
 
     /// Whether `more` mounts can be made in or below `namespace`.
@@ -212,10 +217,9 @@ impl MountTable {
         let Some(tenant) = namespace.tenant() else {
             return Ok(());
         };
-        let folder = [tenant, "/"].concat();
-        if self.below(&folder).count() + more > MAX_MOUNTS {
+        if self.count_under(tenant) + more > MAX_MOUNTS {
             return Err(format!(
-                "{folder} can hold at most {MAX_MOUNTS} mounts, and each namespace counts as four"
+                "{tenant}/ can hold at most {MAX_MOUNTS} mounts, and each namespace counts as four"
             ));
         }
         Ok(())
@@ -246,8 +250,19 @@ impl<'t> OwnMounts<'t> {
 
     /// In the order of their paths.
     pub(crate) fn all(self) -> impl Iterator<Item = &'t Arc<Mount>> {
-        let mounts = self.table.below(&self.namespace.path);
-        mounts.filter(move |mount| mount.namespace == *self.namespace)
+        self.table.own(self.namespace)
+    }
+
+    /// The one with this UUID, also while it is being removed.
+    pub(crate) fn with_uuid(self, uuid: &str) -> Option<&'t Arc<Mount>> {
+        let found = self.table.with_uuid(uuid);
+        found.filter(|mount| mount.namespace == *self.namespace)
+    }
+
+    /// The same by accessor.
+    pub(crate) fn with_accessor(self, accessor: &str) -> Option<&'t Arc<Mount>> {
+        let found = self.table.with_accessor(accessor);
+        found.filter(|mount| mount.namespace == *self.namespace)
     }
 
     /// The full path of a local one.
@@ -269,9 +284,7 @@ impl<'t> OwnMounts<'t> {
 
 impl strongroom_kit::Mounts for OwnMounts<'_> {
     fn by_accessor(&self, accessor: &str) -> Option<(String, String)> {
-        let found = self
-            .all()
-            .find(|mount| mount.accessor == accessor && !mount.tainted)?;
+        let found = self.with_accessor(accessor).filter(|it| !it.tainted)?;
         Some((found.local_path().to_owned(), found.kind.clone()))
     }
 

@@ -101,8 +101,8 @@ struct User {
 async fn unlock(cx: At<'_>, user: User) -> Result<(), Failure> {
     let core = cx.engine.core()?;
     let table = core.mounts().current(core.storage()).await?;
-    let mut mounts = table.of(&cx.engine.namespace).all();
-    let Some(mount) = mounts.find(|mount| mount.accessor == user.mount_accessor) else {
+    let mounts = table.of(&cx.engine.namespace);
+    let Some(mount) = mounts.with_accessor(&user.mount_accessor) else {
         return Ok(());
     };
     let rows = MountRows::new(core.storage(), mount);

@@ -93,8 +93,8 @@ async fn stored_id(sys: &Sys, id: &str) -> Result<String, Failure> {
         return full(sys, local).await;
     }
     let mounts = sys.mounts().await?;
-    let mut namespaces = mounts.namespaces.values().map(|system| &system.namespace);
-    match namespaces.find(|other| other.id() == namespace_id && sys.namespace.contains(other)) {
+    let named = mounts.namespace_with_id(namespace_id);
+    match named.filter(|other| sys.namespace.contains(other)) {
         // Not finding it here would pass for a successful revocation.
         Some(child) => Err(Failure::BadRequest(format!(
             "the lease belongs to the namespace {:?}: send the request there",
@@ -247,8 +247,8 @@ async fn renew_engines(
         return Err(Failure::bad("lease is not renewable"));
     }
     let mounts = core.mounts().current(core.storage()).await?;
-    let mut all = mounts.of(&cx.engine.namespace).all();
-    let mount = all.find(|mount| mount.uuid == entry.mount && !mount.tainted);
+    let mount = mounts.of(&cx.engine.namespace).with_uuid(&entry.mount);
+    let mount = mount.filter(|mount| !mount.tainted);
     let mount = mount.ok_or_else(|| Failure::bad("lease not found"))?;
     let renewal = Renewal {
         increment,
@@ -495,8 +495,7 @@ async fn left(cx: At<'_>, most: usize) -> Result<Vec<Left>, Failure> {
     debts.sort_by(|one, other| (one.since_ms, &one.id).cmp(&(other.since_ms, &other.id)));
     let mounts = core.mounts().current(core.storage()).await?;
     let accessor = |uuid: &str| {
-        let mut all = mounts.of(&cx.engine.namespace).all();
-        let mount = all.find(|mount| mount.uuid == uuid);
+        let mount = mounts.of(&cx.engine.namespace).with_uuid(uuid);
         mount.map_or("mount-accessor-not-found", |mount| &mount.accessor)
     };
     let left = debts.into_iter().map(|debt| Left {

@@ -109,6 +109,8 @@ pub(crate) struct Cluster {
     pub(crate) keys_in_use: Mutex<KeysInUse>,
     /// Terms that open nothing any more.
     pub(crate) retired: Mutex<Vec<u32>>,
+    /// Values that the barrier has decrypted, on all nodes.
+    pub(crate) values_opened: AtomicUsize,
     pub(crate) hsm_away: AtomicBool,
     pub(crate) unwraps: AtomicUsize,
     /// The next unwrapping waits for this.
@@ -182,6 +184,7 @@ impl Cluster {
                 restores: 0,
             }),
             retired: Mutex::default(),
+            values_opened: AtomicUsize::new(0),
             hsm_away: AtomicBool::new(false),
             unwraps: AtomicUsize::new(0),
             slow_unwrap: Mutex::default(),
@@ -605,6 +608,7 @@ impl Barrier for TestBarrier {
         {
             return Err(BarrierError::UnknownTerm(term));
         }
+        self.0.values_opened.fetch_add(1, Ordering::SeqCst);
         let hidden = stored
             .strip_prefix(b"B")
             .and_then(|rest| rest.get(1..))

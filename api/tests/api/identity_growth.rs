@@ -1,0 +1,155 @@
+//! What a change makes nodes read again does not grow with the number of groups, policies or mounts.
+
+use std::sync::atomic::Ordering;
+
+use serde_json::{Value, json};
+use strongroom_api::ports::Node as _;
+use strongroom_kit::feature::MAX_LEVEL;
+
+use crate::support::{
+    Fault,
+    lab::{Lab, may, token_in},
+};
+
+/// Values that node 1 decrypts for a successful read of `kv/a`.
+async fn cost_of_read(lab: &Lab, token: &str) -> usize {
+    let before = lab.cluster.values_opened.load(Ordering::SeqCst);
+    let answer = lab.ask(1, "GET kv/a", token, Value::Null).await;
+    assert_eq!(answer.code(), 200);
+    lab.cluster.values_opened.load(Ordering::SeqCst) - before
+}
+
+async fn delete(lab: &Lab, path: &str) {
+    let what = format!("DELETE {path}");
+    let answer = lab.ask(0, &what, &lab.root, Value::Null).await;
+    assert!(answer.status.is_success(), "{path}: {answer:?}");
+}
+
+/// Nests an AppRole's entity in the groups `g0` to `g{depth}`, of which the last has the policy `kv`. Returns a token and the entity's ID.
+async fn nested(lab: &Lab, depth: usize) -> (String, String) {
+    lab.role(json!({ "token_policies": "later" })).await;
+    let login = lab.log_in(0).await.json();
+    let entity = login["auth"]["entity_id"].as_str().unwrap();
+    let mut members = json!({ "member_entity_ids": [entity] });
+    for n in 0..=depth {
+        let group = lab.set(&format!("identity/group/name/g{n}"), members).await;
+        members = json!({ "member_group_ids": [group["data"]["id"]] });
+    }
+    let top = format!("identity/group/name/g{depth}");
+    lab.set(&top, json!({ "policies": "kv" })).await;
+    (token_in(&login), entity.to_owned())
+}
+
+#[tokio::test]
+async fn an_unrelated_change_reloads_no_entity_group_or_policy() {
+    let lab = Lab::new(2).await;
+    let (token, _) = nested(&lab, 20).await;
+    assert!(cost_of_read(&lab, &token).await > 20);
+    let usual = cost_of_read(&lab, &token).await;
+    for (path, body) in [
+        ("sys/policies/acl/other", may("x", &["read"])),
+        ("identity/group/name/other", json!({})),
+        ("identity/entity/name/other", json!({})),
+    ] {
+        lab.set(path, body).await;
+        assert_eq!(cost_of_read(&lab, &token).await, usual, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn every_related_change_takes_effect_on_every_node() {
+    let lab = Lab::new(2).await;
+    let (token, entity) = nested(&lab, 3).await;
+    let entity = format!("identity/entity/id/{entity}");
+    let inner = lab.ask(0, "GET identity/group/name/g1", &lab.root, Value::Null);
+    let inner = inner.await.json()["data"]["id"].take();
+    let [allow, deny] = ["read", "deny"].map(|right| may("kv/*", &[right]));
+    let [subgroups, policies, disabled] = ["member_group_ids", "policies", "disabled"]
+        .map(|field| move |value: Value| json!({ field: value }));
+    for (path, removal, undo) in [
+        ("sys/policies/acl/kv", deny.clone(), allow.clone()),
+        // It did not exist when the ACL was compiled.
+        ("sys/policies/acl/later", deny, may("x", &["read"])),
+        (
+            "identity/group/name/g2",
+            subgroups(json!([])),
+            subgroups(json!([inner])),
+        ),
+        (
+            "identity/group/name/g3",
+            policies(json!([])),
+            policies(json!(["kv"])),
+        ),
+        (&entity, disabled(json!(true)), disabled(json!(false))),
+    ] {
+        assert_eq!(lab.codes("GET kv/a", &token).await, [200; 2], "{path}");
+        lab.set(path, removal).await;
+        assert_eq!(lab.codes("GET kv/a", &token).await, [403; 2], "{path}");
+        lab.set(path, undo).await;
+    }
+    for path in ["sys/policies/acl/kv", "identity/group/name/g1"] {
+        assert_eq!(lab.codes("GET kv/a", &token).await, [200; 2], "{path}");
+        delete(&lab, path).await;
+        assert_eq!(lab.codes("GET kv/a", &token).await, [403; 2], "{path}");
+        lab.set("sys/policies/acl/kv", allow.clone()).await;
+    }
+}
+
+#[tokio::test]
+async fn a_login_in_thousands_of_groups_is_conditional_on_them() {
+    let lab = Lab::new(1).await;
+    nested(&lab, 1600).await;
+    lab.cluster.fail_next_commits(&[Fault::Held]);
+    let revoke = async {
+        lab.cluster.held.notified().await;
+        let body = json!({ "policies": [] });
+        lab.set("identity/group/name/g1600", body).await;
+        lab.cluster.go_on.notify_one();
+    };
+    let (login, ()) = tokio::join!(lab.log_in(0), revoke);
+    assert_eq!(login.code(), 200);
+    assert_eq!(
+        login.json()["auth"]["policies"],
+        json!(["default", "later"])
+    );
+}
+
+/// What node 1 decrypts after it has missed some changes of a table with so many namespaces.
+async fn cost_of_catching_up(namespaces: usize, level: u32) -> usize {
+    let lab = Lab::new(2).await;
+    for node in &lab.nodes {
+        node.core().unwrap().storage().raise_feature_level(level);
+    }
+    let kv = json!({ "type": "kv" });
+    for n in 0..namespaces {
+        lab.set(&format!("sys/namespaces/n{n}"), json!({})).await;
+    }
+    for path in ["sys/mounts/old", "sys/mounts/moved", "n0/sys/mounts/kv"] {
+        lab.set(path, kv.clone()).await;
+    }
+    cost_of_read(&lab, &lab.root).await;
+    delete(&lab, "sys/mounts/old").await;
+    let onto_old = json!({ "from": "moved", "to": "old" });
+    lab.set("sys/remount", onto_old).await;
+    delete(&lab, "sys/namespaces/n0").await;
+    lab.set("sys/namespaces/new", json!({})).await;
+    let cost = cost_of_read(&lab, &lab.root).await;
+
+    let mut tables = Vec::new();
+    for node in &lab.nodes {
+        let core = node.core().unwrap();
+        tables.push(core.mounts().current(core.storage()).await.unwrap());
+    }
+    assert_eq!(tables[0].mounts, tables[1].mounts);
+    assert!(tables[1].mounts["n0/kv/"].tainted);
+    assert_eq!(lab.stored("core/mounts-changes/").is_empty(), level == 1);
+    cost
+}
+
+#[tokio::test]
+async fn a_node_that_missed_changes_reloads_only_their_mounts() {
+    let few = cost_of_catching_up(3, MAX_LEVEL).await;
+    assert_eq!(cost_of_catching_up(30, MAX_LEVEL).await, few);
+    // Version 0.1.0 keeps no record of changes.
+    assert!(cost_of_catching_up(30, 1).await > 120);
+}
