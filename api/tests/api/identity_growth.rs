@@ -80,7 +80,11 @@ async fn every_related_change_takes_effect_on_every_node() {
             policies(json!([])),
             policies(json!(["kv"])),
         ),
-        (&entity, disabled(json!(true)), disabled(json!(false))),
+        (
+            entity.as_str(),
+            disabled(json!(true)),
+            disabled(json!(false)),
+        ),
     ] {
         assert_eq!(lab.codes("GET kv/a", &token).await, [200; 2], "{path}");
         lab.set(path, removal).await;
