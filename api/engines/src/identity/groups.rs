@@ -266,10 +266,10 @@ async fn take_out(cx: Cx<'_>, mut found: Option<Group>) -> Result<(), Failure> {
         let Some(group) = found else {
             return Ok(());
         };
-        let links = Changes::unlinking(cx.store, &group, cx.request.now_ms).await?;
-        if !links.leave_first(cx.store).await? {
-            links.apply(cx.store).await?;
-            return save(cx.store, &[group], &[]);
+        let mut changes = Changes::of(&group, cx.request.now_ms);
+        changes.set_subgroups(cx.store, &group, Vec::new()).await?;
+        if !changes.leave_first(cx.store).await? {
+            return changes.delete(cx.store, &group).await;
         }
         found = by_id(cx.store, &group.id).await?;
     }

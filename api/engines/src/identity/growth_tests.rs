@@ -56,8 +56,11 @@ impl Rows for Steps<'_> {
 }
 
 fn create(mount: &TestMount<'_>, kind: &str, count: usize) -> Vec<String> {
+    // Large records, so that few are needed.
+    let v = "v".repeat(500);
+    let body = json!({ "metadata": { "a": v, "b": v, "c": v, "d": v, "e": v } });
     let id = |_| {
-        let created = mount.data(Operation::Write, kind, "{}").unwrap();
+        let created = mount.data(Operation::Write, kind, &body).unwrap();
         created["id"].as_str().unwrap().to_owned()
     };
     (0..count).map(id).collect()
@@ -107,11 +110,15 @@ fn many_subgroups_join_leave_and_lose_their_group_in_steps() {
         check(&mount.data);
     }
     assert_eq!(stored(&mount, outer).version, 3);
+    let parent = create(&mount, "group", 1).remove(0);
+    nest(&mount, &parent, std::slice::from_ref(outer)).unwrap();
     let path = format!("group/id/{outer}");
     let (_, last) = now(mount.decide(Operation::Delete, &path, "{}")).unwrap();
-    assert_eq!(last.writes.len(), 2);
+    assert_eq!(last.writes.len(), 3);
+    // Its entities inherit the parent's policies as long as it exists.
+    assert!(stored(&mount, outer).parents.contains(&parent));
     assert!(mount.data.commit(last));
-    assert_eq!(all::<Group>(&mount.data).len(), 900);
+    assert_eq!(all::<Group>(&mount.data).len(), 901);
     check(&mount.data);
 }
 

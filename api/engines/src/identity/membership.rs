@@ -4,9 +4,9 @@
 //!
 //! Invariants
 //! - Every ID is checked before the first step.
-//! - Members leave before the group's policies change, and join after that. So between the steps each has the rights that it had
-//!   before the request, or those that it will have.
-//! - Both sides of a link between two groups change in the same step.
+//! - Members leave before the group's policies change, and join after that. So between the steps a member has the group's old policies,
+//!   its new ones, or none. One that leaves by one path and joins by another has none for a while.
+//! - Both sides of a link between two groups change in the same step. Only the parents of a deleted group may list it a little longer.
 //! - A step is conditional on the group, and on the absence of a cycle.
 //! - Repeating an interrupted request completes it.
 
@@ -29,7 +29,8 @@ const STEP_ATTEMPTS: usize = 8;
 pub(super) struct Changes {
     group: String,
     now_ms: u64,
-    step_bytes: usize,
+    /// What one entry holds besides the group's record.
+    room: usize,
     /// Those that leave come first.
     moves: Vec<Move>,
 }
@@ -45,8 +46,6 @@ struct Move {
 enum Kind {
     Entity,
     Subgroup,
-    /// A group that this one leaves.
-    Parent,
 }
 
 impl Changes {
@@ -55,7 +54,7 @@ impl Changes {
         Self {
             group: group.id.clone(),
             now_ms,
-            step_bytes: STEP_BYTES,
+            room: ENTRY_BYTES,
             moves: Vec::new(),
         }
     }
@@ -101,25 +100,44 @@ impl Changes {
         }
         // Each step rewrites the group too.
         let links = group.parents.len() + group.members.len().max(wanted.len());
-        let room = ENTRY_BYTES.saturating_sub(links * LINK_BYTES);
-        self.step_bytes = room.clamp(STEP_BYTES / 16, STEP_BYTES);
+        self.room = ENTRY_BYTES.saturating_sub(links * LINK_BYTES);
+        let grows = wanted.len() > group.members.len();
+        if self.room == 0 && grows && self.bytes(Kind::Subgroup) > STEP_BYTES {
+            return Err(Failure::EntryTooLarge(format!(
+                "member_group_ids: a group cannot have more than {} member and parent groups",
+                ENTRY_BYTES / LINK_BYTES
+            )));
+        }
         self.moves.sort_by_key(|one| one.joins);
         refuse_cycle(store, group, &self.moves).await
     }
 
-    /// What unlinks `group` from all other groups.
-    pub(super) async fn unlinking(
+    /// Deletes `group`, which its last subgroups leave by these changes. It goes in the first commit, with all that it inherits, also
+    /// if its parents take further ones.
+    pub(super) async fn delete(
+        &self,
         store: &Transaction<'_>,
         group: &Group,
-        now_ms: u64,
-    ) -> Result<Self, Failure> {
-        let mut changes = Self::of(group, now_ms);
-        changes.set_subgroups(store, group, Vec::new()).await?;
+    ) -> Result<(), Failure> {
+        self.write(store, &self.moves).await?;
+        save(store, std::slice::from_ref(group), &[])?;
+        let mut bytes = self.bytes(Kind::Subgroup);
         for id in &group.parents {
             let len = stored_len::<Group>(store, id).await?;
-            changes.add(id, Kind::Parent, false, len.unwrap_or_default());
+            let own = len.unwrap_or_default() + OVERHEAD_BYTES;
+            if bytes > 0 && bytes + own > ENTRY_BYTES {
+                store.save().await?;
+                bytes = 0;
+            }
+            bytes += own;
+            if let Some(old) = by_id::<Group>(store, id).await? {
+                let mut new = old.clone();
+                new.members.remove(&group.id);
+                new.touch(self.now_ms);
+                save(store, &[old], &[new])?;
+            }
         }
-        Ok(changes)
+        Ok(())
     }
 
     fn add(&mut self, id: &str, kind: Kind, joins: bool, len: usize) {
@@ -131,9 +149,14 @@ impl Changes {
         });
     }
 
+    fn bytes(&self, kind: Kind) -> usize {
+        let moves = self.moves.iter().filter(|one| one.kind == kind);
+        moves.map(|one| one.bytes).sum()
+    }
+
     fn needs_steps(&self) -> bool {
-        self.moves.len() > 1
-            && self.moves.iter().map(|one| one.bytes).sum::<usize>() > self.step_bytes
+        let (entities, subgroups) = (self.bytes(Kind::Entity), self.bytes(Kind::Subgroup));
+        self.moves.len() > 1 && (entities > STEP_BYTES || entities + subgroups > self.room)
     }
 
     /// If the changes need several steps, commits those in which members leave. Returns whether it has: what the request has read is
@@ -168,7 +191,7 @@ impl Changes {
             let mut bytes = 0;
             let fitting = moves.iter().take_while(|one| {
                 bytes += one.bytes;
-                bytes <= self.step_bytes
+                bytes <= self.room.clamp(STEP_BYTES / 16, STEP_BYTES)
             });
             let (step, rest) = moves.split_at(fitting.count().max(1));
             let committed = self.commit_step(store, step).await;
@@ -234,24 +257,13 @@ impl Changes {
         let mut group = stored.clone();
         let (mut before, mut after) = (vec![stored], Vec::new());
         for one in moves.iter().filter(|one| one.kind != Kind::Entity) {
-            let is_parent = one.kind == Kind::Parent;
             let old = by_id::<Group>(store, &one.id).await?;
-            let links = if is_parent {
-                &mut group.parents
-            } else {
-                &mut group.members
-            };
-            set(links, &one.id, one.joins && old.is_some());
+            set(&mut group.members, &one.id, one.joins && old.is_some());
             let Some(old) = old else {
                 continue;
             };
             let mut new = old.clone();
-            let links = if is_parent {
-                &mut new.members
-            } else {
-                &mut new.parents
-            };
-            set(links, &self.group, one.joins);
+            set(&mut new.parents, &self.group, one.joins);
             new.touch(self.now_ms);
             before.push(old);
             after.push(new);

@@ -92,7 +92,7 @@ impl Core {
         let store = Transaction::new(&rows);
         let login = (mount.accessor.as_str(), entry.issued_ms);
         if identity::refresh_groups(&store, &entry.entity_id, login, group_aliases).await? {
-            let mut batch = gather(&rows, store.finish());
+            let mut batch = self.gather_login(&rows, store.finish()).await?;
             rights::changed(&mut batch);
             let deadline = Instant::now() + REFRESH_TIMEOUT;
             self.storage()
@@ -122,7 +122,7 @@ impl Core {
             ..strongroom_kit::Alias::default()
         };
         let found = identity::of_login(&store, now_ms, accessor, &alias, &[]).await?;
-        let mut batch = gather(&rows, store.finish());
+        let mut batch = self.gather_login(&rows, store.finish()).await?;
         if found.changed_rights {
             rights::changed(&mut batch);
         }
