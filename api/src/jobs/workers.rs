@@ -98,8 +98,7 @@ impl Workers {
         let table = core.mounts().current(core.storage()).await?;
         // Both in another order each time, so that it is not always the same who find no place.
         let mounts: HashMap<_, _> = table
-            .mounts
-            .values()
+            .periodic()
             .map(|mount| (mount.uuid.as_str(), mount))
             .collect();
         let (storage, mut queues) = (core.storage(), HashSet::new());
@@ -109,7 +108,8 @@ impl Workers {
             self.due_poll.end(queues.is_empty());
         }
         for queue in queues {
-            let mount = queue.split_once('/').and_then(|(uuid, _)| mounts.get(uuid));
+            let uuid = queue.split_once('/').map(|(uuid, _)| uuid);
+            let mount = uuid.and_then(|uuid| table.with_uuid(uuid));
             let tenant = mount.and_then(|mount| mount.namespace.tenant());
             self.begin((Work::TakeBack, queue.clone()), tenant, now, |state| {
                 let (core, tries) = (Arc::clone(core), !state.pause.is_zero());
