@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 use crate::{
     certs,
     config::Urls,
-    expiry,
+    expiry, heavy,
     keys::{self, PrivateKey, Scheme},
     revocation::Revocation,
     x509,
@@ -402,6 +402,7 @@ pub(crate) async fn keep_issuer(
 ) -> Result<(String, bool), Failure> {
     let certificate = BASE64_STANDARD.encode(der);
     for id in register.issuers.keys() {
+        heavy::cooperate().await;
         let known = cx.store.get::<Issuer>(id).await?;
         if known.is_some_and(|known| known.certificate == certificate) {
             return Ok((id.clone(), false));
@@ -507,15 +508,15 @@ pub(crate) async fn connect(
             all.push((id.clone(), issuer.der()?, issuer));
         }
     }
-    let parsed: Vec<_> = all
+    let ders: Vec<_> = all
         .iter()
-        .map(|(id, der, _)| Ok((id.as_str(), x509::certificate(der)?)))
-        .collect::<Result<_, Failure>>()?;
-    for (id, der, issuer) in &all {
+        .map(|(id, der, _)| (id.clone(), der.clone()))
+        .collect();
+    let chains = heavy::run_if(ders.len() >= MANY_ISSUERS, move || chains(&ders)).await??;
+    for ((id, der, issuer), chain) in all.iter().zip(chains) {
         let certificate = x509::certificate(der)?;
         let public = BASE64_STANDARD.encode(certificate.public_key().raw);
         let key_id = keys.get(&public).cloned().unwrap_or_default();
-        let chain = follow(id, &certificate, &parsed);
         if (&key_id, &chain) != (&issuer.key_id, &issuer.chain) {
             let issuer = Issuer {
                 key_id,
@@ -532,6 +533,21 @@ pub(crate) async fn connect(
         }
     }
     Ok(())
+}
+
+/// Issuers from which verifying who has signed whom is heavy work.
+const MANY_ISSUERS: usize = 16;
+
+/// The chain of each of these issuers, which are IDs with certificates.
+fn chains(issuers: &[(String, Vec<u8>)]) -> Result<Vec<Vec<String>>, Failure> {
+    let parsed: Vec<_> = issuers
+        .iter()
+        .map(|(id, der)| Ok((id.as_str(), x509::certificate(der)?)))
+        .collect::<Result<_, Failure>>()?;
+    let chains = parsed
+        .iter()
+        .map(|(id, certificate)| follow(id, certificate, &parsed));
+    Ok(chains.collect())
 }
 
 /// Ids from `id` upwards: after each those that have signed it. Cross-signed ones have several.

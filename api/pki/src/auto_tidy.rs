@@ -10,7 +10,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Change, Cx, Failure, Feature, Kept, Seconds, duration, fields};
 
-use crate::tidy::{self, NOTHING, Tidy};
+use crate::{
+    acme,
+    tidy::{self, NOTHING, Tidy},
+};
 
 /// How often the leader checks whether automatic tidying is due.
 pub(crate) const POLL: Duration = Duration::from_secs(60);
@@ -273,8 +276,18 @@ impl Kept for LastAuto {
     const FOLDER: &str = "auto-tidy";
 }
 
+/// The leader's periodic work.
+pub(crate) async fn periodically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    // A failure here must not hold up tidy.
+    let nonces = acme::clear_nonces(cx).await;
+    Box::pin(tidy::resume(cx)).await?;
+    Box::pin(automatically(cx)).await?;
+    cx.store.save().await?;
+    nonces
+}
+
 /// Tidies as `config/auto-tidy` says, if it is due. A round that is cut off goes on [`POLL`] later.
-pub(crate) async fn automatically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+async fn automatically(cx: Cx<'_>) -> Result<(), Failure> {
     static FIRST_POLL_MS: OnceLock<u64> = OnceLock::new();
     let now_ms = cx.request.now_ms;
     let since_startup = FIRST_POLL_MS.get_or_init(|| now_ms).abs_diff(now_ms) / 1000;
@@ -290,7 +303,7 @@ pub(crate) async fn automatically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     if last.is_some_and(|last| last.0.abs_diff(now_ms) / 1000 < auto.interval_duration.0) {
         return Ok(());
     }
-    let status = tidy::run(cx, &auto.tidy(), None).await?;
+    let status = tidy::completely(cx, &auto.tidy()).await?;
     cx.store.put("", &LastAuto(now_ms))?;
     cx.store.put("", &status)
 }

@@ -229,7 +229,7 @@ async fn key_for(
     match exported {
         "existing" => {
             let id = register.key(key_ref)?.to_owned();
-            let key = private_key(cx, &id).await?;
+            let key = private_key(cx, &id).await?.parsed().await?;
             Ok((id, key, false))
         }
         "internal" | "exported" => {

@@ -21,7 +21,7 @@ const FOLDER: &str = "certs";
 
 /// Stores a certificate that expires at `not_after`.
 pub(crate) fn keep(cx: Cx<'_>, serial: &str, der: &[u8], not_after: i64) {
-    expiry::add(cx, serial, not_after);
+    expiry::add(cx, serial, not_after, false);
     let path = format!("{FOLDER}/{serial}");
     cx.store
         .write(path, Some(Zeroizing::new(der.to_vec())), false);
@@ -40,6 +40,7 @@ pub(crate) async fn find(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Fa
 
 /// The same for who looks through many.
 pub(crate) async fn glance(cx: Cx<'_>, serial: &str) -> Result<Option<Vec<u8>>, Failure> {
+    crate::heavy::cooperate().await;
     let found = cx.store.glance(&format!("{FOLDER}/{serial}"), false).await;
     Ok(found?.map(|der| der.to_vec()))
 }
@@ -114,7 +115,7 @@ pub(crate) async fn show(cx: Cx<'_>, Serial { serial }: Serial) -> Result<Data<S
     };
     let crl = crl::current(cx, "", which).await?;
     Ok(Data(Shown {
-        certificate: short(x509::pem("X509 CRL", &crl.der)),
+        certificate: crl.pem().await?.trim_end().to_owned(),
         ..Shown::default()
     }))
 }

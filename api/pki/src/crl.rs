@@ -14,9 +14,11 @@ use crate::{
     asn1::{self, Extension},
     authorities::{Issuer, Register, Signer, private_key},
     config::{CrlSettings, seconds, urls_of},
-    crl_cache::{self, Built, Version},
+    crl_cache::{self, Built, Guard, SignedCrl, Version},
+    crl_entries::{Entries, Span},
+    crl_log::List,
+    heavy,
     issue::issuer_in_path,
-    revocation::{self, List},
     time,
     x509::{self, Crl},
 };
@@ -28,50 +30,72 @@ pub(crate) enum Which {
     Delta,
 }
 
-/// A signed CRL.
-#[derive(Default)]
-pub(crate) struct Current {
-    pub(crate) der: Arc<Vec<u8>>,
-    /// `thisUpdate`, in seconds since the Unix epoch.
-    this_update: i64,
+/// What is stored about a CRL, apart from its entries.
+struct State {
+    list: List,
+    settings: CrlSettings,
+    version: Version,
+    span: Span,
+}
+
+impl State {
+    /// Reads it, and renews the complete CRL if that is about to expire.
+    async fn read(cx: Cx<'_>, crl: &str, which: Which) -> Result<Self, Failure> {
+        // The list first: settings that are older than it must not be cached under its version.
+        let mut list = List::load(cx, crl).await?;
+        let settings = CrlSettings::load(cx).await?;
+        let expiry = seconds(&settings.expiry);
+        let grace = seconds(&settings.auto_rebuild_grace_period).min(expiry / 2);
+        let is_due = cx.request.now_ms >= after(list.complete_at, expiry - grace);
+        // The entries are those of committed positions: this request's renewal may fail.
+        let base = if is_due { list.latest() } else { list.base() };
+        let (since, until) = match which {
+            Which::Complete => (None, base),
+            Which::Delta => (Some(base), list.latest()),
+        };
+        let stored = list.size;
+        if is_due {
+            list = list.renewed(cx, crl)?;
+        }
+        let version = Version {
+            position: match which {
+                Which::Complete => list.base(),
+                Which::Delta => list.latest(),
+            },
+            is_committed: !is_due,
+        };
+        Ok(Self {
+            list,
+            settings,
+            version,
+            span: Span {
+                since,
+                until,
+                stored,
+            },
+        })
+    }
 }
 
 /// The CRL of the issuer that `reference` names.
-pub(crate) async fn current(cx: Cx<'_>, reference: &str, which: Which) -> Result<Current, Failure> {
+pub(crate) async fn current(cx: Cx<'_>, reference: &str, which: Which) -> Built {
     let register = Register::load(cx).await?;
     let id = register.issuer(reference)?;
     let crl = &cx.store.need::<Issuer>(id).await?.crl;
-    let settings = CrlSettings::load(cx).await?;
-    let mut list = cx.store.get::<List>(crl).await?.unwrap_or_default();
-    let expiry = seconds(&settings.expiry);
-    let grace = seconds(&settings.auto_rebuild_grace_period).min(expiry / 2);
-    let is_due = cx.request.now_ms >= after(list.complete_at, expiry - grace);
-    if is_due {
-        revocation::renew(cx, crl).await?;
-        list = cx.store.need::<List>(crl).await?;
-    }
-    let (number, at) = number_and_time(&list, which);
-    let version = Version {
-        number,
-        at,
-        is_committed: !is_due,
-    };
+    let mut state = State::read(cx, crl, which).await?;
     let name = format!("{}/{crl}/{which:?}", cx.request.mount.accessor);
-    let build = async {
-        let signer = signing_issuer(cx, &register, id, crl).await?;
-        build(cx, &signer, &settings, &list, which).await
-    };
-    Ok(Current {
-        der: crl_cache::get(&name, version, Box::pin(build)).await?,
-        this_update: time::seconds(at),
-    })
-}
-
-fn number_and_time(list: &List, which: Which) -> (u64, u64) {
-    match which {
-        Which::Complete => (list.complete, list.complete_at),
-        Which::Delta => (list.number, list.changed_at),
+    let mut cache = crl_cache::lock(name).await;
+    if state.version.is_committed && cache.find(&state.version).is_none() {
+        // The newest version also serves all requests that are waiting.
+        state = State::read(cx, crl, which).await?;
     }
+    if let Some(built) = cache.find(&state.version) {
+        return built;
+    }
+    let signer = Box::pin(signing_issuer(cx, &register, id, crl)).await?;
+    let built = Box::pin(build(cx, &signer, &state, which, &mut cache)).await?;
+    cache.keep(state.version, built.clone());
+    built
 }
 
 /// So many seconds after a time in milliseconds.
@@ -107,39 +131,48 @@ async fn signing_issuer(
     ))
 }
 
+/// An outer error is not cached.
 async fn build(
     cx: Cx<'_>,
     signer: &Signer,
-    settings: &CrlSettings,
-    list: &List,
+    state: &State,
     which: Which,
+    cache: &mut Guard,
 ) -> Result<Built, Failure> {
-    let crl = &signer.issuer.crl;
-    let revoked = match (settings.disable, which) {
-        (true, _) => Vec::new(),
-        (false, Which::Complete) => revocation::between(cx, crl, 0..=list.complete_at).await?,
-        (false, Which::Delta) => revocation::since_complete(cx, crl, list).await?,
-    };
-    if let Err(too_large) = settings.check_size(revoked.len()) {
+    let State {
+        list,
+        settings,
+        version,
+        span,
+    } = state;
+    let mut entries = Arc::<Entries>::default();
+    if !settings.disable {
+        entries = Entries::load(cx, &signer.issuer.crl, span, cache.entries()).await?;
+        cache.keep_entries(Arc::clone(&entries));
+    }
+    if let Err(too_large) = settings.check_size(entries.count()) {
         return Ok(Err(too_large));
     }
-    let issuer = x509::certificate(&signer.der)?;
-    let (number, at) = number_and_time(list, which);
-    let base = (which == Which::Delta).then_some(list.complete);
-    let mut extensions = standard_extensions(signer, number, base)?;
+    let (base, modified) = match which {
+        Which::Complete => (None, list.base_modified()),
+        Which::Delta => (Some(list.base().number), list.latest_modified()),
+    };
+    let mut extensions = standard_extensions(signer, version.position.number, base)?;
     if which == Which::Complete && settings.enable_delta {
         extensions.extend(freshest_crl(cx, signer).await?);
     }
     let crl = Crl {
-        issuer: issuer.subject().as_raw(),
-        this_update: time::seconds(at),
+        issuer: x509::certificate(&signer.der)?.subject().as_raw().to_vec(),
+        this_update: time::seconds(version.position.at),
         // A delta is of no use without its complete CRL.
         next_update: time::seconds(after(list.complete_at, seconds(&settings.expiry))),
-        revoked: &revoked,
-        extensions: &extensions,
+        extensions,
     };
-    let der = crl.signed(&signer.key, signer.revocation_scheme()).await?;
-    Ok(Ok(Arc::new(der)))
+    let scheme = signer.revocation_scheme();
+    let is_heavy = entries.der().len() >= heavy::LARGE_BYTES;
+    let unsigned = heavy::run_if(is_heavy, move || crl.unsigned(scheme, entries.der())).await?;
+    let der = signer.key.signed(scheme, unsigned).await?;
+    Ok(Ok(Arc::new(SignedCrl::new(der, modified))))
 }
 
 /// The extensions of every CRL. A delta has the number of its complete CRL as `base`.
@@ -168,10 +201,10 @@ async fn freshest_crl(cx: Cx<'_>, signer: &Signer) -> Result<Option<Extension>, 
 }
 
 /// The CRL that the request's path names.
-async fn requested(cx: Cx<'_>) -> Result<Current, Failure> {
+async fn requested(cx: Cx<'_>) -> Built {
     let reference = issuer_in_path(cx).unwrap_or_default();
     if reference.is_empty() && Register::load(cx).await?.default_issuer.is_empty() {
-        return Ok(Current::default());
+        return Ok(Arc::default());
     }
     let is_delta = cx.request.path.contains("crl/delta");
     let which = if is_delta {
@@ -182,37 +215,38 @@ async fn requested(cx: Cx<'_>) -> Result<Current, Failure> {
     current(cx, reference, which).await
 }
 
-impl Current {
-    /// Adds `Last-Modified`, against which the API evaluates `If-Modified-Since`. It is the end of the second of `thisUpdate`, and is sent
-    /// only after that: a second revocation within the same second must not look unmodified.
-    fn dated(&self, cx: Cx<'_>, mut answer: Answer) -> Answer {
-        let modified = self.this_update.saturating_add(1);
-        if !self.der.is_empty() && modified <= time::seconds(cx.request.now_ms) {
-            answer
-                .headers
-                .extend(time::http(modified).map(|date| ("last-modified", date)));
-        }
+/// Adds `Last-Modified`, against which the API evaluates `If-Modified-Since`. A CRL that changes more than once in a second takes dates in
+/// the future, and those are not sent before they have come.
+fn dated(cx: Cx<'_>, crl: &SignedCrl, mut answer: Answer) -> Answer {
+    if !crl.der.is_empty() && crl.modified <= time::seconds(cx.request.now_ms) {
+        let date = time::http(crl.modified);
         answer
+            .headers
+            .extend(date.map(|date| ("last-modified", date)));
     }
+    answer
 }
 
 /// The CRL in DER; empty if the mount has no issuer yet.
 pub(crate) async fn der(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let crl = requested(cx).await?;
-    Ok(crl.dated(cx, Raw("application/pkix-crl", crl.der.to_vec()).answer()?))
+    Ok(dated(
+        cx,
+        &crl,
+        Raw("application/pkix-crl", crl.der.clone()).answer()?,
+    ))
 }
 
 /// The CRL in PEM; empty if the mount has no issuer yet.
 pub(crate) async fn pem(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let crl = requested(cx).await?;
-    let text = match crl.der.as_slice() {
-        [] => String::new(),
-        der => x509::pem("X509 CRL", der),
+    let text = if crl.der.is_empty() {
+        ""
+    } else {
+        crl.pem().await?
     };
-    Ok(crl.dated(
-        cx,
-        Raw("application/x-pem-file", text.into_bytes()).answer()?,
-    ))
+    let body = Raw("application/x-pem-file", text.as_bytes().to_vec());
+    Ok(dated(cx, &crl, body.answer()?))
 }
 
 /// A CRL in a JSON response.
@@ -226,7 +260,7 @@ pub(crate) struct CrlResponse {
 pub(crate) async fn json(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let crl = requested(cx).await?;
     let response = CrlResponse {
-        crl: x509::pem("X509 CRL", &crl.der),
+        crl: crl.pem().await?.to_owned(),
     };
-    Ok(crl.dated(cx, Answer::of(&response)?))
+    Ok(dated(cx, &crl, Answer::of(&response)?))
 }

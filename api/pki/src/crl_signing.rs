@@ -12,9 +12,12 @@ use crate::{
     asn1::{self, Extension},
     authorities::Signer,
     crl::{self, CrlResponse},
-    keys, time,
+    heavy, keys, time,
     x509::{self, Crl, Revoked},
 };
+
+/// CRLs from which verifying their signatures is heavy work.
+const MANY_CRLS: usize = 8;
 
 /// Declares a request with the fields that both endpoints have.
 macro_rules! crl_request {
@@ -91,9 +94,22 @@ struct RequestedExtension {
 pub(crate) async fn resign(cx: Cx<'_>, request: ResignRequest) -> Result<Answer, Failure> {
     let options = request.options()?;
     let signer = Signer::find(cx, &request.issuer_ref, "crl-signing").await?;
+    let (crls, issuer) = (request.crls, signer.der.clone());
+    let is_heavy = crls.len() >= MANY_CRLS
+        || crls.iter().map(String::len).sum::<usize>() >= heavy::LARGE_BYTES;
+    let (entries, has_conflict) = heavy::run_if(is_heavy, move || merge(&crls, &issuer)).await??;
+    let answer = options.sign(cx, &signer, entries, Vec::new()).await?;
+    if has_conflict {
+        return Ok(answer.warn("Duplicate serial numbers with different revocation times detected, using the oldest revocation time"));
+    }
+    Ok(answer)
+}
+
+/// The encoded entries of all `crls`, and whether a serial number had several revocation times.
+fn merge(crls: &[String], issuer: &[u8]) -> Result<(Vec<u8>, bool), Failure> {
     let (mut merged, mut has_conflict) = (BTreeMap::new(), false);
-    for (index, text) in request.crls.iter().enumerate() {
-        let entries = entries_of(text, &signer)
+    for (index, text) in crls.iter().enumerate() {
+        let entries = entries_of(text, issuer)
             .map_err(|why| Failure::BadRequest(format!("CRL index: {index} {why}")))?;
         for entry in entries {
             match merged.entry(entry.serial.clone()) {
@@ -109,16 +125,14 @@ pub(crate) async fn resign(cx: Cx<'_>, request: ResignRequest) -> Result<Answer,
             }
         }
     }
-    let revoked: Vec<_> = merged.into_values().collect();
-    let answer = options.sign(cx, &signer, &revoked, Vec::new()).await?;
-    if has_conflict {
-        return Ok(answer.warn("Duplicate serial numbers with different revocation times detected, using the oldest revocation time"));
-    }
-    Ok(answer)
+    Ok((
+        merged.values().flat_map(Revoked::der).collect(),
+        has_conflict,
+    ))
 }
 
-/// The entries of a CRL that `signer` has signed.
-fn entries_of(text: &str, signer: &Signer) -> Result<Vec<Revoked>, Failure> {
+/// The entries of a CRL that the owner of the certificate `issuer` has signed.
+fn entries_of(text: &str, issuer: &[u8]) -> Result<Vec<Revoked>, Failure> {
     let blocks = pem::blocks(text).unwrap_or_default();
     let [block] = blocks.as_slice() else {
         return Err(Failure::bad("should be exactly one PEM block"));
@@ -126,7 +140,7 @@ fn entries_of(text: &str, signer: &Signer) -> Result<Vec<Revoked>, Failure> {
     let Ok(([], crl)) = CertificateRevocationList::from_der(&block.der) else {
         return Err(Failure::bad("could not be parsed"));
     };
-    let issuer = x509::certificate(&signer.der)?;
+    let issuer = x509::certificate(issuer)?;
     let (signed, signature) = (crl.tbs_cert_list.as_ref(), &crl.signature_value.data);
     if crl.issuer().as_raw() != issuer.subject().as_raw()
         || !keys::verifies(
@@ -153,16 +167,23 @@ fn entries_of(text: &str, signer: &Signer) -> Result<Vec<Revoked>, Failure> {
 /// Signs a CRL with the entries and extensions of the request.
 pub(crate) async fn sign(cx: Cx<'_>, request: SignRequest) -> Result<Answer, Failure> {
     let options = request.options()?;
-    let entries = request.revoked_certs.iter().enumerate();
-    let revoked = entries.map(|(index, entry)| {
-        entry
-            .parse()
-            .map_err(|why| Failure::BadRequest(format!("revoked_certs entry {index}: {why}")))
-    });
-    let revoked = revoked.collect::<Result<Vec<_>, _>>()?;
+    let requested = request.revoked_certs;
+    let is_heavy = requested.len() >= heavy::MANY_ENTRIES;
+    let entries = heavy::run_if(is_heavy, move || encode_entries(&requested)).await??;
     let extensions = parse_extensions(&request.extensions)?;
     let signer = Signer::find(cx, &request.issuer_ref, "crl-signing").await?;
-    options.sign(cx, &signer, &revoked, extensions).await
+    options.sign(cx, &signer, entries, extensions).await
+}
+
+fn encode_entries(requested: &[RequestedEntry]) -> Result<Vec<u8>, Failure> {
+    let mut der = Vec::new();
+    for (index, entry) in requested.iter().enumerate() {
+        let revoked = entry
+            .parse()
+            .map_err(|why| Failure::BadRequest(format!("revoked_certs entry {index}: {why}")))?;
+        der.extend(revoked.der());
+    }
+    Ok(der)
 }
 
 impl RequestedEntry {
@@ -245,7 +266,7 @@ impl Options {
         &self,
         cx: Cx<'_>,
         signer: &Signer,
-        revoked: &[Revoked],
+        entries: Vec<u8>,
         extra: Vec<Extension>,
     ) -> Result<Answer, Failure> {
         let issuer = x509::certificate(&signer.der)?;
@@ -253,18 +274,26 @@ impl Options {
         extensions.extend(extra);
         let now = time::seconds(cx.request.now_ms);
         let crl = Crl {
-            issuer: issuer.subject().as_raw(),
+            issuer: issuer.subject().as_raw().to_vec(),
             this_update: now,
             next_update: now.saturating_add(self.lifetime),
-            revoked,
-            extensions: &extensions,
+            extensions,
         };
-        let der = crl.signed(&signer.key, signer.revocation_scheme()).await?;
-        let crl = if self.is_der {
-            BASE64_STANDARD.encode(der)
-        } else {
-            x509::pem("X509 CRL", &der)
+        let (scheme, is_heavy) = (
+            signer.revocation_scheme(),
+            entries.len() >= heavy::LARGE_BYTES,
+        );
+        let unsigned = heavy::run_if(is_heavy, move || crl.unsigned(scheme, &entries)).await?;
+        let der = signer.key.signed(scheme, unsigned).await?;
+        let is_der = self.is_der;
+        let format = move || {
+            if is_der {
+                BASE64_STANDARD.encode(der)
+            } else {
+                x509::pem("X509 CRL", &der)
+            }
         };
+        let crl = heavy::run_if(is_heavy, format).await?;
         Answer::of(&CrlResponse { crl })
     }
 }

@@ -1,125 +1,240 @@
-//! The index of stored certificates by expiry, so that tidy reads only those that have expired.
+//! Removes expired certificates and their revocations, which it finds through two indexes by expiry.
 //!
-//! An entry is an empty value at `expiry/HOUR/SERIAL,NOT_AFTER`, with both times counted from the Unix epoch.
-//!
-//! Invariants
-//! - Entries are written from feature level 2 on, together with their certificate. [`backfill`] adds those of older certificates.
-//! - An entry only nominates a certificate: tidy decides by the certificate itself.
+//! Revoked certificates have an index of their own, so that a tidy of one kind does not read the other.
 
-use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Feature, Kept, store::nothing};
+use std::collections::BTreeMap;
 
-use crate::{certs, x509};
+use strongroom_kit::{Cx, Failure};
 
-/// Changing it loses the stored entries.
-const FOLDER: &str = "expiry";
-/// Entries that one command of the backfill writes.
-const STEP: usize = 200;
+use crate::{
+    certs,
+    crl_log::{self, Entry},
+    revocation::{self, Revocation},
+    time_index::{self, Backfill, Index},
+    x509,
+};
 
-/// How far the certificates from before feature level 2 are indexed.
-#[derive(Default, Serialize, Deserialize)]
-struct Backfill {
-    /// The last serial number that was indexed.
-    after: String,
-    is_complete: bool,
+const UNREVOKED: Index = Index("certs");
+const REVOKED: Index = Index("revoked");
+const BACKFILL: &str = "certs";
+/// Certificates that one command removes: a revoked one takes about a kilobyte of it.
+const STEP: usize = 100;
+/// Attempts to commit a step, which conflicts with every concurrent revocation on the same CRL.
+const ATTEMPTS: usize = 16;
+
+/// Indexes a stored certificate.
+pub(crate) fn add(cx: Cx<'_>, serial: &str, not_after: i64, is_revoked: bool) {
+    let index = if is_revoked { REVOKED } else { UNREVOKED };
+    index.add(cx, serial, not_after);
 }
 
-impl Kept for Backfill {
-    const FOLDER: &str = "expiry-backfill";
-}
-
-/// Whether the cluster's feature level allows the index.
-pub(crate) fn is_enabled(cx: Cx<'_>) -> bool {
-    cx.store.feature_level() >= Feature::VaultSettings.level()
-}
-
-fn entry_path(serial: &str, not_after: i64) -> String {
-    format!(
-        "{FOLDER}/{}/{serial},{not_after}",
-        not_after.div_euclid(3600)
-    )
-}
-
-/// Indexes a certificate that is being stored.
-pub(crate) fn add(cx: Cx<'_>, serial: &str, not_after: i64) {
-    if is_enabled(cx) {
-        cx.store
-            .write(entry_path(serial, not_after), Some(nothing()), false);
-    }
-}
-
-/// Removes an entry.
-pub(crate) fn remove(cx: Cx<'_>, serial: &str, not_after: i64) {
-    cx.store.write(entry_path(serial, not_after), None, false);
+/// Moves a certificate to the index of revoked ones.
+pub(crate) fn mark_revoked(cx: Cx<'_>, serial: &str, not_after: i64) {
+    UNREVOKED.remove(cx, serial, not_after);
+    REVOKED.add(cx, serial, not_after);
 }
 
 /// Spares a mount without certificates the backfill.
 pub(crate) async fn initialize(cx: Cx<'_>) -> Result<(), Failure> {
-    if is_enabled(cx)
-        && !cx.store.contains::<Backfill>("").await?
+    if time_index::is_enabled(cx)
+        && Backfill::resume(cx, BACKFILL, 0).await?.is_some()
         && certs::serials(cx).await?.is_empty()
     {
-        cx.store.put(
-            "",
-            &Backfill {
-                is_complete: true,
-                ..Backfill::default()
-            },
-        )?;
+        Backfill::skip(cx, BACKFILL)?;
     }
     Ok(())
 }
 
 /// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are indexed.
 pub(crate) async fn backfill(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
-    let mut progress = cx.store.get::<Backfill>("").await?.unwrap_or_default();
-    if progress.is_complete {
+    let Some(mut backfill) = Backfill::resume(cx, BACKFILL, limit).await? else {
         return Ok(true);
-    }
+    };
     let mut serials = certs::serials(cx).await?;
-    serials.retain(|serial| *serial > progress.after);
-    let is_last_round = serials.len() <= limit;
-    serials.truncate(limit);
-    for step in serials.chunks(STEP) {
-        for serial in step {
-            if let Some(der) = certs::glance(cx, serial).await? {
-                add(cx, serial, x509::not_after(&der)?);
-            }
-            progress.after.clone_from(serial);
+    serials.retain(|serial| serial.as_str() > backfill.after());
+    for serial in serials {
+        if let Some(der) = certs::glance(cx, &serial).await? {
+            let is_revoked = revocation::glance(cx, &serial).await?;
+            add(cx, &serial, x509::not_after(&der)?, is_revoked);
         }
-        cx.store.put("", &progress)?;
-        cx.store.save().await?;
+        if !backfill.advance(cx, &serial).await? {
+            return Ok(false);
+        }
     }
-    progress.is_complete = is_last_round;
-    cx.store.put("", &progress)?;
-    cx.store.save().await?;
-    Ok(is_last_round)
+    backfill.finish(cx).await?;
+    Ok(true)
 }
 
-/// The hours in which certificates expired before `cutoff`, oldest first.
-pub(crate) async fn hours_before(cx: Cx<'_>, cutoff: i64) -> Result<Vec<i64>, Failure> {
-    let folders = cx.store.list(FOLDER).await?;
-    let hours = folders
-        .iter()
-        .filter_map(|folder| folder.strip_suffix('/')?.parse().ok());
-    let mut hours: Vec<i64> = hours
-        .filter(|hour| *hour <= cutoff.div_euclid(3600))
-        .collect();
-    hours.sort_unstable();
-    Ok(hours)
+/// How much one round of tidy does at most, for certificates and again for ACME.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    /// Records that it removes.
+    pub(crate) removals: u64,
+    /// Records from before feature level 2 that it indexes.
+    pub(crate) backfill: usize,
 }
 
-/// Serial number and expiry of the certificates that expired in `hour`, and before `cutoff`.
-pub(crate) async fn expired_in(
-    cx: Cx<'_>,
-    hour: i64,
-    cutoff: i64,
-) -> Result<Vec<(String, i64)>, Failure> {
-    let names = cx.store.list(&format!("{FOLDER}/{hour}")).await?;
-    let entries = names.iter().filter_map(|name| {
-        let (serial, not_after) = name.split_once(',')?;
-        let not_after = not_after.parse().ok().filter(|at| *at < cutoff)?;
-        Some((serial.to_owned(), not_after))
-    });
-    Ok(entries.collect())
+/// The removal of expired certificates.
+#[derive(Default)]
+pub(crate) struct Sweep {
+    /// Certificates that expired before this time are removed; `None`: none are.
+    cutoff: Option<i64>,
+    /// As `cutoff`, for revoked certificates. They stay as long as their revocation, whose expiry only they tell.
+    revoked_cutoff: Option<i64>,
+    nominated: u64,
+    step: Vec<Candidate>,
+    pub(crate) removed: u64,
+    pub(crate) removed_revocations: u64,
+}
+
+struct Candidate {
+    serial: String,
+    /// `None`: it is not stored.
+    not_after: Option<i64>,
+    /// The entry that has nominated it.
+    entry: Option<(Index, i64)>,
+}
+
+impl Sweep {
+    pub(crate) fn new(cutoff: Option<i64>, revoked_cutoff: Option<i64>) -> Self {
+        Self {
+            cutoff,
+            revoked_cutoff,
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether it has removed everything that is due.
+    pub(crate) async fn run(&mut self, cx: Cx<'_>, limits: Limits) -> Result<bool, Failure> {
+        if self.cutoff.or(self.revoked_cutoff).is_none() {
+            return Ok(true);
+        }
+        if !time_index::is_enabled(cx) {
+            return self.scan(cx, limits.removals).await;
+        }
+        let is_indexed = backfill(cx, limits.backfill).await?;
+        for (index, cutoff) in [(UNREVOKED, self.cutoff), (REVOKED, self.revoked_cutoff)] {
+            let Some(cutoff) = cutoff else {
+                continue;
+            };
+            let mut due = index.before(cutoff);
+            while let Some((serial, at)) = due.next(cx).await? {
+                let candidate = Candidate::read(cx, serial, Some((index, at))).await?;
+                if !self.nominate(cx, candidate, limits.removals).await? {
+                    return Ok(false);
+                }
+            }
+            self.commit(cx).await?;
+        }
+        Ok(is_indexed)
+    }
+
+    /// As [`Sweep::run`] at feature level 1, which has no index.
+    async fn scan(&mut self, cx: Cx<'_>, limit: u64) -> Result<bool, Failure> {
+        for serial in certs::serials(cx).await? {
+            let candidate = Candidate::read(cx, serial, None).await?;
+            if let Some(not_after) = candidate.not_after
+                && (self.is_due(not_after, false) || self.is_due(not_after, true))
+            {
+                let is_revoked = revocation::glance(cx, &candidate.serial).await?;
+                if self.is_due(not_after, is_revoked)
+                    && !self.nominate(cx, candidate, limit).await?
+                {
+                    return Ok(false);
+                }
+            }
+        }
+        self.commit(cx).await?;
+        Ok(true)
+    }
+
+    fn is_due(&self, not_after: i64, is_revoked: bool) -> bool {
+        let cutoff = if is_revoked {
+            self.revoked_cutoff
+        } else {
+            self.cutoff
+        };
+        cutoff.is_some_and(|cutoff| not_after < cutoff)
+    }
+
+    /// Adds a candidate to the step. Returns `false` if the limit prevents that; the step is then committed.
+    async fn nominate(
+        &mut self,
+        cx: Cx<'_>,
+        candidate: Candidate,
+        limit: u64,
+    ) -> Result<bool, Failure> {
+        let has_room = self.nominated < limit;
+        if has_room {
+            self.nominated += 1;
+            self.step.push(candidate);
+        }
+        if !has_room || self.step.len() >= STEP {
+            self.commit(cx).await?;
+        }
+        Ok(has_room)
+    }
+
+    async fn commit(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
+        for _ in 0..ATTEMPTS {
+            let (certificates, revocations) = self.write_step(cx).await?;
+            match cx.store.save().await {
+                Ok(()) => {
+                    self.removed += certificates;
+                    self.removed_revocations += revocations;
+                    self.step.clear();
+                    return Ok(());
+                }
+                Err(Failure::Overtaken) => {}
+                Err(other) => return Err(other),
+            }
+        }
+        Err(Failure::Overtaken)
+    }
+
+    /// Removes the candidates that are due, and gives their CRLs new numbers. Returns the counts of certificates and revocations.
+    async fn write_step(&self, cx: Cx<'_>) -> Result<(u64, u64), Failure> {
+        let (mut certificates, mut revocations) = (0, 0);
+        let mut crls = BTreeMap::<String, Vec<Entry>>::new();
+        for candidate in &self.step {
+            let serial = candidate.serial.as_str();
+            if let Some((index, at)) = candidate.entry {
+                index.remove(cx, serial, at);
+            }
+            let Some(not_after) = candidate.not_after else {
+                continue;
+            };
+            let revocation = cx.store.get::<Revocation>(serial).await?;
+            if !self.is_due(not_after, revocation.is_some()) {
+                add(cx, serial, not_after, revocation.is_some());
+                continue;
+            }
+            if let Some(revocation) = revocation {
+                let entry = revocation::forget(cx, serial, &revocation);
+                crls.entry(revocation.crl).or_default().push(entry);
+                revocations += 1;
+            }
+            certs::forget(cx, serial);
+            certificates += 1;
+        }
+        for (crl, removed) in crls {
+            crl_log::record(cx, &crl, None, removed, true).await?;
+        }
+        Ok((certificates, revocations))
+    }
+}
+
+impl Candidate {
+    async fn read(
+        cx: Cx<'_>,
+        serial: String,
+        entry: Option<(Index, i64)>,
+    ) -> Result<Self, Failure> {
+        let stored = certs::glance(cx, &serial).await?;
+        Ok(Self {
+            not_after: stored.map(|der| x509::not_after(&der)).transpose()?,
+            serial,
+            entry,
+        })
+    }
 }

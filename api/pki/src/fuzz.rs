@@ -165,7 +165,7 @@ fn csr_seeds() -> Vec<Vec<u8>> {
 
 /// A certificate that is issued for a CSR parses, and is no CA.
 fn csr(input: &[u8]) -> bool {
-    let csr = ready(KEY.signed(Scheme::Ed25519, input));
+    let csr = ready(KEY.signed(Scheme::Ed25519, input.to_vec()));
     let fields = json!({ "csr": x509::pem("CERTIFICATE REQUEST", &csr), "ttl": "1h" });
     let responses = ["sign/any", "sign-verbatim"].map(|path| write(path, &fields, &[]));
     for response in responses.iter().flatten() {

@@ -194,7 +194,7 @@ pub(crate) async fn import_key(cx: Cx<'_>, ask: ImportKey) -> Result<Data<ShownK
             "only a single key can be present within the pem_bundle for importing",
         ));
     };
-    let key = PrivateKey::read(der).ok_or_else(|| {
+    let key = PrivateKey::import(der).await?.ok_or_else(|| {
         Failure::bad("the key in pem_bundle is malformed or of an unsupported type")
     })?;
     let mut register = Register::load(cx).await?;

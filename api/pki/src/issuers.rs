@@ -16,6 +16,7 @@ use crate::{
         restore_revocation,
     },
     config::Urls,
+    heavy,
     keys::{Kind, PrivateKey, Scheme},
     page::Page,
     renewal, revocation, time, x509,
@@ -382,7 +383,8 @@ pub(crate) async fn revoke(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> 
                 continue;
             };
             if x509::is_signed_by(&own, &x509::certificate(&above.der()?)?) {
-                revocation::add(cx, &x509::serial_of(&own), &above.crl).await?;
+                let not_after = own.validity().not_after.timestamp();
+                revocation::add(cx, &x509::serial_of(&own), not_after, &above.crl).await?;
                 is_listed = true;
                 break;
             }
@@ -457,7 +459,10 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
     let mut register = Register::load(cx).await?;
     let mut made = Imported::default();
     let mut issuers = Vec::new();
-    for Block { label, der } in read(text)? {
+    let bundle = zeroize::Zeroizing::new(text.to_owned());
+    let blocks = heavy::run_if(text.len() >= heavy::LARGE_BYTES, move || read(&bundle));
+    for Block { label, der } in blocks.await?? {
+        heavy::cooperate().await;
         // Vault skips these in a bundle too.
         if matches!(label.as_str(), "X509 CRL" | "CRL") {
             continue;
@@ -478,7 +483,7 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
                 "private keys found in the PEM bundle but not allowed by the path; use /issuers/import/bundle",
             ));
         }
-        let key = PrivateKey::read(&der).ok_or_else(|| {
+        let key = PrivateKey::import(&der).await?.ok_or_else(|| {
             Failure::bad("a key in the PEM bundle is malformed or of an unsupported type")
         })?;
         let (id, is_new) = keep_key(cx, &mut register, &key, "").await?;
@@ -532,6 +537,7 @@ async fn import_warnings(
     }
     let der = issuer.der()?;
     for other_id in register.issuers.keys() {
+        heavy::cooperate().await;
         let other = cx.store.need::<Issuer>(other_id).await?.der()?;
         if renewal::differ_in_encoding(&x509::certificate(&der)?, &x509::certificate(&other)?) {
             warnings.push(format!(

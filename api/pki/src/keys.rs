@@ -1,6 +1,10 @@
 //! Private keys: making them, reading those of others, signing; and checking signatures.
 //!
 //! In: PKCS#8, PKCS#1 or SEC 1. Stored and held as PKCS#8. All of it is computed by aws-lc, but for the signatures of managed keys.
+//!
+//! Invariant: RSA keys are generated, parsed and used in the pool for CPU-heavy work. No call to an HSM waits there.
+
+use std::sync::Arc;
 
 use aws_lc_rs::{
     digest::{self, Digest, digest},
@@ -14,7 +18,7 @@ use aws_lc_rs::{
 };
 use strongroom_kit::{
     Cx, Failure,
-    aside::aside,
+    aside::{aside, long},
     fips,
     managed::{KeyType, ManagedKey, Reference},
 };
@@ -25,7 +29,10 @@ use x509_parser::{
 use yasna::{DERWriter, Tag};
 use zeroize::Zeroizing;
 
-use crate::asn1::{Known, known, sequence};
+use crate::{
+    asn1::{Known, known, sequence},
+    heavy,
+};
 
 /// Bytes that are wiped.
 pub(crate) type Bytes = Zeroizing<Vec<u8>>;
@@ -233,13 +240,18 @@ fn failed<E>(_: E) -> Failure {
 
 enum Pair {
     Rsa(rsa::KeyPair),
+    /// Bits and PKCS#8. Parsing checks the key, which is heavy, so it is part of the job that signs.
+    StoredRsa(u32, Bytes),
     Ec(&'static Curve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
     Managed(ManagedKey),
 }
 
 /// A private key.
-pub(crate) struct PrivateKey(Pair);
+pub(crate) struct PrivateKey(Arc<Pair>);
+
+/// Bytes of DER that no EC or Ed25519 key reaches, and every RSA key of a supported size.
+const MIN_RSA_DER: usize = 600;
 
 /// How a signature is made, as the signed thing names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -302,7 +314,16 @@ impl Scheme {
     }
 }
 
+fn stored_rsa(der: &[u8]) -> Result<PrivateKey, Failure> {
+    let pair = rsa::KeyPair::from_pkcs8(der).map_err(failed)?;
+    Ok(PrivateKey::new(Pair::Rsa(pair)))
+}
+
 impl PrivateKey {
+    fn new(pair: Pair) -> Self {
+        Self(Arc::new(pair))
+    }
+
     /// A new one.
     pub(crate) async fn make(kind: Kind) -> Result<Self, Failure> {
         let pair = match kind {
@@ -314,7 +335,7 @@ impl PrivateKey {
                     _ => KeySize::Rsa8192,
                 };
                 // Some tenths of a second, or many seconds.
-                let made = aside(move || rsa::KeyPair::generate(size)).await?;
+                let made = long(move || rsa::KeyPair::generate(size)).await?;
                 Pair::Rsa(made.map_err(failed)?)
             }
             Kind::Ec(bits) => {
@@ -324,38 +345,44 @@ impl PrivateKey {
             }
             Kind::Ed25519 => Pair::Ed25519(Ed25519KeyPair::generate().map_err(failed)?),
         };
-        Ok(Self(pair))
+        Ok(Self::new(pair))
     }
 
     /// One that stays in an HSM, if the mount may use it.
     pub(crate) async fn managed(cx: Cx<'_>, reference: Reference<'_>) -> Result<Self, Failure> {
         let key = cx.request.managed_keys.find(reference).await?;
-        Ok(Self(Pair::Managed(key)))
+        Ok(Self::new(Pair::Managed(key)))
     }
 
     /// Its id, if it is a managed key.
     pub(crate) fn managed_id(&self) -> Option<&str> {
-        match &self.0 {
+        match &*self.0 {
             Pair::Managed(key) => Some(&key.id),
-            Pair::Rsa(_) | Pair::Ec(..) | Pair::Ed25519(_) => None,
+            Pair::Rsa(_) | Pair::StoredRsa(..) | Pair::Ec(..) | Pair::Ed25519(_) => None,
         }
     }
 
     /// From DER of any of the usual forms; `None`: it is no key that can be used.
+    pub(crate) async fn import(der: &[u8]) -> Result<Option<Self>, Failure> {
+        let der = Zeroizing::new(der.to_vec());
+        heavy::run_if(der.len() >= MIN_RSA_DER, move || Self::read(&der)).await
+    }
+
+    /// As [`PrivateKey::import`], on the calling thread.
     pub(crate) fn read(der: &[u8]) -> Option<Self> {
         for curve in &CURVES {
             let pair = EcdsaKeyPair::from_pkcs8(curve.signs, der)
                 .or_else(|_| EcdsaKeyPair::from_private_key_der(curve.signs, der));
             if let Ok(pair) = pair {
-                return Some(Self(Pair::Ec(curve, pair)));
+                return Some(Self::new(Pair::Ec(curve, pair)));
             }
         }
         if let Ok(pair) = Ed25519KeyPair::from_pkcs8_maybe_unchecked(der) {
-            return Some(Self(Pair::Ed25519(pair)));
+            return Some(Self::new(Pair::Ed25519(pair)));
         }
         let pair = rsa::KeyPair::from_pkcs8(der).or_else(|_| rsa::KeyPair::from_der(der));
         let pair = pair.ok().filter(|pair| pair.public_modulus_len() >= 256)?;
-        Some(Self(Pair::Rsa(pair)))
+        Some(Self::new(Pair::Rsa(pair)))
     }
 
     /// What [`PrivateKey::pkcs8`] gave, when its type is known.
@@ -365,17 +392,31 @@ impl PrivateKey {
             .find(|curve| kind == "ec" && curve.bits == bits);
         match curve {
             Some(curve) => EcdsaKeyPair::from_pkcs8(curve.signs, der)
-                .map(|pair| Self(Pair::Ec(curve, pair)))
+                .map(|pair| Self::new(Pair::Ec(curve, pair)))
                 .map_err(failed),
+            None if kind == "rsa" => {
+                let der = Zeroizing::new(der.to_vec());
+                Ok(Self::new(Pair::StoredRsa(bits, der)))
+            }
             None => Self::read(der).ok_or(()).map_err(failed),
         }
     }
 
+    /// The same key, for a caller that needs its public key too.
+    pub(crate) async fn parsed(self) -> Result<Self, Failure> {
+        let Pair::StoredRsa(_, der) = &*self.0 else {
+            return Ok(self);
+        };
+        let der = der.clone();
+        aside(move || stored_rsa(&der)).await?
+    }
+
     pub(crate) fn kind(&self) -> Kind {
-        match &self.0 {
+        match &*self.0 {
             Pair::Rsa(pair) => {
                 Kind::Rsa(u32::try_from(pair.public_modulus_len() * 8).unwrap_or_default())
             }
+            Pair::StoredRsa(bits, _) => Kind::Rsa(*bits),
             Pair::Ec(curve, _) => Kind::Ec(curve.bits),
             Pair::Ed25519(_) => Kind::Ed25519,
             Pair::Managed(key) => match key.key_type {
@@ -387,11 +428,12 @@ impl PrivateKey {
 
     /// How it is stored.
     pub(crate) fn pkcs8(&self) -> Result<Bytes, Failure> {
-        Ok(Zeroizing::new(match &self.0 {
+        Ok(Zeroizing::new(match &*self.0 {
             Pair::Rsa(pair) => {
                 let der: Pkcs8V1Der<'_> = pair.as_der().map_err(failed)?;
                 der.as_ref().to_vec()
             }
+            Pair::StoredRsa(_, der) => der.to_vec(),
             Pair::Ec(_, pair) => pair.to_pkcs8v1().map_err(failed)?.as_ref().to_vec(),
             Pair::Managed(_) => {
                 return Err(Failure::bad(
@@ -404,8 +446,8 @@ impl PrivateKey {
 
     /// The form of its own type, and what PEM calls that.
     pub(crate) fn own_form(&self) -> Result<(&'static str, Bytes), Failure> {
-        match &self.0 {
-            Pair::Rsa(_) => {
+        match &*self.0 {
+            Pair::Rsa(_) | Pair::StoredRsa(..) => {
                 // PKCS#8 has PKCS#1 inside, behind 26 bytes: for keys of this size all lengths take three.
                 let der = self.pkcs8()?;
                 let inside = der.get(26..).ok_or(()).map_err(failed)?;
@@ -422,10 +464,11 @@ impl PrivateKey {
 
     /// Its `SubjectPublicKeyInfo`.
     pub(crate) fn public(&self) -> Result<Vec<u8>, Failure> {
-        let der: PublicKeyX509Der<'_> = match &self.0 {
+        let der: PublicKeyX509Der<'_> = match &*self.0 {
             Pair::Rsa(pair) => pair.public_key().as_der(),
             Pair::Ec(_, pair) => pair.public_key().as_der(),
             Pair::Ed25519(pair) => pair.public_key().as_der(),
+            Pair::StoredRsa(_, der) => return stored_rsa(der)?.public(),
             Pair::Managed(key) => return Ok(key.public.clone()),
         }
         .map_err(failed)?;
@@ -454,8 +497,10 @@ impl PrivateKey {
         self.kind().can(scheme)
     }
 
-    pub(crate) async fn sign(&self, scheme: Scheme, message: &[u8]) -> Result<Vec<u8>, Failure> {
-        match (&self.0, scheme) {
+    /// Signs on the calling thread, with a key that is in memory.
+    fn sign(&self, scheme: Scheme, message: &[u8]) -> Result<Vec<u8>, Failure> {
+        match (&*self.0, scheme) {
+            (Pair::StoredRsa(_, der), _) => stored_rsa(der)?.sign(scheme, message),
             (Pair::Rsa(pair), Scheme::Rsa(hash) | Scheme::Pss(hash)) => {
                 let encoding: &'static RsaSignatureEncoding =
                     match (hash, matches!(scheme, Scheme::Pss(_))) {
@@ -480,13 +525,6 @@ impl PrivateKey {
                 Ok(signed.map_err(failed)?.as_ref().to_vec())
             }
             (Pair::Ed25519(pair), Scheme::Ed25519) => Ok(pair.sign(message).as_ref().to_vec()),
-            (Pair::Managed(key), Scheme::Rsa(hash) | Scheme::Pss(hash) | Scheme::Ecdsa(hash))
-                if self.can(scheme) =>
-            {
-                let hashed = digest(hash.algorithm(), message);
-                key.sign_asn1(hashed.as_ref(), matches!(scheme, Scheme::Pss(_)))
-                    .await
-            }
             (Pair::Rsa(_) | Pair::Ec(..) | Pair::Ed25519(_) | Pair::Managed(_), _) => {
                 Err(failed(()))
             }
@@ -494,15 +532,37 @@ impl PrivateKey {
     }
 
     /// What it has signed, as a whole: the thing, how it was signed, the signature.
-    pub(crate) async fn signed(&self, scheme: Scheme, thing: &[u8]) -> Result<Vec<u8>, Failure> {
-        let signature = self.sign(scheme, thing).await?;
-        Ok(sequence(|der| {
-            der.next().write_der(thing);
-            scheme.write(der.next());
-            der.next()
-                .write_bitvec_bytes(&signature, signature.len() * 8);
-        }))
+    pub(crate) async fn signed(&self, scheme: Scheme, thing: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        let is_large = thing.len() >= heavy::LARGE_BYTES;
+        if let (Pair::Managed(key), Scheme::Rsa(hash) | Scheme::Pss(hash) | Scheme::Ecdsa(hash)) =
+            (&*self.0, scheme)
+            && self.can(scheme)
+        {
+            let hashing = move || (digest(hash.algorithm(), &thing).as_ref().to_vec(), thing);
+            let (hashed, thing) = heavy::run_if(is_large, hashing).await?;
+            let signature = key
+                .sign_asn1(&hashed, matches!(scheme, Scheme::Pss(_)))
+                .await?;
+            return heavy::run_if(is_large, move || with_signature(&thing, scheme, &signature))
+                .await;
+        }
+        let is_heavy = is_large || matches!(self.kind(), Kind::Rsa(_));
+        let key = Self(Arc::clone(&self.0));
+        let signing = move || {
+            let signature = key.sign(scheme, &thing);
+            signature.map(|signature| with_signature(&thing, scheme, &signature))
+        };
+        heavy::run_if(is_heavy, signing).await?
     }
+}
+
+fn with_signature(thing: &[u8], scheme: Scheme, signature: &[u8]) -> Vec<u8> {
+    sequence(|der| {
+        der.next().write_der(thing);
+        scheme.write(der.next());
+        der.next()
+            .write_bitvec_bytes(signature, signature.len() * 8);
+    })
 }
 
 /// Names a public key: SHA-1 of its bits, as nearly everybody does (RFC 5280 §4.2.1.2).
@@ -615,7 +675,7 @@ mod tests {
             for (bits, pss) in [(0, false), (384, false), (512, true)] {
                 let scheme = key.scheme(bits, pss);
                 assert_eq!(Scheme::named(&scheme.name()), Some(scheme));
-                let signature = key.sign(scheme, b"message").await.unwrap();
+                let signature = key.sign(scheme, b"message").unwrap();
                 let algorithm = yasna::construct_der(|der| scheme.write(der));
                 let (_, algorithm) = AlgorithmIdentifier::from_der(&algorithm).unwrap();
                 assert!(

@@ -13,7 +13,10 @@
 //! | `constraints.rs`, `renewal.rs` | name constraints; the exact subject of a renewed CA |
 //! | `certs.rs`, `revocation.rs`, `ocsp.rs` | what has been issued, and what of it is revoked |
 //! | `crl.rs`, `crl_cache.rs`, `crl_signing.rs` | building and caching CRLs; signing those that a client supplies |
-//! | `tidy.rs`, `auto_tidy.rs`, `expiry.rs` | removing expired records, on request or periodically; the index by expiry |
+//! | `crl_log.rs`, `crl_entries.rs` | the stored state and recent changes of a CRL; its entries in memory |
+//! | `tidy.rs`, `auto_tidy.rs` | removing expired records, on request or periodically |
+//! | `expiry.rs`, `time_index.rs` | finding and removing expired certificates; indexes by time |
+//! | `heavy.rs` | which work runs in the pool for CPU-heavy work |
 //! | `acme/` | certificates for programs that prove that they control a name |
 //!
 //! Invariants
@@ -40,10 +43,13 @@ mod config;
 mod constraints;
 mod crl;
 mod crl_cache;
+mod crl_entries;
+mod crl_log;
 mod crl_signing;
 mod expiry;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+mod heavy;
 mod issue;
 mod issuer_keys;
 mod issuers;
@@ -59,6 +65,7 @@ mod template;
 mod tests;
 mod tidy;
 mod time;
+mod time_index;
 mod x509;
 
 use strongroom_kit::{
@@ -84,7 +91,7 @@ pub fn endpoints() -> Endpoints {
         .chain(acme::rows());
     Endpoints::new("pki", about, rows)
         .revokes_by(revocation::end_lease)
-        .regularly(auto_tidy::POLL, auto_tidy::automatically)
+        .regularly(auto_tidy::POLL, auto_tidy::periodically)
 }
 
 const BACKEND: Unsupported = Unsupported::ignored("backend", "it has no effect in Vault either");
@@ -232,7 +239,7 @@ fn config_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("crl/rotate-delta",                           revocation::rotate_delta, "Has no effect, because delta CRLs are always current; exists for compatibility with Vault"),
         write ("tidy",                                       tidy::tidy,              "Deletes expired certificates, revocation entries, issuers and ACME data").runs(Where::Leader)
             .unsupported(TIDY_ENTERPRISE).unsupported(TIDY_CROSS_CLUSTER),
-        write ("tidy-cancel",                                tidy::cancel,            "Has no effect, because tidy finishes before it responds; exists for compatibility with Vault"),
+        write ("tidy-cancel",                                tidy::cancel,            "Cancels a tidy operation that continues in the background"),
         read  ("tidy-status",                                tidy::status,            "Reads the result of the last tidy operation"),
     ]
 }

@@ -1,10 +1,6 @@
 //! Revokes certificates, and keeps the records from which CRLs are built.
 //!
 //! A revocation writes a few small values and raises the issuer's CRL number. The CRL itself is built when a client requests it.
-//!
-//! Invariant: the revocation times of one issuer only grow, whatever the clocks of the nodes say.
-
-use std::ops::RangeInclusive;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -14,9 +10,10 @@ use crate::{
     authorities::{Issuer, Register},
     certs,
     config::CrlSettings,
+    crl_log::{self, Entry, List},
+    expiry,
     keys::PrivateKey,
-    time,
-    x509::{self, Revoked},
+    time, x509,
 };
 
 /// That a certificate is revoked.
@@ -32,59 +29,15 @@ impl Kept for Revocation {
     const FOLDER: &str = "revoked";
 }
 
-/// What is known of the lists of an issuer.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct List {
-    /// Grows with every revocation, and whenever a list is made anew.
-    pub(crate) number: u64,
-    /// When it last grew, in milliseconds since the Unix epoch.
-    pub(crate) changed_at: u64,
-    /// Number of the complete list.
-    pub(crate) complete: u64,
-    /// What it holds was revoked by then.
-    pub(crate) complete_at: u64,
-}
-
-impl Kept for List {
-    const FOLDER: &str = "crl";
-}
-
-impl List {
-    fn grow(&mut self, now_ms: u64) {
-        self.number += 1;
-        self.changed_at = now_ms.max(self.changed_at + 1);
-    }
-
-    fn complete(&mut self) {
-        self.complete = self.number;
-        self.complete_at = self.changed_at;
-    }
-}
-
-/// A revocation since the last complete CRL, so that a delta is built without listing all. It is stored under the CRL and its position in
-/// the delta, and the next delta overwrites it.
-#[derive(Serialize, Deserialize)]
-struct DeltaEntry {
-    serial: String,
-    /// Milliseconds since the Unix epoch.
-    at: u64,
-}
-
-impl Kept for DeltaEntry {
-    const FOLDER: &str = "crl-delta";
-}
-
 /// The names of the values here say everything: serial number, comma, time.
-fn entries(crl: &str) -> String {
+pub(crate) fn entries(crl: &str) -> String {
     ["listed/", crl].concat()
 }
 
 /// Has the complete list of an issuer made anew.
 pub(crate) async fn renew(cx: Cx<'_>, crl: &str) -> Result<(), Failure> {
-    let mut list = cx.store.get::<List>(crl).await?.unwrap_or_default();
-    list.grow(cx.request.now_ms);
-    list.complete();
-    cx.store.put(crl, &list)
+    crl_log::record(cx, crl, None, Vec::new(), true).await?;
+    Ok(())
 }
 
 /// The same for all issuers.
@@ -127,54 +80,6 @@ pub(crate) async fn rotate_delta(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> 
     )
 }
 
-/// The revocations on `crl` within `times`, in milliseconds since the Unix epoch.
-pub(crate) async fn between(
-    cx: Cx<'_>,
-    crl: &str,
-    times: RangeInclusive<u64>,
-) -> Result<Vec<Revoked>, Failure> {
-    let names = cx.store.list(&entries(crl)).await?;
-    let all = names.iter().filter_map(|name| {
-        let (serial, at) = name.split_once(',')?;
-        crl_entry(serial, at.parse().ok().filter(|at| times.contains(at))?)
-    });
-    let mut all: Vec<_> = all.collect();
-    all.sort_unstable_by_key(|one| one.at);
-    Ok(all)
-}
-
-/// The revocations on `crl` since its last complete version.
-pub(crate) async fn since_complete(
-    cx: Cx<'_>,
-    crl: &str,
-    list: &List,
-) -> Result<Vec<Revoked>, Failure> {
-    let times = list.complete_at.saturating_add(1)..=list.changed_at;
-    let mut all = Vec::new();
-    for position in 1..=list.number.saturating_sub(list.complete) {
-        match cx
-            .store
-            .get::<DeltaEntry>(&format!("{crl}/{position}"))
-            .await?
-        {
-            Some(entry) if times.contains(&entry.at) => {
-                all.extend(crl_entry(&entry.serial, entry.at))
-            }
-            // Revoked at feature level 1.
-            Some(_) | None => return between(cx, crl, times).await,
-        }
-    }
-    Ok(all)
-}
-
-fn crl_entry(serial: &str, at: u64) -> Option<Revoked> {
-    Some(Revoked {
-        serial: hex::decode(serial.replace(':', "")).ok()?,
-        at: time::seconds(at),
-        extensions: Vec::new(),
-    })
-}
-
 /// Revokes a certificate that one of the issuers has signed. Doing it again changes nothing.
 pub(crate) async fn revoke(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<Revocation, Failure> {
     if let Some(known) = cx.store.get::<Revocation>(serial).await? {
@@ -199,27 +104,28 @@ pub(crate) async fn revoke(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<Revoc
     let crl = crl.ok_or_else(|| {
         Failure::bad("unable to verify signature on presented cert from any present issuer in this mount; certificates from previous CAs will need to have their issuing CA and key re-imported if revocation is necessary")
     })?;
-    add(cx, serial, &crl).await
+    add(
+        cx,
+        serial,
+        certificate.validity().not_after.timestamp(),
+        &crl,
+    )
+    .await
 }
 
 /// Adds a serial number to a list, whoever it belongs to.
-pub(crate) async fn add(cx: Cx<'_>, serial: &str, crl: &str) -> Result<Revocation, Failure> {
-    let settings = CrlSettings::load(cx).await?;
-    let mut list = cx.store.get::<List>(crl).await?.unwrap_or_default();
-    list.grow(cx.request.now_ms);
-    if !settings.auto_rebuild {
-        list.complete();
-    }
-    cx.store.put(crl, &list)?;
-    let at = list.changed_at;
+pub(crate) async fn add(
+    cx: Cx<'_>,
+    serial: &str,
+    not_after: i64,
+    crl: &str,
+) -> Result<Revocation, Failure> {
+    let completes = !CrlSettings::load(cx).await?.auto_rebuild;
+    let list = crl_log::record(cx, crl, Some(serial), Vec::new(), completes).await?;
+    let at = list.latest().at;
     let name = format!("{}/{serial},{at}", entries(crl));
     cx.store.write(name, Some(nothing()), false);
-    if settings.auto_rebuild && cx.store.feature_level() >= Feature::VaultSettings.level() {
-        let position = list.number.saturating_sub(list.complete);
-        let serial = serial.to_owned();
-        cx.store
-            .put(&format!("{crl}/{position}"), &DeltaEntry { serial, at })?;
-    }
+    expiry::mark_revoked(cx, serial, not_after);
     let crl = crl.to_owned();
     let revocation = Revocation { at, crl };
     cx.store.put(serial, &revocation)?;
@@ -232,11 +138,30 @@ pub(crate) async fn glance(cx: Cx<'_>, serial: &str) -> Result<bool, Failure> {
     Ok(cx.store.glance(&path, false).await?.is_some())
 }
 
-/// Forgets that a certificate was revoked, once it has ended.
-pub(crate) fn forget(cx: Cx<'_>, serial: &str, known: &Revocation) {
+/// Forgets that a certificate was revoked, once it has expired. The caller must record the returned entry as removed from its CRL.
+pub(crate) fn forget(cx: Cx<'_>, serial: &str, known: &Revocation) -> Entry {
     cx.store.remove::<Revocation>(serial);
     let name = format!("{}/{serial},{}", entries(&known.crl), known.at);
     cx.store.write(name, None, false);
+    Entry {
+        serial: serial.to_owned(),
+        at: known.at,
+    }
+}
+
+/// The number of revocations on `crl`, of which this request has added `added`. Those from feature level 1 are counted once.
+async fn size(cx: Cx<'_>, crl: &str, added: usize) -> Result<usize, Failure> {
+    let mut list = List::load(cx, crl).await?;
+    if let Some(size) = list.size {
+        return Ok(usize::try_from(size).unwrap_or(usize::MAX));
+    }
+    // Whatever changes the listing also changes `list`, on which the request is conditional.
+    let size = cx.store.list(&entries(crl)).await?.len() + added;
+    if cx.store.feature_level() >= Feature::VaultSettings.level() {
+        list.size = u64::try_from(size).ok();
+        cx.store.put(crl, &list)?;
+    }
+    Ok(size)
 }
 
 /// What the lease of a certificate keeps.
@@ -354,10 +279,12 @@ async fn finish(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer, 
     let revocation = revoke(cx, &serial, &der).await?;
     if certs::find(cx, &serial).await?.is_none() {
         // So that it can be looked at.
-        certs::keep(cx, &serial, &der, x509::not_after(&der)?);
+        let not_after = x509::not_after(&der)?;
+        certs::keep(cx, &serial, &der, not_after);
+        expiry::mark_revoked(cx, &serial, not_after);
     }
     if settings.size_limit().is_some() && !settings.auto_rebuild && !settings.disable {
-        let size = cx.store.list(&entries(&revocation.crl)).await?.len() + usize::from(is_new);
+        let size = size(cx, &revocation.crl, usize::from(is_new)).await?;
         if let Err(why) = settings.check_size(size) {
             // As in Vault, the revocation is stored, and the client learns that it is not published.
             let why = format!("the certificate is revoked, but the CRL cannot be published: {why}");
@@ -391,7 +318,12 @@ pub(crate) async fn with_key(cx: Cx<'_>, ask: RevokeWithKey) -> Result<Answer, F
     let blocks = pem::blocks(text).map_err(|why| {
         Failure::BadRequest(format!("failed to parse provided private key: {why}"))
     })?;
-    let key = blocks.iter().find_map(|block| PrivateKey::read(&block.der));
+    let mut key = None;
+    for block in blocks {
+        if key.is_none() && !block.label.contains("CERTIFICATE") {
+            key = PrivateKey::import(&block.der).await?;
+        }
+    }
     let key = key.ok_or_else(|| Failure::bad("failed to parse provided private key"))?;
     if key.public()? != x509::certificate(&der)?.public_key().raw {
         return Err(Failure::listed(

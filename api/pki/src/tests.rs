@@ -1,6 +1,7 @@
 //! The engine as its users see it; OpenSSL checks what comes out.
 
 mod cas;
+pub(crate) mod costs;
 mod crls;
 mod leaves;
 mod tidying;

@@ -1,27 +1,41 @@
 //! `tidy`: removes expired records.
 //!
 //! It works in steps, each a command of its own, so that what is done stays done. Nothing that is still valid is ever removed.
-
-use std::collections::BTreeSet;
+//! What exceeds the limits of a request is left to the periodic job.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Seconds};
 
 use crate::{
+    acme,
     authorities::{Issuer, Register, connect},
     auto_tidy::Auto,
-    certs, expiry,
-    revocation::{self, Revocation},
-    time, x509,
+    certs,
+    expiry::{Limits, Sweep},
+    revocation::Revocation,
+    time, time_index, x509,
 };
 
-/// Certificates, and orders of ACME, that one request removes at most, so that it is answered in time.
-const MOST: u64 = 2_000;
-/// Certificates from before feature level 2 that one request adds to the expiry index.
-const MAX_BACKFILL: usize = 20_000;
-/// Certificates that one command removes: a revoked one takes about a kilobyte of it.
-const STEP: u64 = 100;
+/// What one request does, so that it responds in time.
+const REQUEST: Limits = Limits {
+    removals: 20_000,
+    backfill: 20_000,
+};
+/// The same at feature level 1, where it also reads all records.
+const UNINDEXED_REQUEST: Limits = Limits {
+    removals: 2_000,
+    ..REQUEST
+};
+/// What the continuation of a request does before it updates the status and notices a cancellation.
+const CONTINUATION: Limits = Limits {
+    backfill: usize::MAX,
+    ..REQUEST
+};
+const UNLIMITED: Limits = Limits {
+    removals: u64::MAX,
+    backfill: usize::MAX,
+};
 
 /// Options of a tidy operation.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -80,6 +94,21 @@ impl Default for Tidy {
 }
 
 impl Tidy {
+    fn revoked_buffer(&self) -> Seconds {
+        self.revoked_safety_buffer.unwrap_or(self.safety_buffer)
+    }
+
+    fn cutoffs(&self, cx: Cx<'_>) -> Cutoffs {
+        let tidies_revoked = self.tidy_revoked_certs || self.tidy_revocation_list;
+        Cutoffs {
+            certificates: self.tidy_cert_store.then(|| cutoff(cx, self.safety_buffer)),
+            revoked: tidies_revoked.then(|| cutoff(cx, self.revoked_buffer())),
+            acme: self
+                .tidy_acme
+                .then(|| cutoff(cx, self.acme_account_safety_buffer)),
+        }
+    }
+
     pub(crate) fn wants_something(&self) -> bool {
         self.tidy_cert_store
             || self.tidy_revoked_certs
@@ -98,15 +127,15 @@ pub(crate) const NOTHING: &str = "no tidy operations were requested. Enable at l
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct Status {
-    /// `Inactive` if tidy has never run, otherwise `Finished`.
+    /// `Inactive` if tidy has never run, `Running` while it continues in the background, otherwise `Finished` or `Cancelled`.
     state: String,
     /// Start time of the last tidy operation, in RFC 3339 format.
     time_started: Option<String>,
-    /// Reported end time of the last tidy operation. Always equal to `time_started`.
+    /// Reported end time of the last tidy operation. Equal to `time_started` unless the operation continued in the background.
     time_finished: Option<String>,
     /// Always null. Returned for compatibility with Vault.
     error: Option<String>,
-    /// Set if the operation reached its limit and must be run again.
+    /// Set if the operation reached the limit of one request and has not finished.
     message: Option<String>,
     /// Number of certificates deleted, including revoked ones.
     cert_store_deleted_count: Option<u64>,
@@ -168,14 +197,51 @@ pub(crate) async fn status(cx: Cx<'_>, (): ()) -> Result<Data<Status>, Failure> 
     Ok(Data(status))
 }
 
-/// `tidy`: done when it is answered.
+/// Records that expired before these times are removed, in seconds since the Unix epoch; `None`: none of that kind are. Stored while a
+/// request continues in the background.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Cutoffs {
+    certificates: Option<i64>,
+    revoked: Option<i64>,
+    acme: Option<i64>,
+}
+
+impl Kept for Cutoffs {
+    const FOLDER: &str = "tidy-pending";
+}
+
+/// `tidy`. It replaces an operation that continues in the background.
 pub(crate) async fn tidy(cx: Cx<'_>, ask: Tidy) -> Result<Answer, Failure> {
     if !ask.wants_something() {
         let why = format!("Manual tidy requested but {NOTHING}");
         return Ok(accepted().warn(why));
     }
-    let status = run(cx, &ask, Some((MOST, MAX_BACKFILL))).await?;
-    let answer = accepted().warn("Tidy operation finished; see tidy-status for the result.");
+    let limits = if time_index::is_enabled(cx) {
+        REQUEST
+    } else {
+        UNINDEXED_REQUEST
+    };
+    start(cx, &ask, limits).await
+}
+
+/// Tidies within `limits`, and leaves the rest to [`resume`] if the feature level allows that.
+pub(crate) async fn start(cx: Cx<'_>, ask: &Tidy, limits: Limits) -> Result<Answer, Failure> {
+    let can_continue = time_index::is_enabled(cx);
+    let mut status = run(cx, ask, limits).await?;
+    let mut answer = accepted();
+    if can_continue && status.message.is_some() {
+        "Running".clone_into(&mut status.state);
+        status.time_finished = None;
+        status.message = Some(format!(
+            "{UNFINISHED}, or wait while it continues in the background"
+        ));
+        cx.store.put("", &ask.cutoffs(cx))?;
+    } else {
+        answer = answer.warn("Tidy operation finished; see tidy-status for the result.");
+        if can_continue {
+            cx.store.remove::<Cutoffs>("");
+        }
+    }
     cx.store.put("", &status)?;
     Ok(match status.message {
         Some(message) => answer.warn(message),
@@ -190,159 +256,108 @@ fn accepted() -> Answer {
     }
 }
 
-/// Tidies. `limits`: how many certificates it removes, and how many it indexes, at most.
-pub(crate) async fn run(
-    cx: Cx<'_>,
-    ask: &Tidy,
-    limits: Option<(u64, usize)>,
-) -> Result<Status, Failure> {
-    let (most, max_backfill) = limits.unwrap_or((u64::MAX, usize::MAX));
+const UNFINISHED: &str =
+    "more certificates may have expired than one request removes: run tidy again";
+
+fn cutoff(cx: Cx<'_>, buffer: Seconds) -> i64 {
+    time::seconds(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
+}
+
+/// Tidies without a limit.
+pub(crate) async fn completely(cx: Cx<'_>, ask: &Tidy) -> Result<Status, Failure> {
+    run(cx, ask, UNLIMITED).await
+}
+
+async fn run(cx: Cx<'_>, ask: &Tidy, limits: Limits) -> Result<Status, Failure> {
     let started = time::of_ms(cx.request.now_ms);
-    let cutoff = |buffer: Seconds| {
-        let buffer = i64::try_from(buffer.0).unwrap_or(i64::MAX);
-        time::seconds(cx.request.now_ms).saturating_sub(buffer)
-    };
-    let of_revoked = ask.revoked_safety_buffer.unwrap_or(ask.safety_buffer);
-    let mut sweep = Sweep {
-        cutoff: ask.tidy_cert_store.then(|| cutoff(ask.safety_buffer)),
-        revoked_cutoff: (ask.tidy_revoked_certs || ask.tidy_revocation_list)
-            .then(|| cutoff(of_revoked)),
-        limit: most,
-        ..Sweep::default()
-    };
-    let is_complete = sweep.run(cx, max_backfill).await?;
-    sweep.commit(cx).await?;
+    let round = Round::run(cx, ask.cutoffs(cx), limits).await?;
     if ask.tidy_expired_issuers {
-        expired_issuers(cx, |end| end < cutoff(ask.issuer_safety_buffer)).await?;
+        expired_issuers(cx, |end| end < cutoff(cx, ask.issuer_safety_buffer)).await?;
     }
-    let (orders, accounts) = if ask.tidy_acme {
-        crate::acme::tidy(cx, ask.acme_account_safety_buffer.0, most).await?
-    } else {
-        (0, 0)
-    };
-    Ok(Status {
+    let mut status = Status {
         state: "Finished".to_owned(),
         time_finished: Some(started.clone()),
         time_started: Some(started),
-        message: (!is_complete).then(|| {
-            "more certificates may have expired than one request removes: run tidy again".to_owned()
-        }),
-        cert_store_deleted_count: Some(sweep.removed),
-        revoked_cert_deleted_count: Some(sweep.removed_revocations),
+        message: (!round.is_complete).then(|| UNFINISHED.to_owned()),
         missing_issuer_cert_count: Some(0),
-        acme_orders_deleted_count: Some(orders),
-        acme_account_deleted_count: Some(accounts),
         tidy_cert_store: Some(ask.tidy_cert_store),
         tidy_revoked_certs: Some(ask.tidy_revoked_certs || ask.tidy_revocation_list),
         tidy_expired_issuers: Some(ask.tidy_expired_issuers),
         tidy_acme: Some(ask.tidy_acme),
         safety_buffer: Some(ask.safety_buffer.0),
-        revoked_safety_buffer: Some(of_revoked.0),
+        revoked_safety_buffer: Some(ask.revoked_buffer().0),
         issuer_safety_buffer: Some(ask.issuer_safety_buffer.0),
         acme_account_safety_buffer: Some(ask.acme_account_safety_buffer.0),
         pause_duration: Some(ask.pause_duration.clone()),
         page_size: Some(ask.page_size),
         ..Status::default()
-    })
+    };
+    status.add(&round);
+    Ok(status)
 }
 
-/// The removal of expired certificates.
-#[derive(Default)]
-struct Sweep {
-    /// Certificates that expired before this time are removed; `None`: none are.
-    cutoff: Option<i64>,
-    /// As `cutoff`, for revoked certificates. They stay as long as their revocation, whose expiry only they tell.
-    revoked_cutoff: Option<i64>,
-    limit: u64,
-    removed: u64,
-    removed_revocations: u64,
-    /// CRLs that the uncommitted step has changed.
-    crls: BTreeSet<String>,
+/// What one round has removed.
+struct Round {
+    sweep: Sweep,
+    acme: acme::Tidied,
+    is_complete: bool,
 }
 
-impl Sweep {
-    /// Returns whether it has removed everything that is due.
-    async fn run(&mut self, cx: Cx<'_>, max_backfill: usize) -> Result<bool, Failure> {
-        let Some(latest) = self.cutoff.max(self.revoked_cutoff) else {
-            return Ok(true);
-        };
-        if !expiry::is_enabled(cx) {
-            for serial in certs::serials(cx).await? {
-                if !self.visit(cx, &serial, None).await? {
-                    return Ok(false);
-                }
-            }
-            return Ok(true);
+impl Round {
+    async fn run(cx: Cx<'_>, cutoffs: Cutoffs, limits: Limits) -> Result<Self, Failure> {
+        let mut sweep = Sweep::new(cutoffs.certificates, cutoffs.revoked);
+        let mut is_complete = Box::pin(sweep.run(cx, limits)).await?;
+        let mut acme = acme::Tidied::default();
+        if let Some(cutoff) = cutoffs.acme {
+            is_complete &= Box::pin(acme.run(cx, cutoff, limits)).await?;
         }
-        let is_indexed = expiry::backfill(cx, max_backfill).await?;
-        for hour in expiry::hours_before(cx, latest).await? {
-            for (serial, not_after) in expiry::expired_in(cx, hour, latest).await? {
-                if !self.visit(cx, &serial, Some(not_after)).await? {
-                    return Ok(false);
-                }
-            }
+        Ok(Self {
+            sweep,
+            acme,
+            is_complete,
+        })
+    }
+}
+
+impl Status {
+    fn add(&mut self, round: &Round) {
+        for (count, removed) in [
+            (&mut self.cert_store_deleted_count, round.sweep.removed),
+            (
+                &mut self.revoked_cert_deleted_count,
+                round.sweep.removed_revocations,
+            ),
+            (&mut self.acme_orders_deleted_count, round.acme.orders),
+            (&mut self.acme_account_deleted_count, round.acme.accounts),
+        ] {
+            *count.get_or_insert(0) += removed;
         }
-        Ok(is_indexed)
     }
 
-    fn is_due(&self, not_after: i64, is_revoked: bool) -> bool {
-        let cutoff = if is_revoked {
-            self.revoked_cutoff
-        } else {
-            self.cutoff
-        };
-        cutoff.is_some_and(|cutoff| not_after < cutoff)
+    /// Ends the operation that continues in the background.
+    fn end(&mut self, cx: Cx<'_>, state: &str) {
+        state.clone_into(&mut self.state);
+        self.time_finished = Some(time::of_ms(cx.request.now_ms));
+        self.message = None;
+        cx.store.remove::<Cutoffs>("");
     }
+}
 
-    /// Removes a certificate if it is due, with its index entry for the time `indexed`. Returns `false` if the limit prevents that.
-    async fn visit(
-        &mut self,
-        cx: Cx<'_>,
-        serial: &str,
-        indexed: Option<i64>,
-    ) -> Result<bool, Failure> {
-        let stored = certs::glance(cx, serial).await?;
-        let Some(not_after) = stored.map(|der| x509::not_after(&der)).transpose()? else {
-            if let Some(indexed) = indexed {
-                expiry::remove(cx, serial, indexed);
+/// Finishes what a request has left, unless it is cancelled or replaced meanwhile.
+pub(crate) async fn resume(cx: Cx<'_>) -> Result<(), Failure> {
+    while let Some(cutoffs) = cx.store.get::<Cutoffs>("").await? {
+        let round = Round::run(cx, cutoffs, CONTINUATION).await?;
+        if cx.store.get::<Cutoffs>("").await? == Some(cutoffs) {
+            let mut status = cx.store.get::<Status>("").await?.unwrap_or_default();
+            status.add(&round);
+            if round.is_complete {
+                status.end(cx, "Finished");
             }
-            return Ok(true);
-        };
-        let is_candidate = self.is_due(not_after, false) || self.is_due(not_after, true);
-        // Only what is removed becomes a condition of the step.
-        if !is_candidate || !self.is_due(not_after, revocation::glance(cx, serial).await?) {
-            return Ok(true);
+            cx.store.put("", &status)?;
         }
-        if self.removed >= self.limit {
-            return Ok(false);
-        }
-        let revocation = cx.store.get::<Revocation>(serial).await?;
-        if !self.is_due(not_after, revocation.is_some()) {
-            return Ok(true);
-        }
-        if let Some(revocation) = revocation {
-            revocation::forget(cx, serial, &revocation);
-            self.removed_revocations += 1;
-            self.crls.insert(revocation.crl);
-        }
-        certs::forget(cx, serial);
-        if let Some(indexed) = indexed {
-            expiry::remove(cx, serial, indexed);
-        }
-        self.removed += 1;
-        if self.removed.is_multiple_of(STEP) {
-            self.commit(cx).await?;
-        }
-        Ok(true)
+        cx.store.save().await?;
     }
-
-    /// Commits a step, together with new numbers for the CRLs that it has changed.
-    async fn commit(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
-        for crl in std::mem::take(&mut self.crls) {
-            revocation::renew(cx, &crl).await?;
-        }
-        cx.store.save().await
-    }
+    Ok(())
 }
 
 /// Removes issuers that have ended, but the default one.
@@ -360,7 +375,13 @@ async fn expired_issuers(cx: Cx<'_>, is_over: impl Fn(i64) -> bool) -> Result<()
 }
 
 /// `tidy-cancel`.
-pub(crate) async fn cancel(_: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+pub(crate) async fn cancel(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+    if cx.store.contains::<Cutoffs>("").await? {
+        let mut status = cx.store.get::<Status>("").await?.unwrap_or_default();
+        status.end(cx, "Cancelled");
+        cx.store.put("", &status)?;
+        return Answer::of(&status);
+    }
     let why = "Tidy operation cannot be cancelled as none is currently running.";
     Ok(Answer::default().warn(why))
 }

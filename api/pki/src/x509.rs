@@ -344,7 +344,7 @@ impl Certificate<'_> {
                 });
             }
         });
-        by.signed(scheme, &inside).await
+        by.signed(scheme, inside).await
     }
 }
 
@@ -362,7 +362,7 @@ pub(crate) async fn request(
         der.next().write_der(&public);
         asn1::requested(der.next(), extensions);
     });
-    key.signed(scheme, &inside).await
+    key.signed(scheme, inside).await
 }
 
 /// A revoked certificate in a list.
@@ -373,46 +373,48 @@ pub(crate) struct Revoked {
     pub(crate) extensions: Vec<Extension>,
 }
 
-/// A list of revoked certificates.
-pub(crate) struct Crl<'a> {
+impl Revoked {
+    /// Its entry in a CRL.
+    pub(crate) fn der(&self) -> Vec<u8> {
+        sequence(|der| {
+            der.next().write_bigint_bytes(&self.serial, true);
+            asn1::time(der.next(), self.at);
+            if !self.extensions.is_empty() {
+                der.next().write_der(&asn1::extensions(&self.extensions));
+            }
+        })
+    }
+}
+
+/// A CRL without its entries.
+pub(crate) struct Crl {
     /// DER of the name.
-    pub(crate) issuer: &'a [u8],
+    pub(crate) issuer: Vec<u8>,
     /// Seconds since the Unix epoch.
     pub(crate) this_update: i64,
     pub(crate) next_update: i64,
-    pub(crate) revoked: &'a [Revoked],
-    pub(crate) extensions: &'a [Extension],
+    pub(crate) extensions: Vec<Extension>,
 }
 
-impl Crl<'_> {
-    /// The list.
-    pub(crate) async fn signed(&self, by: &PrivateKey, scheme: Scheme) -> Result<Vec<u8>, Failure> {
-        let inside = sequence(|der| {
+impl Crl {
+    /// What is signed. `entries` are results of [`Revoked::der`], one after the other.
+    pub(crate) fn unsigned(&self, scheme: Scheme, entries: &[u8]) -> Vec<u8> {
+        sequence(|der| {
             der.next().write_u8(1);
             scheme.write(der.next());
-            der.next().write_der(self.issuer);
+            der.next().write_der(&self.issuer);
             asn1::time(der.next(), self.this_update);
             asn1::time(der.next(), self.next_update);
-            if !self.revoked.is_empty() {
-                der.next().write_sequence(|der| {
-                    for one in self.revoked {
-                        der.next().write_sequence(|der| {
-                            der.next().write_bigint_bytes(&one.serial, true);
-                            asn1::time(der.next(), one.at);
-                            if !one.extensions.is_empty() {
-                                der.next().write_der(&asn1::extensions(&one.extensions));
-                            }
-                        });
-                    }
-                });
+            if !entries.is_empty() {
+                der.next()
+                    .write_sequence(|der| der.next().write_der(entries));
             }
             if !self.extensions.is_empty() {
                 der.next().write_tagged(Tag::context(0), |der| {
-                    der.write_der(&asn1::extensions(self.extensions));
+                    der.write_der(&asn1::extensions(&self.extensions));
                 });
             }
-        });
-        by.signed(scheme, &inside).await
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use super::{
         Directory, Kind, Outcome, Problem, Refused, account_of, by_account, by_key, finish,
         json_answer, name_of,
     },
+    schedule,
     settings::Binding,
 };
 
@@ -37,6 +38,11 @@ pub(super) struct Account {
 }
 
 impl Account {
+    /// When it was revoked, or else created, in seconds since the Unix epoch.
+    pub(super) fn changed_at(&self) -> i64 {
+        crate::time::seconds(self.revoked_ms.unwrap_or(self.created_ms))
+    }
+
     pub(super) fn check_directory(&self, directory: &Directory) -> Result<(), Problem> {
         if self
             .directory
@@ -144,6 +150,7 @@ async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
         revoked_ms: None,
     };
     cx.store.put(&id, &account)?;
+    schedule::ACCOUNTS.add(cx, &id, account.changed_at());
     let account_key = AccountKey {
         account: id.clone(),
     };

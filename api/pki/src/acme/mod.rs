@@ -7,7 +7,7 @@
 //! | `settings.rs` | what an operator allows; external account binding |
 //! | `accounts.rs`, `orders.rs` | accounts; orders, authorizations, certificates |
 //! | `challenges.rs`, `reach.rs`, `dns.rs` | the proof; reaching the machine that gives it; DNS lookups |
-//! | `management.rs`, `tidy.rs` | accounts as operators see them; removing expired orders and unused accounts |
+//! | `management.rs`, `tidy.rs`, `schedule.rs` | accounts as operators see them; removing expired orders and unused accounts; finding them |
 //!
 //! A directory is at `acme/`, and one for each role and issuer below their paths. A binding and an account are valid in one directory only,
 //! except accounts that were created at feature level 1, which cannot record theirs.
@@ -27,6 +27,7 @@ mod management;
 mod orders;
 mod reach;
 mod request;
+mod schedule;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -34,8 +35,8 @@ mod tidy;
 
 use strongroom_kit::{Cx, Endpoint, Feature, Where, delete, list, names, read, write};
 
-pub(crate) use self::tidy::tidy;
 use self::{accounts::Account, settings::Settings};
+pub(crate) use self::{request::clear_nonces, tidy::Tidied};
 
 /// The endpoints of a directory. All but the first are left out of the documentation: they are the same.
 macro_rules! directory {

@@ -11,9 +11,9 @@ use super::{
     jws::{Jws, decode, encode},
     now,
     request::{
-        Directory, Kind, Outcome, Problem, Refused, by_account, by_key, clear_nonces, finish,
-        json_answer, split,
+        Directory, Kind, Outcome, Problem, Refused, by_account, by_key, finish, json_answer, split,
     },
+    schedule,
 };
 use crate::{
     asn1,
@@ -278,7 +278,6 @@ async fn made(cx: Cx<'_>, jws: &Jws) -> Outcome {
         identifier.value = identifier.value.to_lowercase();
         identifier.check(&role)?;
     }
-    clear_nonces(cx).await?;
     let expires = now(cx) + ORDER_LIFE;
     let mut authorizations = Vec::new();
     for identifier in &wanted.identifiers {
@@ -297,6 +296,7 @@ async fn made(cx: Cx<'_>, jws: &Jws) -> Outcome {
     };
     let id = made::uuid().map_err(Failure::from)?;
     cx.store.put(&place(&account, &id), &order)?;
+    schedule::add_order(cx, &account, &id, &order)?;
     answer(cx, directory, 201, (&account, &id), &order).await
 }
 
@@ -511,6 +511,7 @@ async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
     let latest = now(cx).saturating_add_unsigned(directory.settings.max_ttl.0);
     template.not_after = template.not_after.min(latest);
     order.not_after = from_level_2(cx, template.not_after);
+    let not_after = template.not_after;
     let made = Made {
         role: &role,
         signer: &signer,
@@ -524,6 +525,7 @@ async fn finalized(cx: Cx<'_>, jws: &Jws) -> Outcome {
         account: account.clone(),
     };
     cx.store.put(&serial, &owner)?;
+    schedule::mark_issued(cx, &account, &id, &order, not_after);
     order.serial = Some(serial);
     order.issuer.clone_from(&signer.id);
     cx.store.put(&place(&account, &id), &order)?;

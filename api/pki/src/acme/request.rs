@@ -202,6 +202,7 @@ pub(super) async fn keep_nonce_key(cx: Cx<'_>) -> Result<(), Failure> {
     if cx.store.get::<NonceKey>("").await?.is_none() {
         let key = encode(&*made::bytes(32)?).into();
         cx.store.put("", &NonceKey { key })?;
+        super::schedule::initialize(cx)?;
     }
     Ok(())
 }
@@ -253,20 +254,28 @@ async fn take_nonce(cx: Cx<'_>, text: &str) -> Result<(), Refused> {
     Ok(())
 }
 
-/// Nonces that are removed at a time.
-const CLEARED: usize = 200;
+/// Seconds for which a node whose clock is behind may still accept an expired nonce.
+const MAX_SKEW: u64 = 300;
+/// Nonces that one command removes.
+const CLEARED: usize = 500;
 
-/// Forgets nonces that are too old to be used again.
-pub(super) async fn clear_nonces(cx: Cx<'_>) -> Result<(), Failure> {
-    let oldest = cx.now().saturating_sub(NONCE_LIFE) / BUCKET;
+/// Removes the used nonces that have expired.
+pub(crate) async fn clear_nonces(cx: Cx<'_>) -> Result<(), Failure> {
+    if !cx.store.contains::<NonceKey>("").await? {
+        return Ok(());
+    }
+    let oldest = cx.now().saturating_sub(NONCE_LIFE + MAX_SKEW) / BUCKET;
     for bucket in cx.store.list(USED).await? {
         let number = bucket.trim_end_matches('/').parse::<u64>();
         if number.is_ok_and(|number| number < oldest) {
             let folder = format!("{USED}/{}", bucket.trim_end_matches('/'));
-            for name in cx.store.list(&folder).await?.into_iter().take(CLEARED) {
-                cx.store.write(format!("{folder}/{name}"), None, false);
+            let names = cx.store.list(&folder).await?;
+            for step in names.chunks(CLEARED) {
+                for name in step {
+                    cx.store.write(format!("{folder}/{name}"), None, false);
+                }
+                cx.store.save().await?;
             }
-            return Ok(());
         }
     }
     Ok(())

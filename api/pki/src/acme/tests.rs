@@ -281,9 +281,33 @@ impl<'t> Setup<'t> {
         self.mount.now_ms += days * DAY_MS;
         let fields = Fields::default();
         let work = self.mount.within(&fields, async |cx| {
-            super::tidy(cx, 5 * DAY_MS / 1000, 100).await
+            let cutoff = crate::time::seconds(cx.request.now_ms - 5 * DAY_MS);
+            // So small that the backfill and the removal take several rounds.
+            let limits = crate::expiry::Limits {
+                removals: 2,
+                backfill: 1,
+            };
+            let mut tidied = super::Tidied::default();
+            while !tidied.run(cx, cutoff, limits).await? {}
+            Ok((tidied.orders, tidied.accounts))
         });
         work.await.unwrap()
+    }
+
+    fn stored(&self, prefix: &str) -> Vec<String> {
+        let paths = self.mount.data.all().into_iter().map(|(path, _)| path);
+        paths.filter(|path| path.starts_with(prefix)).collect()
+    }
+
+    async fn remove_all(&self, prefix: &str) {
+        let fields = Fields::default();
+        let work = self.mount.within(&fields, async |cx| {
+            for path in self.stored(prefix) {
+                cx.store.write(path, None, false);
+            }
+            Ok(())
+        });
+        work.await.unwrap();
     }
 
     fn id(&self) -> &str {
@@ -404,8 +428,17 @@ async fn the_account_key_is_not_certified() {
 #[tokio::test]
 async fn tidy_keeps_an_account_until_its_certificate_has_expired() {
     let table = endpoints();
-    for (level, has_order) in [(1, true), (2, true), (1, false)] {
+    for (level, tidy_level, has_order) in [
+        (1, 1, true),
+        (2, 2, true),
+        (1, 1, false),
+        (1, 2, true),
+        (1, 2, false),
+    ] {
         let mut setup = Setup::new(&table).await;
+        if level == 1 {
+            setup.remove_all("expiry").await;
+        }
         setup.mount.data.set_feature_level(level);
         setup.register("", None).await;
         assert_eq!(setup.issue("").await, 700 * 3600);
@@ -419,16 +452,60 @@ async fn tidy_keeps_an_account_until_its_certificate_has_expired() {
             remove.await.unwrap();
         }
         setup.order("").await;
+        setup.mount.data.set_feature_level(tidy_level);
         assert_eq!(setup.tidy_after(10).await, (1, 0));
         assert_eq!(setup.tidy_after(23).await, (0, 0));
         assert_eq!(setup.register("", None).await, 200);
         assert_eq!(setup.tidy_after(2).await, (u64::from(has_order), 1));
-        let paths = setup.mount.data.all();
-        assert!(
-            !paths
-                .iter()
-                .any(|(path, _)| path.starts_with("acme/certificate"))
-        );
+        for prefix in [
+            "acme/certificate",
+            "acme/recent",
+            "acme/last",
+            "expiry/acme",
+        ] {
+            assert_eq!(setup.stored(prefix), [""; 0]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn tidy_reads_the_same_however_many_orders_are_in_use() {
+    let table = endpoints();
+    let mut costs = Vec::new();
+    for size in [2, 12] {
+        let mut setup = Setup::new(&table).await;
+        setup.register("", None).await;
+        setup.order("").await;
+        for _ in 0..size {
+            setup.issue("").await;
+        }
+        setup.mount.now_ms += 10 * DAY_MS;
+        for _ in 0..size {
+            setup.key = Ed25519KeyPair::generate().unwrap();
+            setup.register("", None).await;
+            setup.order("").await;
+        }
+        let request = json!({"tidy_acme": true, "acme_account_safety_buffer": "120h"});
+        let (_, cost) = crate::tests::costs::measure(&setup.mount, Write, "tidy", request).await;
+        let status = setup.call(Read, "tidy-status", json!({})).await;
+        assert_eq!(status["acme_orders_deleted_count"], 1);
+        assert_eq!(status["acme_account_deleted_count"], 0);
+        costs.push(cost);
+    }
+    assert_eq!(costs[0], costs[1]);
+}
+
+#[tokio::test]
+async fn used_nonces_are_removed_once_they_have_expired() {
+    let table = endpoints();
+    let mut setup = Setup::new(&table).await;
+    setup.register("", None).await;
+    for (minutes, left) in [(60, 1), (70, 0)] {
+        setup.mount.now_ms += minutes * 60_000;
+        let fields = Fields::default();
+        let work = setup.mount.within(&fields, async |cx| table.work(cx).await);
+        work.await.unwrap();
+        assert_eq!(setup.stored("acme/used").len(), left);
     }
 }
 

@@ -52,7 +52,6 @@ fn a_delta_is_built_from_its_own_entries_or_those_of_level_1() {
         mount.data.set_feature_level(level);
         revoke_new(&mount);
         assert_eq!(entries(&files, &mount, "crl/delta/pem"), want);
-        assert_eq!(stored(&mount, "crl-delta/").len(), want - 1);
     }
     read(&mount, "crl/rotate");
     assert_eq!(entries(&files, &mount, "crl/pem"), 3);
@@ -76,6 +75,40 @@ fn last_modified_is_sent_once_its_second_is_over() {
         headers(&mount),
         [("last-modified", "Tue, 14 Nov 2023 22:13:21 GMT".to_owned())]
     );
+}
+
+#[test]
+fn two_revocations_in_one_second_never_share_last_modified() {
+    let table = endpoints();
+    for (level, path) in [(1, "crl"), (2, "crl"), (2, "crl/delta")] {
+        let mut mount = issuing_mount(&table);
+        mount.data.set_feature_level(level);
+        write(
+            &mount,
+            "config/crl",
+            json!({ "auto_rebuild": path != "crl" }),
+        );
+        let stamped = mount.now_ms;
+        let mut sent = Vec::new();
+        for _ in 0..2 {
+            // On a node whose clock is behind, or by a request that is slow to commit.
+            mount.now_ms = stamped;
+            revoke_new(&mount);
+            mount.now_ms += 100_000;
+            sent.extend(mount.ask(Operation::Read, path, "{}").unwrap().headers);
+        }
+        sent.dedup();
+        assert_eq!(sent.len(), if level == 1 { 0 } else { 2 }, "{path}");
+        mount.now_ms = stamped + 301_000;
+        assert_eq!(
+            mount
+                .ask(Operation::Read, path, "{}")
+                .unwrap()
+                .headers
+                .len(),
+            1
+        );
+    }
 }
 
 #[test]

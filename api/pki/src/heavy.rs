@@ -1,0 +1,25 @@
+//! Decides which work goes to the pool for CPU-heavy work. Small inputs stay inline, where they wait for no key generation.
+
+use strongroom_kit::{Failure, aside::aside};
+
+/// Bytes from which hashing, copying or PEM coding is heavy.
+pub(crate) const LARGE_BYTES: usize = 32 << 10;
+/// CRL entries from which parsing or encoding them is heavy.
+pub(crate) const MANY_ENTRIES: usize = 256;
+
+/// Runs `work` in the pool if it `is_heavy`, and inline otherwise.
+pub(crate) async fn run_if<T: Send + 'static>(
+    is_heavy: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Failure> {
+    if is_heavy {
+        aside(work).await
+    } else {
+        Ok(work())
+    }
+}
+
+/// Lets other requests run now and then, in a loop of storage reads that need not wait.
+pub(crate) async fn cooperate() {
+    tokio::task::coop::consume_budget().await;
+}

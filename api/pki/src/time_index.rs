@@ -1,0 +1,168 @@
+//! Indexes of records by the time at which tidy is concerned with them, and the backfill of records from before feature level 2.
+//!
+//! An entry is an empty value at `expiry/INDEX/A/B/C/NAME,TIME`. The time is in seconds since the Unix epoch, and the folders span 12 days,
+//! 68 minutes and 16 seconds. Stored names are encrypted and have no order, so the folders are what limits a search to what is due.
+//!
+//! Invariants
+//! - Entries are written from feature level 2 on, together with their record.
+//! - An entry only nominates a record: tidy decides by the record itself.
+
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Cx, Failure, Feature, Kept, store::nothing};
+
+use crate::heavy;
+
+/// Changing it loses the stored entries.
+const FOLDER: &str = "expiry";
+/// The low bits of a time that each level of folders leaves out. Changing them loses the stored entries.
+const FORMAT_SHIFTS: [u32; 3] = [20, 12, 4];
+/// Records that one command of a backfill indexes.
+const STEP: usize = 200;
+
+/// Whether the cluster's feature level allows the indexes.
+pub(crate) fn is_enabled(cx: Cx<'_>) -> bool {
+    cx.store.feature_level() >= Feature::VaultSettings.level()
+}
+
+/// An index, by its stored name.
+#[derive(Clone, Copy)]
+pub(crate) struct Index(pub(crate) &'static str);
+
+impl Index {
+    fn path(self, name: &str, at: i64) -> String {
+        let [first, second, third] = FORMAT_SHIFTS.map(|shift| at >> shift);
+        format!("{FOLDER}/{}/{first}/{second}/{third}/{name},{at}", self.0)
+    }
+
+    /// Adds an entry, if the feature level allows it. `name` has no slash.
+    pub(crate) fn add(self, cx: Cx<'_>, name: &str, at: i64) {
+        if is_enabled(cx) {
+            cx.store.write(self.path(name, at), Some(nothing()), false);
+        }
+    }
+
+    /// Removes an entry, if there is one.
+    pub(crate) fn remove(self, cx: Cx<'_>, name: &str, at: i64) {
+        if is_enabled(cx) {
+            cx.store.write(self.path(name, at), None, false);
+        }
+    }
+
+    /// The entries whose time is before `cutoff`.
+    pub(crate) fn before(self, cutoff: i64) -> Due {
+        Due {
+            cutoff,
+            folders: vec![(format!("{FOLDER}/{}", self.0), 0)],
+            entries: Vec::new(),
+        }
+    }
+}
+
+/// A walk through the entries that are due, oldest folder first. It lists each folder once.
+pub(crate) struct Due {
+    cutoff: i64,
+    /// Paths and depths of the folders that are still to be listed.
+    folders: Vec<(String, usize)>,
+    entries: Vec<(String, i64)>,
+}
+
+impl Due {
+    /// The name and time of the next entry.
+    pub(crate) async fn next(&mut self, cx: Cx<'_>) -> Result<Option<(String, i64)>, Failure> {
+        heavy::cooperate().await;
+        let cutoff = self.cutoff;
+        while self.entries.is_empty()
+            && let Some((folder, depth)) = self.folders.pop()
+        {
+            let names = cx.store.list(&folder).await?;
+            if let Some(shift) = FORMAT_SHIFTS.get(depth) {
+                let last = cutoff.saturating_sub(1) >> shift;
+                let numbers = names
+                    .iter()
+                    .filter_map(|name| name.strip_suffix('/')?.parse().ok());
+                let mut numbers: Vec<i64> = numbers.filter(|number| *number <= last).collect();
+                numbers.sort_unstable();
+                let below = numbers.iter().rev();
+                self.folders
+                    .extend(below.map(|number| (format!("{folder}/{number}"), depth + 1)));
+            } else {
+                self.entries.extend(names.iter().filter_map(|name| {
+                    let (name, at) = name.rsplit_once(',')?;
+                    let at = at.parse::<i64>().ok().filter(|at| *at < cutoff)?;
+                    Some((name.to_owned(), at))
+                }));
+            }
+        }
+        Ok(self.entries.pop())
+    }
+}
+
+/// How far one kind of record from before feature level 2 is indexed.
+#[derive(Default, Serialize, Deserialize)]
+struct Progress {
+    /// The last name that was indexed.
+    after: String,
+    is_complete: bool,
+}
+
+impl Kept for Progress {
+    const FOLDER: &str = "expiry-backfill";
+}
+
+/// One round of a backfill, which goes through names in their order and commits its progress in steps.
+pub(crate) struct Backfill {
+    kind: &'static str,
+    progress: Progress,
+    done: usize,
+    limit: usize,
+}
+
+impl Backfill {
+    /// Continues the backfill of `kind` for up to `limit` records. `None`: it is complete.
+    pub(crate) async fn resume(
+        cx: Cx<'_>,
+        kind: &'static str,
+        limit: usize,
+    ) -> Result<Option<Self>, Failure> {
+        let progress = cx.store.get::<Progress>(kind).await?.unwrap_or_default();
+        Ok((!progress.is_complete).then_some(Self {
+            kind,
+            progress,
+            done: 0,
+            limit,
+        }))
+    }
+
+    /// Marks the backfill of `kind` as complete.
+    pub(crate) fn skip(cx: Cx<'_>, kind: &str) -> Result<(), Failure> {
+        let progress = Progress {
+            is_complete: true,
+            ..Progress::default()
+        };
+        cx.store.put(kind, &progress)
+    }
+
+    /// The last name that was indexed.
+    pub(crate) fn after(&self) -> &str {
+        &self.progress.after
+    }
+
+    /// Notes that `name` is indexed. Returns `false` if that ends this round.
+    pub(crate) async fn advance(&mut self, cx: Cx<'_>, name: &str) -> Result<bool, Failure> {
+        heavy::cooperate().await;
+        name.clone_into(&mut self.progress.after);
+        self.done += 1;
+        let has_room = self.done < self.limit;
+        if !has_room || self.done.is_multiple_of(STEP) {
+            cx.store.put(self.kind, &self.progress)?;
+            cx.store.save().await?;
+        }
+        Ok(has_room)
+    }
+
+    /// Commits that all records are indexed.
+    pub(crate) async fn finish(self, cx: Cx<'_>) -> Result<(), Failure> {
+        Self::skip(cx, self.kind)?;
+        cx.store.save().await
+    }
+}
