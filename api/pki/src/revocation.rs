@@ -320,7 +320,7 @@ pub(crate) async fn with_key(cx: Cx<'_>, ask: RevokeWithKey) -> Result<Answer, F
     })?;
     let mut key = None;
     for block in blocks {
-        if key.is_none() && !block.label.contains("CERTIFICATE") {
+        if key.is_none() {
             key = PrivateKey::import(&block.der).await?;
         }
     }

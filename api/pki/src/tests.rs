@@ -743,7 +743,7 @@ fn trailing_bytes_in_a_subject_or_public_key_are_never_signed() {
             der.next().write_der(&public);
             asn1::requested(der.next(), &[]);
         });
-        let csr = block_on(key.signed(Scheme::Ed25519, &info)).unwrap();
+        let csr = block_on(key.signed(Scheme::Ed25519, info)).unwrap();
         let csr = json!({ "csr": x509::pem("CERTIFICATE REQUEST", &csr), "common_name": "a.test", "ttl": "1h" });
         let ca = x509::Certificate {
             serial: &[1],

@@ -88,7 +88,7 @@ fn revoke_many(mount: &TestMount<'_>, count: usize) -> Vec<String> {
 }
 
 fn tidy_all() -> Value {
-    json!({ "tidy_cert_store": true, "tidy_revoked_certs": true, "safety_buffer": "1s" })
+    json!({ "tidy_cert_store": true, "tidy_revoked_certs": true, "safety_buffer": 1 })
 }
 
 #[test]
