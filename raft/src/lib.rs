@@ -42,7 +42,7 @@ pub use crate::{
         log::existence::{create_log, remove_unused_log},
         rocks::DatabaseSize,
         state::offline::OfflineState,
-        state::{Checkpoint, CheckpointRow, SnapshotStats, State, set_cache_size},
+        state::{Checkpoint, CheckpointRow, SnapshotStats, State, Watch, set_cache_size},
     },
     health::{compaction::SnapshotOptions, watchdog::room_above_reserve},
     integrity::{

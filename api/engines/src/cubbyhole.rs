@@ -39,7 +39,7 @@ async fn show(cx: Cx<'_>, Place { path }: Place) -> Result<Answer, Failure> {
 }
 
 async fn names(cx: Cx<'_>, Place { path }: Place) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.list(&own(cx, &path)?).await?)
+    Keys::of(cx.store.list_page(&own(cx, &path)?, &cx.page()?).await?)
 }
 
 async fn exists(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<bool, Failure> {

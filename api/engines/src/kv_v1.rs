@@ -78,7 +78,7 @@ pub(crate) fn parse(stored: &[u8]) -> Result<Fields, Failure> {
 }
 
 async fn names(cx: Cx<'_>, Place { path }: Place) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.list(&path).await?)
+    Keys::of(cx.store.list_page(&path, &cx.page()?).await?)
 }
 
 async fn exists(cx: Cx<'_>, Any { path, .. }: Any<Place>) -> Result<bool, Failure> {

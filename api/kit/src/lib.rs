@@ -35,6 +35,7 @@ pub mod lease;
 pub mod made;
 pub mod managed;
 pub mod memory;
+pub mod page;
 pub mod password;
 pub mod pem;
 pub mod record;
@@ -56,6 +57,7 @@ pub use self::{
     feature::Feature,
     fields::{Any, Ask, Change, Fields, Seconds, Secret},
     lease::{Lease, Lifetime, Renewal, elsewhere},
+    page::{Labeled, Page},
     request::{Caller, Cx, Identities, Lockout, Mount, Mounts, Operation, Request, Rights},
     settings::TokenSettings,
     store::{

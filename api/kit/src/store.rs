@@ -15,7 +15,8 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use zeroize::Zeroizing;
 
 use super::{
-    Answer, Change, Cx, Data, Failure, Keys, Lease, Secret, Text, answer, password, record,
+    Answer, Change, Cx, Data, Failure, Keys, Labeled, Lease, Page, Secret, Text, answer,
+    page::Label, password, record,
 };
 
 /// See [`Kept::VERSIONED`].
@@ -64,6 +65,28 @@ pub trait Rows: Send + Sync {
     /// As [`Rows::list`], for a request that has read the folder's version and is conditional on it.
     async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, Failure> {
         self.list(folder).await
+    }
+
+    /// A page of [`Rows::list`].
+    async fn list_page(&self, folder: &str, page: &Page) -> Result<Vec<String>, Failure> {
+        Ok(page.of(self.list(folder).await?))
+    }
+
+    /// A page of the sorted labels of the records in `folder`, which are not wrapped. Labels may have been read for an earlier request,
+    /// so a folder has one `label` only.
+    async fn labels_page(
+        &self,
+        folder: &str,
+        page: &Page,
+        label: Label,
+    ) -> Result<Vec<String>, Failure> {
+        let mut labels = Vec::new();
+        for name in self.list(folder).await? {
+            if let Some(stored) = self.glance(&format!("{folder}/{name}"), false).await? {
+                labels.push(label(&stored.value).map_err(malformed)?);
+            }
+        }
+        Ok(page.of_unsorted(labels))
     }
 
     /// As [`Rows::get`], for a value that the request is not conditional on.
@@ -316,6 +339,11 @@ impl<'a> Transaction<'a> {
         self.rows.list(folder.trim_matches('/')).await
     }
 
+    /// A page of [`Transaction::list`]. After the first page of a folder, its cost does not depend on the folder's size.
+    pub async fn list_page(&self, folder: &str, page: &Page) -> Result<Vec<String>, Failure> {
+        self.rows.list_page(folder.trim_matches('/'), page).await
+    }
+
     /// The `T` of this name, or (`""`) the only one.
     pub async fn get<T: Storable>(&self, name: &str) -> Result<Option<T>, Failure> {
         let Some(stored) = self.read(&place::<T>(name), T::WRAPPED).await? else {
@@ -388,6 +416,26 @@ impl<'a> Transaction<'a> {
         self.has(&version_path::<T>(), false).await?;
         self.rows.list_versioned(&folder).await
     }
+
+    /// A page of [`Transaction::names`].
+    pub async fn names_page<T: Storable>(
+        &self,
+        folder: &str,
+        page: &Page,
+    ) -> Result<Vec<String>, Failure> {
+        if page.is_whole() {
+            return self.names::<T>(folder).await;
+        }
+        let folder = place::<T>(folder.trim_matches('/'));
+        self.list_page(&folder, page).await
+    }
+
+    /// A page of the sorted labels of all `T`s.
+    pub async fn labels_page<T: Labeled>(&self, page: &Page) -> Result<Vec<String>, Failure> {
+        const { assert!(!T::WRAPPED, "a secret must not stay in memory") };
+        let label: Label = |stored| T::decode(stored).map(T::label).ok_or(T::FOLDER);
+        self.rows.labels_page(T::FOLDER, page, label).await
+    }
 }
 
 impl Write {
@@ -420,7 +468,7 @@ pub struct Name {
 
 /// Lists.
 pub async fn names<T: Kept>(cx: Cx<'_, impl Sync>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.store.names::<T>("").await?)
+    Keys::of(cx.store.names_page::<T>("", &cx.page()?).await?)
 }
 
 /// For [`Endpoint::creates_unless`](super::Endpoint::creates_unless).

@@ -10,6 +10,7 @@ use super::{
     Answer, Ask, Cx, Failure, Feature, Lease, Operation, Renewed, Reply, Request, Rights,
     TokenSettings, Transaction,
     fields::{Fields, Sent},
+    page::{self, paged_shape},
     pem,
     reference::shape,
     unsupported::{self, Unsupported},
@@ -149,7 +150,7 @@ pub struct Endpoint<E = ()> {
 }
 
 macro_rules! operations {
-    ($($(#[$about:meta])* $name:ident $operation:ident)*) => {$(
+    ($($(#[$about:meta])* $name:ident $operation:ident $shape:ident)*) => {$(
         $(#[$about])*
         pub fn $name<E: Sync + 'static, A: Ask, R: Reply>(
             pattern: &'static str,
@@ -174,7 +175,7 @@ macro_rules! operations {
                 aliases: &[],
                 unsupported: Vec::new(),
                 listed: true,
-                ask: shape::<A::Fields>,
+                ask: $shape::<A::Fields>,
                 answer: shape::<R::Body>,
             };
             Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None, since: None, stores_pem: false }
@@ -183,15 +184,15 @@ macro_rules! operations {
 }
 operations! {
     /// GET.
-    read Read
-    /// LIST.
-    list List
+    read Read shape
+    /// LIST. It takes `limit` and `after` besides the handler's fields: see [`page`].
+    list List paged_shape
     /// PUT or POST.
-    write Write
+    write Write shape
     /// PATCH.
-    patch Patch
+    patch Patch shape
     /// DELETE.
-    delete Delete
+    delete Delete shape
 }
 
 impl<E: Sync + 'static> Endpoint<E> {
@@ -761,7 +762,11 @@ impl<E: Sync + 'static> Endpoint<E> {
             }
         }
         let warnings = unsupported::check(&self.row.unsupported, cx.request.fields)?;
-        let pending = (self.call)(cx, sent);
+        let page = cx.page()?;
+        let mut pending = (self.call)(cx, sent);
+        if !page.is_whole() {
+            pending = Box::pin(pending.map(move |answer| page.cut(answer?)));
+        }
         if warnings.is_empty() {
             return Ok(pending);
         }
@@ -775,7 +780,9 @@ impl Row {
     fn add_fields<'a>(&self, fields: &'a Fields, sent: &mut Vec<Sent<'a>>) {
         for (name, value) in fields.iter() {
             let is_unsupported = self.unsupported.iter().any(|field| field.name == name);
-            if !is_unsupported && !self.aliases.iter().any(|(old, _)| old == name) {
+            let is_paging =
+                self.operation == Operation::List && page::PARAMETERS.contains(&name.as_str());
+            if !is_unsupported && !is_paging && !self.aliases.iter().any(|(old, _)| old == name) {
                 sent.push(Sent::json(name, value));
             }
         }

@@ -12,7 +12,6 @@ use crate::{
     crl::{self, Which},
     expiry,
     keys::Kind,
-    page::Page,
     revocation::Revocation,
     time, x509,
 };
@@ -198,26 +197,27 @@ pub(crate) async fn ca_chain(cx: Cx<'_>, (): ()) -> Result<Raw, Failure> {
 }
 
 /// Serial numbers of what has been issued.
-pub(crate) async fn list(cx: Cx<'_>, page: Page) -> Result<Data<Keys>, Failure> {
-    Keys::of(page_of(page, serials(cx).await?))
+pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    Keys::of(page_of(cx, FOLDER).await?)
 }
 
 /// Serial numbers of what is revoked.
-pub(crate) async fn revoked(cx: Cx<'_>, page: Page) -> Result<Data<Keys>, Failure> {
-    Keys::of(page_of(page, cx.store.list(Revocation::FOLDER).await?))
+pub(crate) async fn revoked(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    Keys::of(page_of(cx, Revocation::FOLDER).await?)
 }
 
-fn page_of(mut page: Page, serials: Vec<String>) -> Vec<String> {
+async fn page_of(cx: Cx<'_>, folder: &str) -> Result<Vec<String>, Failure> {
+    let mut page = cx.page()?;
     page.after = normal(&page.after);
-    page.of(serials)
+    cx.store.list_page(folder, &page).await
 }
 
 /// Most certificates that are shown with their details.
 const DETAILED: usize = 10_000;
 
 /// The same with what they are about.
-pub(crate) async fn detailed(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> {
-    let keys = page_of(page, serials(cx).await?);
+pub(crate) async fn detailed(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
+    let keys = page_of(cx, FOLDER).await?;
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }

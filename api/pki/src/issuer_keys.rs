@@ -9,7 +9,6 @@ use crate::{
     authorities::{Issuer, Key, Register, check_name, connect, forget_key, keep_key},
     issuers::read,
     keys::{Kind, PrivateKey},
-    page::Page,
 };
 
 /// Selects an issuer key.
@@ -64,9 +63,9 @@ pub(crate) async fn key(cx: Cx<'_>, which: WhichKey) -> Result<Data<ShownKey>, F
 }
 
 /// Lists them.
-pub(crate) async fn keys(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> {
+pub(crate) async fn keys(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let register = Register::load(cx).await?;
-    let keys = page.of(register.keys.keys().cloned());
+    let keys = cx.page()?.of(register.keys.keys().cloned());
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }

@@ -17,7 +17,6 @@ use crate::{
     },
     config::Urls,
     keys::{Kind, PrivateKey, Scheme},
-    page::Page,
     renewal, revocation, time, x509,
 };
 
@@ -186,9 +185,9 @@ pub(crate) async fn pem(cx: Cx<'_>, which: Which) -> Result<Raw, Failure> {
 }
 
 /// Lists them.
-pub(crate) async fn list(cx: Cx<'_>, page: Page) -> Result<Answer, Failure> {
+pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let register = Register::load(cx).await?;
-    let keys = page.of(register.issuers.keys().cloned());
+    let keys = cx.page()?.of(register.issuers.keys().cloned());
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }

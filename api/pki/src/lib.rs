@@ -50,7 +50,6 @@ mod issuers;
 mod keys;
 mod names;
 mod ocsp;
-mod page;
 mod renewal;
 mod revocation;
 mod role;

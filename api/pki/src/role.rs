@@ -9,7 +9,6 @@ use crate::{
     asn1::{self, Known},
     authorities::{DEFAULT, Register},
     keys::Kind,
-    page::Page,
 };
 
 /// A PKI role: the names, key types and validity periods that certificates may have.
@@ -435,8 +434,8 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Role>, 
 }
 
 /// Lists the names of roles.
-pub(crate) async fn list(cx: Cx<'_>, page: Page) -> Result<Data<Keys>, Failure> {
-    Keys::of(page.of(cx.store.names::<Role>("").await?))
+pub(crate) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    Keys::of(cx.store.names_page::<Role>("", &cx.page()?).await?)
 }
 
 /// What a key may be used for, as bits: the first is the highest.

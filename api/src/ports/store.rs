@@ -118,6 +118,13 @@ pub enum StoreError {
 /// Looks at a stored key and says what comes next: the following one, the first that sorts after the given bytes, or nothing more.
 pub type Visit = Box<dyn FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send>;
 
+/// Records changes to stored keys until it is dropped; see [`Store::watch`].
+pub trait Watch: Send + Sync {
+    /// The keys that this node has written or deleted since the last call, each with whether it exists afterwards. `None`: changes were
+    /// lost, because there were too many or the node's state was replaced.
+    fn changes(&self) -> Result<Option<Vec<(Vec<u8>, bool)>>, StoreError>;
+}
+
 /// The replicated key space: opaque keys, opaque values.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
@@ -182,6 +189,9 @@ pub trait Store: Send + Sync + 'static {
         batch: StoredBatch,
         deadline: Instant,
     ) -> Result<Committed, StoreError>;
+
+    /// Starts to record changes to the keys that start with `prefix`. A walk that starts later sees all earlier changes.
+    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn Watch>, StoreError>;
 
     /// Log index this node has applied. Asked for with every request: cheap.
     fn applied(&self) -> u64;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quick_cache::{OptionsBuilder, Weighter, sync::Cache};
 use strongroom_kit::store::{Parse, Parsed};
 
-use super::{Entry, Storage, StorageError};
+use super::{Entry, Storage, StorageError, pages::Slots};
 
 /// Memory for unwrapped (still barrier-encrypted) values, bytes.
 pub(super) const CACHE_BYTES: u64 = 32 << 20;
@@ -27,6 +27,8 @@ pub(super) struct Caches {
     pub(super) parsed: Cache<String, Known, Weight>,
     /// By logical path: see [`Storage::frequent_key`].
     pub(super) keys: Cache<String, Vec<u8>>,
+    /// Sorted names of the folders that clients are paging through.
+    pub(super) pages: Arc<Slots>,
 }
 
 impl Storage {

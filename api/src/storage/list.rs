@@ -23,8 +23,8 @@ pub const MAX_LISTED: usize = 1_000_000;
 
 /// What a listing has found so far.
 #[derive(Default)]
-struct Found {
-    names: Vec<String>,
+struct Found<T> {
+    names: T,
     error: Option<StorageError>,
 }
 
@@ -44,8 +44,25 @@ impl Storage {
 
     /// Up to `most` of them, whichever: for who comes again until there are none.
     pub async fn some_of(&self, folder: &str, most: usize) -> Result<Vec<String>, StorageError> {
+        let add = move |names: &mut Vec<String>, name| {
+            let has_room = names.len() < most;
+            names.extend(has_room.then_some(name));
+            has_room
+        };
+        let mut names = self.fold_names(folder, add).await?;
+        names.sort_unstable();
+        names.dedup();
+        Ok(names)
+    }
+
+    /// Calls `add` with the names directly under `folder` as of one moment, in no order, until it returns `false`.
+    pub(super) async fn fold_names<T: Default + Send + 'static>(
+        &self,
+        folder: &str,
+        add: impl Fn(&mut T, String) -> bool + Send + 'static,
+    ) -> Result<T, StorageError> {
         let prefix = self.barrier.prefix(folder)?;
-        let found = Arc::new(Mutex::new(Found::default()));
+        let found = Arc::new(Mutex::new(Found::<T>::default()));
         let (wanted, barrier) = (Arc::clone(&found), Arc::clone(&self.barrier));
         let folder = folder.to_owned();
         let visit = move |key: &[u8]| {
@@ -54,28 +71,23 @@ impl Storage {
                 return ControlFlow::Break(());
             }
             let mut found = lock(&wanted);
-            match barrier.child(&folder, key) {
-                Ok(_) if found.names.len() >= most => {}
-                Ok(child) if child.is_folder => {
-                    found.names.push(child.name + "/");
-                    return ControlFlow::Continue(Some(child.skip_to));
+            let (name, skip_to) = match barrier.child(&folder, key) {
+                Ok(child) if child.is_folder => (child.name + "/", Some(child.skip_to)),
+                Ok(child) => (child.name, None),
+                Err(error) => {
+                    found.error = Some(error.into());
+                    return ControlFlow::Break(());
                 }
-                Ok(child) => {
-                    found.names.push(child.name);
-                    return ControlFlow::Continue(None);
-                }
-                Err(error) => found.error = Some(error.into()),
+            };
+            if add(&mut found.names, name) {
+                ControlFlow::Continue(skip_to)
+            } else {
+                ControlFlow::Break(())
             }
-            ControlFlow::Break(())
         };
         self.store.walk(&prefix, Box::new(visit)).await?;
-        let Found { mut names, error } = std::mem::take(&mut *lock(&found));
-        if let Some(error) = error {
-            return Err(error);
-        }
-        names.sort_unstable();
-        names.dedup();
-        Ok(names)
+        let Found { names, error } = std::mem::take(&mut *lock(&found));
+        error.map_or(Ok(names), Err)
     }
 
     /// How many values there are under `folder`, counted up to `most`.
@@ -121,6 +133,6 @@ impl Storage {
     }
 }
 
-fn lock(found: &Mutex<Found>) -> MutexGuard<'_, Found> {
+fn lock<T>(found: &Mutex<T>) -> MutexGuard<'_, T> {
     found.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -17,6 +17,7 @@ mod commit;
 mod error;
 mod layer;
 mod list;
+mod pages;
 mod reencrypt;
 
 use std::{
@@ -74,6 +75,7 @@ impl Storage {
             unwrapped: cache(CACHE_BYTES),
             parsed: cache(PARSED_BYTES),
             keys: Cache::new(FREQUENT_KEYS),
+            pages: Arc::default(),
         });
         Self {
             store,

@@ -25,6 +25,7 @@ mod level_1;
 mod limits;
 mod mounts;
 mod once;
+mod pages;
 mod pipeline;
 mod policies;
 mod rekey;

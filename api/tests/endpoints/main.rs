@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `audited` | a request leaves a request and a response record, unless docs/operations/audit.md exempts its path |
 //! | `fields` | every request field of Vault and OpenBao is implemented, or declared as unsupported |
+//! | `pages` | every list takes `limit` and `after` |
 //! | `seal_report` | the seal report requires seal wrap of exactly the values that are written with it |
 //! | `sudo` | `sudo` is required wherever Vault's OpenAPI document says so |
 //! | `secrets` | no secret of a request or response reaches an audit record or the log |
@@ -25,6 +26,7 @@ mod call;
 mod fields;
 mod fixture;
 mod mocks;
+mod pages;
 mod seal_report;
 mod secrets;
 mod server;

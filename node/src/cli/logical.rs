@@ -220,17 +220,34 @@ pub(crate) fn deleted(
     Ok(())
 }
 
+// The flags that select a page of a list.
+#[derive(Args)]
+pub(crate) struct Paging {
+    /// List only keys that sort after this one.
+    #[arg(long, value_name = "NAME")]
+    after: Option<String>,
+    /// Maximum number of keys to list.
+    #[arg(long, value_name = "NUMBER")]
+    limit: Option<u64>,
+}
+
+impl Paging {
+    pub(crate) fn query(self) -> Vec<(String, String)> {
+        let after = self.after.map(|name| ("after".to_owned(), name));
+        let limit = self
+            .limit
+            .map(|most| ("limit".to_owned(), most.to_string()));
+        after.into_iter().chain(limit).collect()
+    }
+}
+
 /// `list`.
 #[derive(Args)]
 pub(crate) struct List {
     /// API path, without /v1/.
     path: String,
-    /// List only keys that sort after this one, if the endpoint supports pagination.
-    #[arg(long, value_name = "NAME")]
-    after: Option<String>,
-    /// Maximum number of keys to list, if the endpoint supports pagination.
-    #[arg(long, value_name = "NUMBER")]
-    limit: Option<u64>,
+    #[command(flatten)]
+    page: Paging,
     /// Also print the details that the server has for each key.
     ///
     /// Environment: STRONGROOM_DETAILED, VAULT_DETAILED, BAO_DETAILED.
@@ -241,15 +258,9 @@ pub(crate) struct List {
 impl Run for List {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
         let path = sanitize(&self.path);
-        let mut query = Vec::new();
-        query.extend(self.after.map(|name| ("after".to_owned(), name)));
-        query.extend(
-            self.limit
-                .map(|number| ("limit".to_owned(), number.to_string())),
-        );
         let mut api = cx.api()?;
         let detailed = self.detailed || api::switch(cx.environment, "DETAILED")?;
-        list_with(cx, &mut api, &path, query, detailed)
+        list_with(cx, &mut api, &path, self.page.query(), detailed)
     }
 }
 

@@ -204,7 +204,7 @@ pub(crate) async fn remove(cx: Cx<'_>, Id { id }: Id) -> Result<(), Failure> {
 
 /// Lists those of entities or groups.
 pub(crate) async fn ids<R: Record>(cx: Cx<'_>, (): ()) -> Result<Data<Listed<AliasInfo>>, Failure> {
-    let ids = cx.store.list(&alias_ids::<R>()).await?;
+    let ids = cx.store.list_page(&alias_ids::<R>(), &cx.page()?).await?;
     let mut details = BTreeMap::new();
     if ids.len() <= MOST_DETAILS {
         for id in &ids {

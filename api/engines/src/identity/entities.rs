@@ -260,7 +260,7 @@ pub(crate) struct Info {
 
 /// Lists ids.
 pub(crate) async fn ids(cx: Cx<'_>, (): ()) -> Result<Data<Listed<Info>>, Failure> {
-    let ids = cx.store.names::<Entity>("").await?;
+    let ids = cx.store.names_page::<Entity>("", &cx.page()?).await?;
     let mut details = BTreeMap::new();
     if ids.len() <= MOST_DETAILS {
         for Entity {
@@ -275,15 +275,18 @@ pub(crate) async fn ids(cx: Cx<'_>, (): ()) -> Result<Data<Listed<Info>>, Failur
     Listed::new(ids, details).map(Data)
 }
 
+impl strongroom_kit::Labeled for Entity {
+    fn label(self) -> String {
+        self.name
+    }
+}
+
 /// Lists names.
 pub(crate) async fn names(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Listed<Info>>, Failure> {
     if !name.is_empty() {
         return Err(Failure::UnsupportedOperation);
     }
-    let ids = cx.store.names::<Entity>("").await?;
-    let all = all(cx.store, &ids).await?.into_iter();
-    let mut names: Vec<_> = all.map(|entity| entity.name).collect();
-    names.sort();
+    let names = cx.store.labels_page::<Entity>(&cx.page()?).await?;
     Listed::new(names, BTreeMap::new()).map(Data)
 }
 

@@ -358,7 +358,7 @@ pub(crate) struct Info {
 
 /// Lists ids.
 pub(crate) async fn ids(cx: Cx<'_>, (): ()) -> Result<Data<Listed<Info>>, Failure> {
-    let ids = cx.store.names::<Group>("").await?;
+    let ids = cx.store.names_page::<Group>("", &cx.page()?).await?;
     let mut details = BTreeMap::new();
     if ids.len() <= MOST_DETAILS {
         for group in all(cx.store, &ids).await? {
@@ -375,15 +375,18 @@ pub(crate) async fn ids(cx: Cx<'_>, (): ()) -> Result<Data<Listed<Info>>, Failur
     Listed::new(ids, details).map(Data)
 }
 
+impl strongroom_kit::Labeled for Group {
+    fn label(self) -> String {
+        self.name
+    }
+}
+
 /// Lists names.
 pub(crate) async fn names(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Listed<Info>>, Failure> {
     if !name.is_empty() {
         return Err(Failure::UnsupportedOperation);
     }
-    let ids = cx.store.names::<Group>("").await?;
-    let all = all(cx.store, &ids).await?.into_iter();
-    let mut names: Vec<_> = all.map(|group| group.name).collect();
-    names.sort();
+    let names = cx.store.labels_page::<Group>(&cx.page()?).await?;
     Listed::new(names, BTreeMap::new()).map(Data)
 }
 

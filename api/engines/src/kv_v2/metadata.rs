@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Cx, Data, Failure, Keys, Operation, Seconds, duration, fields::Texts,
+    Answer, Cx, Data, Failure, Keys, Operation, Page, Seconds, duration, fields::Texts,
 };
 
 use super::{
@@ -123,18 +123,15 @@ pub(super) async fn remove(cx: Cx<'_>, Place { path }: Place) -> Result<(), Fail
     Ok(())
 }
 
+/// With `exclude_deleted`, at least so many names are listed at a time.
+const MIN_CANDIDATES: usize = 100;
+
 /// Selects the keys to list.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Folder {
     /// Path of the folder to list.
     #[serde(default)]
     path: String,
-    /// Lists only the keys that sort after this one, which need not exist.
-    #[serde(default)]
-    after: String,
-    /// Maximum number of keys to list. 0 or less lists all.
-    #[serde(default)]
-    limit: i64,
     /// Omits secrets whose current version is deleted.
     #[serde(default)]
     exclude_deleted: bool,
@@ -142,31 +139,45 @@ pub(super) struct Folder {
 
 impl Folder {
     async fn names(&self, cx: Cx<'_>) -> Result<Vec<String>, Failure> {
-        let mut names = cx.store.names::<Key>(&self.path).await?;
-        // What version 1 has left, and at the top the folder with everything else.
-        let left = cx.store.list(&self.path).await?;
-        names.extend(left.into_iter().filter(|name| name != "./"));
-        names.sort_unstable();
-        names.dedup();
-        names.retain(|name| *name > self.after);
-        let limit = usize::try_from(self.limit).ok().filter(|limit| *limit > 0);
-        let limit = limit.unwrap_or(usize::MAX);
+        let page = cx.page()?;
         if !self.exclude_deleted {
-            names.truncate(limit);
-            return Ok(names);
+            return self.stored(cx, &page).await;
         }
+        let mut part = Page {
+            after: page.after.clone(),
+            limit: page.limit.map(|limit| limit.max(MIN_CANDIDATES)),
+        };
         let mut live = Vec::new();
-        for name in names {
-            if live.len() == limit {
-                break;
+        loop {
+            let mut names = self.stored(cx, &part).await?;
+            for name in &names {
+                let key = Key::find(cx, &self.path_of(name)).await?;
+                let current = key.as_ref().and_then(|key| key.get(key.current_version));
+                if !current.is_some_and(|version| version.is_deleted(cx.request.now_ms)) {
+                    live.push(name.clone());
+                }
+                if page.is_full(live.len()) {
+                    return Ok(live);
+                }
             }
-            let key = Key::find(cx, &self.path_of(&name)).await?;
-            let current = key.as_ref().and_then(|key| key.get(key.current_version));
-            if !current.is_some_and(|version| version.is_deleted(cx.request.now_ms)) {
-                live.push(name);
+            if !part.is_full(names.len()) {
+                return Ok(live);
             }
+            part.after = names.pop().unwrap_or_default();
         }
-        Ok(live)
+    }
+
+    /// A page of the names, with those of deleted secrets.
+    async fn stored(&self, cx: Cx<'_>, page: &Page) -> Result<Vec<String>, Failure> {
+        let mut names = cx.store.names_page::<Key>(&self.path, page).await?;
+        // What version 1 has left, and at the top the folder with everything else.
+        let with_internal = Page {
+            after: page.after.clone(),
+            limit: page.limit.map(|limit| limit.saturating_add(1)),
+        };
+        let left = cx.store.list_page(&self.path, &with_internal).await?;
+        names.extend(left.into_iter().filter(|name| name != "./"));
+        Ok(page.of_unsorted(names))
     }
 
     fn path_of(&self, name: &str) -> String {

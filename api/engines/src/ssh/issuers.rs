@@ -400,12 +400,12 @@ struct Listed {
 /// Lists.
 pub(super) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listing>, Failure> {
     let default = default_id(cx.store).await?;
-    let issuers = all(cx.store).await?;
+    let issuers = cx.store.records_page::<Issuer>(&cx.page()?).await?;
     if issuers.is_empty() {
         return Err(Failure::NotFound);
     }
-    let keys = issuers.iter().map(|issuer| issuer.id.clone()).collect();
-    let listed = issuers.into_iter().map(|issuer| {
+    let keys = issuers.iter().map(|(id, _)| id.clone()).collect();
+    let listed = issuers.into_iter().map(|(_, issuer)| {
         let listed = Listed {
             is_default: default.as_deref() == Some(issuer.id.as_str()),
             issuer_name: issuer.name,

@@ -333,7 +333,7 @@ struct Listed {
 
 /// Lists.
 pub(super) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listing>, Failure> {
-    let keys = cx.store.names::<Role>("").await?;
+    let keys = cx.store.names_page::<Role>("", &cx.page()?).await?;
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }

@@ -86,7 +86,8 @@ impl Found {
 
 pub(super) async fn accessors(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Keys>, Failure> {
     let role = need(cx, &name).await?;
-    Keys::of(cx.store.names::<SecretId>(&role.folder).await?)
+    let page = cx.page()?;
+    Keys::of(cx.store.names_page::<SecretId>(&role.folder, &page).await?)
 }
 
 /// Parameters of a new secret ID.

@@ -65,19 +65,7 @@ async fn place(cx: Cx<'_>, name: &str) -> Result<String, Failure> {
 
 /// Whole names, those with slashes too.
 pub(super) async fn names<T: Kept>(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    let (mut names, mut folders) = (Vec::new(), vec![String::new()]);
-    while let Some(folder) = folders.pop() {
-        for name in cx.store.names::<T>(folder.trim_end_matches('/')).await? {
-            let list = if name.ends_with('/') {
-                &mut folders
-            } else {
-                &mut names
-            };
-            list.push(format!("{folder}{name}"));
-        }
-    }
-    names.sort();
-    Keys::of(names)
+    Keys::of(cx.store.tree_page::<T>("", &cx.page()?).await?)
 }
 
 pub(super) async fn show<T: Kept + JsonSchema>(

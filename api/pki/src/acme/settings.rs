@@ -228,7 +228,7 @@ pub(crate) async fn new_binding(cx: Cx<'_>, (): ()) -> Result<Data<NewBinding>, 
 
 /// Lists those that nobody has used.
 pub(crate) async fn bindings(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    let keys = cx.store.names::<Binding>("").await?;
+    let keys = cx.store.names_page::<Binding>("", &cx.page()?).await?;
     if keys.is_empty() {
         return Err(Failure::NotFound);
     }

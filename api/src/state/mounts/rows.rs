@@ -6,8 +6,10 @@ use std::{
 };
 
 use async_trait::async_trait;
+use futures_util::FutureExt as _;
 use strongroom_kit::{
-    Failure, Feature, Gathered, Lease, Rows, Stored,
+    Failure, Feature, Gathered, Lease, Page, Rows, Stored,
+    page::Label,
     store::{Parse, Parsed},
 };
 
@@ -80,11 +82,22 @@ impl<'a> MountRows<'a> {
         Ok(())
     }
 
+    /// The whole path of a folder in the mount.
+    fn folder_at(&self, folder: &str) -> String {
+        match folder {
+            "" => self.folder.clone(),
+            folder => self.at(folder),
+        }
+    }
+
     async fn list_folder(&self, folder: &str) -> Result<Vec<String>, ApiError> {
-        Ok(match folder {
-            "" => self.storage.list(&self.folder).await?,
-            folder => self.storage.list(&self.at(folder)).await?,
-        })
+        Ok(self.storage.list(&self.folder_at(folder)).await?)
+    }
+
+    async fn read_label(&self, path: String, label: Label) -> Result<Option<String>, ApiError> {
+        let stored = self.get(&path, false).await?;
+        let label = stored.map(|stored| label(&stored.value)).transpose();
+        Ok(label.map_err(StorageError::Malformed)?)
     }
 
     /// Reads a value that lacks the mount's layer, if the mount has had the other mode, or was changed after this request had read the
@@ -176,6 +189,22 @@ impl Rows for MountRows<'_> {
     async fn list(&self, folder: &str) -> Result<Vec<String>, ApiError> {
         self.leave_to_leader()?;
         self.list_folder(folder).await
+    }
+
+    async fn list_page(&self, folder: &str, page: &Page) -> Result<Vec<String>, ApiError> {
+        self.leave_to_leader()?;
+        Ok(self.storage.page(&self.folder_at(folder), page).await?)
+    }
+
+    async fn labels_page(
+        &self,
+        folder: &str,
+        page: &Page,
+        label: Label,
+    ) -> Result<Vec<String>, ApiError> {
+        self.leave_to_leader()?;
+        let read = |name: String| self.read_label(format!("{folder}/{name}"), label).boxed();
+        self.storage.labels(&self.at(folder), page, &read).await
     }
 
     async fn list_versioned(&self, folder: &str) -> Result<Vec<String>, ApiError> {

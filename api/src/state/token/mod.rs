@@ -386,22 +386,24 @@ pub(crate) async fn count(
         .await
 }
 
-/// The accessors of all tokens of a namespace.
+/// A page of the accessors of a namespace's tokens.
 pub(crate) async fn accessors(
     storage: &Storage,
     namespace: &Namespace,
+    page: &strongroom_kit::Page,
 ) -> Result<Vec<String>, StorageError> {
-    let mut accessors = Vec::new();
     let folder = namespace.stored(ACCESSORS.to_owned());
-    for salted in storage.list(&folder).await? {
-        // A token may be revoked in between.
-        if let Some(id) = read_id(storage, &format!("{folder}/{salted}")).await?
-            && let Some(found) = read(storage, &id).await?
-        {
-            accessors.push(found.entry.accessor);
-        }
-    }
-    Ok(accessors)
+    let accessor = |salted: String| {
+        let path = format!("{folder}/{salted}");
+        futures_util::FutureExt::boxed(async move {
+            // A token may be revoked in between.
+            let Some(id) = read_id(storage, &path).await? else {
+                return Ok(None);
+            };
+            Ok(read(storage, &id).await?.map(|found| found.entry.accessor))
+        })
+    };
+    storage.labels(&folder, page, &accessor).await
 }
 
 /// An entry, and where it was read.

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Secret, Transaction, Unsupported,
+    Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Page, Secret, Transaction, Unsupported,
     delete, duration, encoding, hcl, list, names, password, read, remove, write,
 };
 
@@ -178,7 +178,7 @@ async fn show_old(cx: Cx<'_, impl Sync>, name: Name) -> Result<AtTop<ShownOld>, 
 }
 
 async fn all(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Keys>, Failure> {
-    Keys::of(policies(cx.store, &clean_name(&name)).await?)
+    Keys::of(policies(cx.store, &clean_name(&name), &cx.page()?).await?)
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -195,30 +195,22 @@ async fn all_old(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<AtTop<All
     Ok(AtTop(AllOld { keys, policies }))
 }
 
-/// Full names of all policies, or of those in `folder`. `root` comes last, as in Vault, and the one for wrapping tokens is not shown.
-async fn policies(store: &Transaction<'_>, folder: &str) -> Result<Vec<String>, Failure> {
-    let mut names = Vec::new();
-    let mut folders = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        let before = match folder.trim_end_matches('/') {
-            "" => String::new(),
-            folder => format!("{folder}/"),
-        };
-        for name in store.names::<StoredPolicy>(&folder).await? {
-            let found = format!("{before}{name}");
-            if found.ends_with('/') {
-                folders.push(found);
-            } else {
-                names.push(found);
-            }
-        }
+/// Full names of all policies, or of those in `folder`; the one for wrapping tokens is not shown. `root` comes last in the whole list, as
+/// in Vault.
+async fn policies(
+    store: &Transaction<'_>,
+    folder: &str,
+    page: &Page,
+) -> Result<Vec<String>, Failure> {
+    let mut names = store.tree_page::<StoredPolicy>(folder, page).await?;
+    if !folder.is_empty() {
+        return Ok(names);
     }
-    if folder.is_empty() && !names.iter().any(|name| name == "default") {
-        names.push("default".to_owned());
-    }
-    names.sort();
-    if folder.is_empty() {
-        names.push("root".to_owned());
+    names.push("default".to_owned());
+    names = page.of_unsorted(names);
+    names.push("root".to_owned());
+    if !page.is_whole() {
+        names = page.of_unsorted(names);
     }
     Ok(names)
 }

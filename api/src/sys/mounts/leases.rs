@@ -210,7 +210,13 @@ async fn found(cx: At<'_>, Prefix { prefix, .. }: Prefix) -> Result<Data<Keys>, 
     let (mounts, namespace) = (cx.engine.mounts().await?, &cx.engine.namespace);
     let prefix = prefix.trim_matches('/');
     let folder = format!("{LEASES}/{}", full(cx.engine, prefix).await?);
-    let mut names = storage.list(folder.trim_end_matches('/')).await?;
+    // The top has only mounts and namespaces, and is filtered before the endpoint table cuts the page.
+    let page = if prefix.is_empty() {
+        strongroom_kit::Page::default()
+    } else {
+        cx.page()?
+    };
+    let mut names = storage.page(folder.trim_end_matches('/'), &page).await?;
     if prefix.is_empty() {
         names.retain(|name| !mounts.namespaces.contains_key(&namespace.full(name)));
     }

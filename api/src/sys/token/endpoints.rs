@@ -251,7 +251,8 @@ async fn lookup_accessor(cx: Cx<'_, Sys>, ask: OfAccessor) -> Result<Data<Descri
 }
 
 async fn all_accessors(cx: Cx<'_, Sys>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(accessors(cx.engine.core()?.storage(), &cx.engine.namespace).await?)
+    let storage = cx.engine.core()?.storage();
+    Keys::of(accessors(storage, &cx.engine.namespace, &cx.page()?).await?)
 }
 
 async fn renew_self(

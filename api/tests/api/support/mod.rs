@@ -5,6 +5,7 @@
 pub(crate) mod lab;
 mod seal_report;
 pub(crate) mod wait;
+pub(crate) mod watch;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -33,7 +34,7 @@ use strongroom_api::{
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
         KeyStatus, KeysInUse, LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Node,
         PeerChange, Remembered, Role, SealKeyStatus, SealStatus, SealWrap, Sharing, SnapshotError,
-        Store, StoreError, StoredBatch, Stream, UnsealTrial, Versioned, Visit, Vitals,
+        Store, StoreError, StoredBatch, Stream, UnsealTrial, Versioned, Visit, Vitals, Watch,
     },
     request_id::RequestId,
     storage::StorageError,
@@ -134,6 +135,8 @@ pub(crate) struct Cluster {
     pub(crate) restored: Mutex<Vec<(usize, usize)>>,
     /// Sets of recovery shares made besides the first.
     sets: AtomicUsize,
+    /// Calls of [`Store::get`].
+    pub(crate) value_reads: AtomicUsize,
     /// See [`Cluster::set_impatient`].
     impatient: AtomicBool,
     nodes: Mutex<Vec<Weak<TestNode>>>,
@@ -196,6 +199,7 @@ impl Cluster {
             changes: Mutex::default(),
             restored: Mutex::default(),
             sets: AtomicUsize::new(0),
+            value_reads: AtomicUsize::new(0),
             impatient: AtomicBool::new(false),
             nodes: Mutex::default(),
         });
@@ -375,6 +379,11 @@ impl Store for TestStore {
         self.cluster.released.lock().unwrap().push(key.to_vec());
     }
 
+    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn Watch>, StoreError> {
+        let watch = watch::TestWatch::new(&self.cluster, self.id, prefix);
+        Ok(Box::new(watch))
+    }
+
     async fn linearize(&self, deadline: Instant) -> Result<(), StoreError> {
         self.cluster.notices(self.id);
         self.cluster.behind.lock().unwrap().remove(&self.id);
@@ -418,6 +427,7 @@ impl Store for TestStore {
                 _ => {}
             }
         }
+        self.cluster.value_reads.fetch_add(1, Ordering::SeqCst);
         let versioned = |(mod_index, value): &(u64, Bytes)| Versioned {
             mod_index: *mod_index,
             value: value.clone(),

@@ -414,6 +414,8 @@ pub(crate) struct List {
     /// Path of the folder, including the mount path unless -mount is set.
     #[arg(required_unless_present = "mount")]
     path: Option<String>,
+    #[command(flatten)]
+    page: logical::Paging,
 }
 
 impl Run for List {
@@ -421,7 +423,7 @@ impl Run for List {
         let mut api = cx.api()?;
         let path = self.path.unwrap_or_default();
         let place = locate(&mut api, self.mount.as_deref(), &path)?;
-        logical::list(cx, &mut api, &place.path("metadata"), Vec::new())
+        logical::list(cx, &mut api, &place.path("metadata"), self.page.query())
     }
 }
 

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use strongroom_api::ports::{
     Barrier, BarrierError, Child, Committed, Expect, KeyStatus, KeysInUse, Remembered, SealWrap,
-    Store, StoreError, StoredBatch, Timer, Versioned, Visit,
+    Store, StoreError, StoredBatch, Timer, Versioned, Visit, Watch,
 };
 use strongroom_raft::{Applied, Command, Op, Outcome, ProposeError, Raft, ReadError, StateError};
 use strongroom_seal::{barrier, barrier::core_key, hsm::HsmError, wrap, wrap::SealWrapper};
@@ -78,6 +78,14 @@ impl StorePort {
             told.changed_nothing();
         }
         committed
+    }
+}
+
+struct WatchPort(strongroom_raft::Watch);
+
+impl Watch for WatchPort {
+    fn changes(&self) -> Result<Option<Vec<(Vec<u8>, bool)>>, StoreError> {
+        self.0.changes().map_err(state_error)
     }
 }
 
@@ -174,6 +182,11 @@ impl Store for StorePort {
         } else {
             Err(StoreError::Superseded)
         }
+    }
+
+    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn Watch>, StoreError> {
+        let watch = self.state.watch(self.restores, prefix);
+        Ok(Box::new(WatchPort(watch.map_err(state_error)?)))
     }
 
     fn applied(&self) -> u64 {

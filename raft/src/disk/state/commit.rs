@@ -79,6 +79,7 @@ impl State {
             .restores
             .store(position.restored.0, Ordering::Release);
         generation.rows.end(&changes.list, live, writing);
+        generation.watches.record(&changes.list, live);
         generation.remember(changes)?;
         if clean {
             free_space(db, unused, &self.helpers)?;

@@ -20,6 +20,7 @@ use super::{
     outcomes::{self, Outcomes},
     rows::{Look, Row, Rows, Ticket},
     stored::{Position, index_of, split_value, stored},
+    watches::Watches,
 };
 use crate::{
     disk::{
@@ -41,6 +42,7 @@ pub(super) struct Generation {
     pub(super) leftovers: AtomicBool,
     outcomes: Mutex<Outcomes>,
     pub(super) rows: Rows,
+    pub(super) watches: Arc<Watches>,
     pub(super) condition: Arc<Condition>,
 }
 
@@ -58,6 +60,7 @@ impl Generation {
             leftovers: leftovers.into(),
             outcomes: Mutex::new(outcomes),
             rows: Rows::default(),
+            watches: Arc::default(),
         })
     }
 

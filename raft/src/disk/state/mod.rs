@@ -24,6 +24,7 @@ mod rows;
 mod scrub;
 pub(crate) mod snapshot;
 mod stored;
+mod watches;
 
 use std::{
     io,
@@ -45,6 +46,7 @@ pub use self::{
     checkpoint::{Checkpoint, CheckpointRow},
     rows::set_cache_size,
     snapshot::SnapshotStats,
+    watches::Watch,
 };
 use self::{
     digest::DigestRequests,

@@ -667,7 +667,7 @@ async fn a_failed_sync_acknowledges_nothing_and_ends_the_node() {
     raft.shutdown().await;
 }
 
-fn command(index: u64, ops: Vec<Op>, restores: u64) -> Entry {
+pub(super) fn command(index: u64, ops: Vec<Op>, restores: u64) -> Entry {
     let command = Command {
         restores,
         ops,
@@ -688,7 +688,7 @@ fn rows(from: u32, count: u32) -> Vec<(Bytes, Bytes)> {
 }
 
 /// The whole of a restore of `rows`, from log index `first` on.
-fn restore(first: u64, id: [u8; 16], rows: Vec<(Bytes, Bytes)>) -> Vec<Entry> {
+pub(super) fn restore(first: u64, id: [u8; 16], rows: Vec<(Bytes, Bytes)>) -> Vec<Entry> {
     let mut sum = crate::RowSum::default();
     rows.iter().for_each(|(key, value)| sum.add(key, value));
     let chunks: Vec<Vec<(Bytes, Bytes)>> = rows.chunks(100).map(<[_]>::to_vec).collect();

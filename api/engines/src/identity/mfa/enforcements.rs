@@ -122,8 +122,9 @@ pub(crate) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<View>, 
 
 /// Lists.
 pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Failure> {
-    let enforcements = all(cx.store).await?.into_iter();
+    let enforcements = cx.store.records_page::<Enforcement>(&cx.page()?).await?;
     let views: BTreeMap<_, _> = enforcements
+        .into_iter()
         .map(|(name, its)| (name.clone(), view(cx, &name, its)))
         .collect();
     Listed::new(views.keys().cloned().collect(), views).map(Data)

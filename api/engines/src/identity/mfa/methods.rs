@@ -140,9 +140,10 @@ pub(crate) async fn show(cx: Cx<'_>, ask: Named) -> Result<Data<View>, Failure> 
 
 /// Lists.
 pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Failure> {
-    let methods = all(cx.store).await?.into_iter();
+    let methods = cx.store.records_page::<Method>(&cx.page()?).await?;
     let views: BTreeMap<_, _> = methods
-        .map(|method| (method.id.clone(), View::of(cx, method)))
+        .into_iter()
+        .map(|(id, method)| (id, View::of(cx, method)))
         .collect();
     Listed::new(views.keys().cloned().collect(), views).map(Data)
 }

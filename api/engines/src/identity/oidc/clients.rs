@@ -230,7 +230,7 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
 /// Lists.
 pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Listed<View>>, Failure> {
     let mut views = BTreeMap::new();
-    for (name, mut client) in all(cx.store).await? {
+    for (name, mut client) in cx.store.records_page::<Client>(&cx.page()?).await? {
         let is_public = client.client_secret.take().is_none();
         let mut view = View::from(client);
         view.client_type = if is_public { "public" } else { "confidential" };
@@ -318,7 +318,7 @@ pub(crate) async fn assigned(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Ass
 
 /// Lists.
 pub(crate) async fn assignments(cx: Cx<'_>, (): ()) -> Result<Data<strongroom_kit::Keys>, Failure> {
-    let mut names = cx.store.names::<Assignment>("").await?;
+    let mut names = cx.store.names_page::<Assignment>("", &cx.page()?).await?;
     names.push(ALLOW_ALL.to_owned());
     names.sort();
     strongroom_kit::Keys::of(names)

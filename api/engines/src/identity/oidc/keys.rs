@@ -310,7 +310,7 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
 
 /// Lists names.
 pub(crate) async fn names(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    let mut names = cx.store.names::<NamedKey>("").await?;
+    let mut names = cx.store.names_page::<NamedKey>("", &cx.page()?).await?;
     if !names.iter().any(|name| name == DEFAULT) {
         names.push(DEFAULT.to_owned());
         names.sort();

@@ -112,8 +112,13 @@ pub(crate) async fn names(cx: Cx<'_>, ask: Filter) -> Result<Data<Listed<Provide
     if !names.iter().any(|name| name == DEFAULT) {
         names.push(DEFAULT.to_owned());
     }
+    names.sort();
+    let page = cx.page()?;
     let mut views = BTreeMap::new();
-    for name in names {
+    for name in names.into_iter().filter(|name| *name > page.after) {
+        if page.is_full(views.len()) {
+            break;
+        }
         let provider = Provider::get(cx.store, &name).await?;
         let wanted = |provider: &Provider| {
             ask.allowed_client_id.is_empty() || provider.is_for(&ask.allowed_client_id)

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Data, Failure, Kept, Keys, crypto::Sha256, encoding};
+use strongroom_kit::{Cx, Data, Failure, Kept, Keys, Labeled, crypto::Sha256, encoding};
 
 use super::{
     role_tag::RoleTag,
@@ -20,6 +20,12 @@ pub(in crate::aws) struct DeniedTag {
 
 impl Kept for DeniedTag {
     const FOLDER: &str = "roletag-denylist";
+}
+
+impl Labeled for DeniedTag {
+    fn label(self) -> String {
+        self.value
+    }
 }
 
 impl Expiring for DeniedTag {
@@ -96,11 +102,5 @@ pub(in crate::aws) async fn remove(cx: Cx<'_>, path: TagPath) -> Result<(), Fail
 }
 
 pub(in crate::aws) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    let mut values = Vec::new();
-    for name in cx.store.names::<DeniedTag>("").await? {
-        let entry = cx.store.get::<DeniedTag>(&name).await?;
-        values.extend(entry.map(|entry| entry.value));
-    }
-    values.sort();
-    Keys::of(values)
+    Keys::of(cx.store.labels_page::<DeniedTag>(&cx.page()?).await?)
 }

@@ -1,0 +1,192 @@
+//! The sorted names or labels of one folder, and how they follow its changes.
+//!
+//! Invariant: work that is left is recorded in the index before anything is awaited, so a request may be cancelled at any point.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
+    ops::Bound,
+    sync::Arc,
+};
+
+use strongroom_kit::Page;
+use tokio::task::coop::consume_budget;
+
+use super::ReadLabel;
+use crate::{
+    ports::Watch,
+    storage::{Storage, StorageError},
+};
+
+/// What a name or label takes besides its text, bytes, roughly.
+const OVERHEAD: usize = 64;
+
+pub(super) struct Index {
+    watch: Box<dyn Watch>,
+    /// What the watch has reported and is not applied yet, oldest first.
+    changes: VecDeque<(Vec<u8>, bool)>,
+    /// Subfolders in which something was deleted, so that they may be gone.
+    maybe_empty: BTreeSet<String>,
+    /// What pages show, each with the number of records that have it: two may share a label until both are read again.
+    sorted: BTreeMap<Arc<str>, u32>,
+    /// `None`: pages show the names themselves.
+    labels: Option<Labels>,
+    /// Of `sorted` and [`Labels::by_name`].
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Labels {
+    by_name: HashMap<String, Arc<str>>,
+    /// Records whose label has to be read.
+    unread: BTreeSet<String>,
+}
+
+fn weight(text: &str) -> usize {
+    text.len() + OVERHEAD
+}
+
+impl Index {
+    /// Walks the folder.
+    pub(super) async fn build(
+        storage: &Storage,
+        folder: &str,
+        has_labels: bool,
+    ) -> Result<Self, StorageError> {
+        // Before the walk: a change that both see is applied twice, which does no harm.
+        let watch = storage.store.watch(&storage.barrier.prefix(folder)?)?;
+        let names = storage.list(folder).await?;
+        let mut index = Self {
+            watch,
+            changes: VecDeque::new(),
+            maybe_empty: BTreeSet::new(),
+            sorted: BTreeMap::new(),
+            labels: None,
+            bytes: 0,
+        };
+        if has_labels {
+            index.labels = Some(Labels {
+                unread: names.into_iter().collect(),
+                ..Labels::default()
+            });
+        } else {
+            index.bytes = names.iter().map(|name| weight(name)).sum();
+            index.sorted = names.into_iter().map(|name| (name.into(), 1)).collect();
+        }
+        Ok(index)
+    }
+
+    /// Applies what has changed in the folder. `false`: the watch is lost, and the index is of no use.
+    pub(super) async fn catch_up(
+        &mut self,
+        storage: &Storage,
+        folder: &str,
+    ) -> Result<bool, StorageError> {
+        // What a cancelled request has left comes first, so that changes do not pile up here.
+        self.apply_changes(storage, folder).await?;
+        let Some(changes) = self.watch.changes()? else {
+            return Ok(false);
+        };
+        self.changes = changes.into();
+        self.apply_changes(storage, folder).await?;
+        while let Some(name) = self.maybe_empty.first().cloned() {
+            let path = [folder, &name].join("/");
+            let keys = storage.stored_keys(path.trim_matches('/'), 1).await?;
+            self.maybe_empty.remove(&name);
+            self.set(name + "/", !keys.is_empty());
+        }
+        Ok(true)
+    }
+
+    async fn apply_changes(&mut self, storage: &Storage, folder: &str) -> Result<(), StorageError> {
+        while let Some((key, exists)) = self.changes.front() {
+            let (child, exists) = (storage.barrier.child(folder, key)?, *exists);
+            self.changes.pop_front();
+            if !child.is_folder {
+                self.set(child.name, exists);
+            } else if exists {
+                self.set(child.name + "/", true);
+            } else {
+                self.maybe_empty.insert(child.name);
+            }
+            consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// Records that `name` was written or deleted.
+    fn set(&mut self, name: String, exists: bool) {
+        let Some(labels) = &mut self.labels else {
+            if !exists {
+                self.hide(&name);
+            } else if !self.sorted.contains_key(name.as_str()) {
+                self.show(name.into());
+            }
+            return;
+        };
+        let old = labels.by_name.remove(&name);
+        if old.is_some() {
+            self.bytes -= weight(&name);
+        }
+        if exists {
+            labels.unread.insert(name);
+        } else {
+            labels.unread.remove(&name);
+        }
+        if let Some(old) = old {
+            self.hide(&old);
+        }
+    }
+
+    /// Reads the labels of the records that are new or have changed.
+    pub(super) async fn read_labels<E>(&mut self, read: &ReadLabel<'_, E>) -> Result<(), E> {
+        while let Some(labels) = &mut self.labels
+            && let Some(name) = labels.unread.first().cloned()
+        {
+            let label = read(name.clone()).await?;
+            labels.unread.remove(&name);
+            if let Some(label) = label.map(Arc::<str>::from) {
+                self.bytes += weight(&name);
+                labels.by_name.insert(name, Arc::clone(&label));
+                self.show(label);
+            }
+            consume_budget().await;
+        }
+        Ok(())
+    }
+
+    fn show(&mut self, text: Arc<str>) {
+        self.bytes += weight(&text);
+        *self.sorted.entry(text).or_default() += 1;
+    }
+
+    fn hide(&mut self, text: &str) {
+        let Some(count) = self.sorted.get_mut(text) else {
+            return;
+        };
+        self.bytes -= weight(text);
+        *count -= 1;
+        if *count == 0 {
+            self.sorted.remove(text);
+        }
+    }
+
+    pub(super) fn page(&self, page: &Page) -> Vec<String> {
+        let range = (Bound::Excluded(page.after.as_str()), Bound::Unbounded);
+        let following = self.sorted.range::<str, _>(range);
+        page.of(following.map(|(text, _)| String::from(&**text)))
+    }
+
+    /// How many names the folder has.
+    pub(super) fn len(&self) -> usize {
+        self.sorted.len() + self.unread()
+    }
+
+    /// The memory that it takes, roughly.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes + 2 * OVERHEAD * self.unread()
+    }
+
+    fn unread(&self) -> usize {
+        self.labels.as_ref().map_or(0, |labels| labels.unread.len())
+    }
+}

@@ -1,0 +1,132 @@
+//! Pages of a folder's names. Stored names are encrypted and so have no useful order: the first page walks the folder, and the following
+//! ones come from an index in memory.
+//!
+//! Invariants
+//! - A page shows every write that this node had applied when it was requested: the index is brought up to date from a watch first.
+//! - Only paged requests build an index, and those for one folder take turns, so that they share it.
+//! - A folder that is too large for an index is walked for each page.
+
+mod index;
+mod slots;
+
+use std::collections::BTreeSet;
+
+use futures_util::future::BoxFuture;
+use strongroom_kit::Page;
+
+pub(super) use self::slots::Slots;
+use self::{index::Index, slots::Slot};
+use super::{MAX_LISTED, Storage, StorageError};
+
+/// Reads the label of the record with this name: what a list shows instead of the name. `None`: the record is not listed. The result may
+/// change only when that record is written or deleted.
+pub(crate) type ReadLabel<'a, E> =
+    dyn Fn(String) -> BoxFuture<'a, Result<Option<String>, E>> + Send + Sync + 'a;
+
+/// A folder with more names is indexed from its first page on; a smaller one from its second.
+const SMALL: usize = 64;
+
+impl Storage {
+    /// A page of [`Storage::list`].
+    ///
+    /// # Errors
+    /// `TooManyNames` if the page has more than [`MAX_LISTED`].
+    pub async fn page(&self, folder: &str, page: &Page) -> Result<Vec<String>, StorageError> {
+        if page.is_whole() {
+            return self.list(folder).await;
+        }
+        let indexed = Box::pin(self.indexed::<StorageError>(folder, page, None));
+        let names = match indexed.await? {
+            Some(names) => names,
+            None => self.select(folder, page).await?,
+        };
+        if names.len() > MAX_LISTED {
+            return Err(StorageError::TooManyNames);
+        }
+        Ok(names)
+    }
+
+    /// A page of the sorted labels of the records in `folder`. Every call for one folder must pass the same `label`.
+    ///
+    /// # Errors
+    /// `TooManyNames` if the folder has more than [`MAX_LISTED`].
+    pub(crate) async fn labels<E: From<StorageError> + Send>(
+        &self,
+        folder: &str,
+        page: &Page,
+        label: &ReadLabel<'_, E>,
+    ) -> Result<Vec<String>, E> {
+        if !page.is_whole()
+            && let Some(labels) = Box::pin(self.indexed(folder, page, Some(label))).await?
+        {
+            return Ok(labels);
+        }
+        let mut labels = Vec::new();
+        for name in self.list(folder).await? {
+            labels.extend(label(name).await?);
+        }
+        Ok(page.of_unsorted(labels))
+    }
+
+    /// `None`: the folder is too large for an index.
+    async fn indexed<E: From<StorageError> + Send>(
+        &self,
+        folder: &str,
+        page: &Page,
+        label: Option<&ReadLabel<'_, E>>,
+    ) -> Result<Option<Vec<String>>, E> {
+        let (slots, key) = (&self.caches.pages, (folder.to_owned(), label.is_some()));
+        let shared = slots.enter(&key);
+        let mut slot = shared.lock().await;
+        if let Slot::Indexed(index) = &mut *slot
+            && !index.catch_up(self, folder).await?
+        {
+            *slot = Slot::Empty;
+        }
+        if matches!(*slot, Slot::Empty) {
+            *slot = match Index::build(self, folder, label.is_some()).await {
+                Ok(index) => Slot::Indexed(Box::new(index)),
+                Err(StorageError::TooManyNames) => Slot::TooLarge,
+                Err(error) => return Err(error.into()),
+            };
+        }
+        let Slot::Indexed(index) = &mut *slot else {
+            slots.keep(&key, &shared, 0);
+            return Ok(None);
+        };
+        let is_kept = index.len() > SMALL || !page.after.is_empty();
+        if let Some(label) = label {
+            // Already here, so that the next request continues if this one times out.
+            if is_kept {
+                slots.keep(&key, &shared, index.bytes());
+            }
+            index.read_labels(label).await?;
+        }
+        let names = index.page(page);
+        let bytes = index.bytes();
+        if bytes > slots::MAX_BYTES {
+            *slot = Slot::TooLarge;
+            slots.keep(&key, &shared, 0);
+        } else if is_kept {
+            slots.keep(&key, &shared, bytes);
+        }
+        Ok(Some(names))
+    }
+
+    /// Walks the folder with memory for one page only.
+    async fn select(&self, folder: &str, page: &Page) -> Result<Vec<String>, StorageError> {
+        let most = page.limit.unwrap_or(usize::MAX).min(MAX_LISTED + 1);
+        let after = page.after.clone();
+        let keep_first = move |first: &mut BTreeSet<String>, name: String| {
+            if name > after {
+                first.insert(name);
+            }
+            if first.len() > most {
+                first.pop_last();
+            }
+            true
+        };
+        let first = self.fold_names(folder, keep_first).await?;
+        Ok(first.into_iter().collect())
+    }
+}

@@ -1,0 +1,190 @@
+//! Tells a reader which keys under a prefix have changed, so that it can keep a listing current without walking the keys again.
+//!
+//! Invariants
+//! - A batch is recorded after it is written and before its index is published as applied. So a reader that starts a watch and then
+//!   walks the keys misses nothing, and one that has waited for an index is told of all changes up to it.
+//! - A watch is complete or lost. It is lost when too many changes wait in it, and when its generation is replaced.
+//! - Without a watch, a batch costs one uncontended lock.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, Weak},
+};
+
+use super::{State, apply::Change};
+use crate::{process::lock, types::error::StateError};
+
+/// Memory for the changes that wait in one watch, bytes.
+const MAX_BYTES: usize = 4 << 20;
+/// What a change takes besides its key, bytes, roughly.
+const OVERHEAD: usize = 48;
+
+/// The watches of a generation.
+#[derive(Default)]
+pub(super) struct Watches(Mutex<Vec<Weak<Watched>>>);
+
+struct Watched {
+    prefix: Vec<u8>,
+    /// `None`: lost.
+    changed: Mutex<Option<Changed>>,
+}
+
+#[derive(Default)]
+struct Changed {
+    /// Whether each key exists after its last change.
+    keys: HashMap<Vec<u8>, bool>,
+    bytes: usize,
+}
+
+/// Records changes until it is dropped; see [`State::watch`].
+pub struct Watch {
+    state: Arc<State>,
+    restores: u64,
+    /// Identifies the generation.
+    watches: Arc<Watches>,
+    watched: Arc<Watched>,
+}
+
+impl Watches {
+    /// After `changes` are written. `live`: the family that was live before them.
+    pub(super) fn record(&self, changes: &[Change], live: &str) {
+        lock(&self.0).retain(|watched| {
+            let watched = watched.upgrade();
+            watched.is_some_and(|watched| watched.record(changes, live))
+        });
+    }
+}
+
+impl Watched {
+    /// Returns whether the watch is still complete.
+    fn record(&self, changes: &[Change], live: &str) -> bool {
+        let mut slot = lock(&self.changed);
+        let Some(changed) = slot.as_mut() else {
+            return false;
+        };
+        for change in changes {
+            if let Change::Put { family, key, .. } | Change::Delete { family, key } = change
+                && key.starts_with(&self.prefix)
+                && *family == live
+            {
+                let exists = matches!(change, Change::Put { .. });
+                // A copy: `key` would keep its whole log entry in memory.
+                if changed.keys.insert(key.to_vec(), exists).is_none() {
+                    changed.bytes += key.len() + OVERHEAD;
+                }
+                if changed.bytes > MAX_BYTES {
+                    *slot = None;
+                    return false;
+                }
+            }
+        }
+        true
+    }
+}
+
+impl State {
+    /// Starts to record which keys that start with `prefix` are written or deleted, for a reader that knows the data of the time when
+    /// there had been `restores` restores.
+    ///
+    /// # Errors
+    /// Those of [`State::get_at`].
+    pub fn watch(self: &Arc<Self>, restores: u64, prefix: &[u8]) -> Result<Watch, StateError> {
+        let watches = self.read(Some(restores), |live, _| Ok(Arc::clone(&live.watches)))?;
+        let watched = Arc::new(Watched {
+            prefix: prefix.to_vec(),
+            changed: Mutex::new(Some(Changed::default())),
+        });
+        let mut all = lock(&watches.0);
+        all.retain(|other| other.strong_count() > 0);
+        all.push(Arc::downgrade(&watched));
+        drop(all);
+        Ok(Watch {
+            state: Arc::clone(self),
+            restores,
+            watches,
+            watched,
+        })
+    }
+}
+
+impl Watch {
+    /// The keys that have changed since the last call, each with whether it exists afterwards. `None`: the watch is lost for good.
+    ///
+    /// # Errors
+    /// Those of [`State::get_at`].
+    pub fn changes(&self) -> Result<Option<Vec<(Vec<u8>, bool)>>, StateError> {
+        let is_live = self.state.read(Some(self.restores), |live, _| {
+            Ok(Arc::ptr_eq(&live.watches, &self.watches))
+        })?;
+        let changed = lock(&self.watched.changed).as_mut().map(std::mem::take);
+        let changed = changed.filter(|_| is_live);
+        Ok(changed.map(|changed| changed.keys.into_iter().collect()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        disk::{
+            Stores,
+            state::{
+                snapshot::install_empty,
+                tests::{apply, command, identity, put, restore},
+            },
+        },
+        types::command::Op,
+    };
+
+    #[tokio::test]
+    async fn a_watch_reports_the_last_change_of_each_key_under_its_prefix_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
+        apply(&stores, vec![put(0, "a0")]).await;
+        let watch = stores.state().watch(0, b"a").unwrap();
+        let delete = command(4, vec![Op::Delete { key: "a2".into() }], 0);
+        apply(
+            &stores,
+            vec![put(1, "a1"), put(2, "a2"), put(3, "b"), delete],
+        )
+        .await;
+        let mut changes = watch.changes().unwrap().unwrap();
+        changes.sort();
+        assert_eq!(changes, [(b"a1".to_vec(), true), (b"a2".to_vec(), false)]);
+        assert_eq!(watch.changes().unwrap(), Some(Vec::new()));
+        let watches = Arc::clone(&watch.watches);
+        drop(watch);
+        apply(&stores, vec![put(5, "a1")]).await;
+        assert!(lock(&watches.0).is_empty());
+        stores.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_watch_is_lost_with_too_many_changes_and_with_its_generation() {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
+        let state = stores.state();
+        let [full, other] = [b"a", b"b"].map(|prefix| state.watch(0, prefix).unwrap());
+        let deletes = (0..=MAX_BYTES / 4000).map(|n| Op::Delete {
+            key: format!("a{n:04000}").into(),
+        });
+        apply(&stores, vec![command(0, deletes.collect(), 0)]).await;
+        for _ in 0..2 {
+            assert_eq!(full.changes().unwrap(), None);
+        }
+        assert_eq!(other.changes().unwrap(), Some(Vec::new()));
+        install_empty(&state).unwrap();
+        assert_eq!(other.changes().unwrap(), None);
+        stores.close().await;
+    }
+
+    #[tokio::test]
+    async fn a_restore_supersedes_a_watch() {
+        let dir = tempfile::tempdir().unwrap();
+        let stores = Stores::open(dir.path(), &identity(1)).unwrap();
+        let watch = stores.state().watch(0, b"a").unwrap();
+        apply(&stores, restore(0, [1; 16], vec![("a".into(), "v".into())])).await;
+        assert!(matches!(watch.changes(), Err(StateError::Superseded)));
+        stores.close().await;
+    }
+}
