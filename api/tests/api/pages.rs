@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use strongroom_api::storage::MAX_LISTED;
 
 use crate::support::{lab::Lab, watch::MAX_CHANGES};
 
@@ -219,4 +220,24 @@ async fn exclude_deleted_fills_a_page_from_beyond_many_deleted_secrets() {
     }
     let live = paged(&lab, 0, "v2/metadata?exclude_deleted=true&", 3).await;
     assert_eq!(live, ["n000", "n107", "n108", "n109"]);
+}
+
+#[tokio::test]
+async fn a_folder_that_is_too_large_for_an_index_is_walked_once_for_each_page() {
+    let lab = Lab::new(1).await;
+    lab.set("kv/d/last", json!({ "v": 1 })).await;
+    {
+        let map = &mut lab.cluster.state.lock().unwrap().map;
+        let last = map.keys().find(|key| key.ends_with(b"/d/last")).unwrap();
+        let folder = String::from_utf8_lossy(last.strip_suffix(b"last").unwrap());
+        let keys = (0..MAX_LISTED).map(|n| format!("{folder}{n:07}").into_bytes());
+        let mut rows = keys.map(|key| (key, Default::default())).collect();
+        map.append(&mut rows);
+    }
+    let end = list(&lab, 0, "kv/d?after=0999998").await;
+    assert_eq!(end, ["0999999", "last"]);
+    let [before, _] = work(&lab);
+    let next = list(&lab, 0, "kv/d?limit=2&after=0999990").await;
+    assert_eq!(next, ["0999991", "0999992"]);
+    assert_eq!(work(&lab)[0], before + 1);
 }
