@@ -42,7 +42,9 @@ pub use crate::{
         log::existence::{create_log, remove_unused_log},
         rocks::DatabaseSize,
         state::offline::OfflineState,
-        state::{Checkpoint, CheckpointRow, SnapshotStats, State, Watch, set_cache_size},
+        state::{
+            Checkpoint, CheckpointRow, KeyChange, SnapshotStats, State, Watch, set_cache_size,
+        },
     },
     health::{compaction::SnapshotOptions, watchdog::room_above_reserve},
     integrity::{

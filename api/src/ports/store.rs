@@ -118,11 +118,14 @@ pub enum StoreError {
 /// Looks at a stored key and says what comes next: the following one, the first that sorts after the given bytes, or nothing more.
 pub type Visit = Box<dyn FnMut(&[u8]) -> ControlFlow<(), Option<Vec<u8>>> + Send>;
 
+/// A key that was written or deleted, and whether it exists afterwards.
+pub type KeyChange = (Vec<u8>, bool);
+
 /// Records changes to stored keys until it is dropped; see [`Store::watch`].
 pub trait Watch: Send + Sync {
-    /// The keys that this node has written or deleted since the last call, each with whether it exists afterwards. `None`: changes were
-    /// lost, because there were too many or the node's state was replaced.
-    fn changes(&self) -> Result<Option<Vec<(Vec<u8>, bool)>>, StoreError>;
+    /// The keys that this node has written or deleted since the last call. `None`: changes were lost,
+    /// because there were too many or the node's state was replaced.
+    fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError>;
 }
 
 /// The replicated key space: opaque keys, opaque values.

@@ -13,7 +13,7 @@ use tokio::task::coop::consume_budget;
 
 use super::ReadLabel;
 use crate::{
-    ports::Watch,
+    ports::{KeyChange, Watch},
     storage::{Storage, StorageError},
 };
 
@@ -23,7 +23,7 @@ const OVERHEAD: usize = 64;
 pub(super) struct Index {
     watch: Box<dyn Watch>,
     /// What the watch has reported and is not applied yet, oldest first.
-    changes: VecDeque<(Vec<u8>, bool)>,
+    changes: VecDeque<KeyChange>,
     /// Subfolders in which something was deleted, so that they may be gone.
     maybe_empty: BTreeSet<String>,
     /// What pages show, each with the number of records that have it: two may share a label until both are read again.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use strongroom_api::ports::{StoreError, Watch};
+use strongroom_api::ports::{KeyChange, StoreError, Watch};
 
 use super::Cluster;
 
@@ -44,7 +44,7 @@ impl TestWatch {
 }
 
 impl Watch for TestWatch {
-    fn changes(&self) -> Result<Option<Vec<(Vec<u8>, bool)>>, StoreError> {
+    fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError> {
         let (now, mut seen) = (self.rows(), self.seen.lock().unwrap());
         let written = now.keys().filter(|key| seen.get(*key) != now.get(*key));
         let deleted = seen.keys().filter(|key| !now.contains_key(*key));

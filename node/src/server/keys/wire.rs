@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Instant};
 use async_trait::async_trait;
 use bytes::Bytes;
 use strongroom_api::ports::{
-    Barrier, BarrierError, Child, Committed, Expect, KeyStatus, KeysInUse, Remembered, SealWrap,
-    Store, StoreError, StoredBatch, Timer, Versioned, Visit, Watch,
+    Barrier, BarrierError, Child, Committed, Expect, KeyChange, KeyStatus, KeysInUse, Remembered,
+    SealWrap, Store, StoreError, StoredBatch, Timer, Versioned, Visit, Watch,
 };
 use strongroom_raft::{Applied, Command, Op, Outcome, ProposeError, Raft, ReadError, StateError};
 use strongroom_seal::{barrier, barrier::core_key, hsm::HsmError, wrap, wrap::SealWrapper};
@@ -84,7 +84,7 @@ impl StorePort {
 struct WatchPort(strongroom_raft::Watch);
 
 impl Watch for WatchPort {
-    fn changes(&self) -> Result<Option<Vec<(Vec<u8>, bool)>>, StoreError> {
+    fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError> {
         self.0.changes().map_err(state_error)
     }
 }

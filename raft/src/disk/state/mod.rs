@@ -46,7 +46,7 @@ pub use self::{
     checkpoint::{Checkpoint, CheckpointRow},
     rows::set_cache_size,
     snapshot::SnapshotStats,
-    watches::Watch,
+    watches::{KeyChange, Watch},
 };
 use self::{
     digest::DigestRequests,

@@ -19,6 +19,9 @@ const MAX_BYTES: usize = 4 << 20;
 /// What a change takes besides its key, bytes, roughly.
 const OVERHEAD: usize = 48;
 
+/// A key that was written or deleted, and whether it exists afterwards.
+pub type KeyChange = (Vec<u8>, bool);
+
 /// The watches of a generation.
 #[derive(Default)]
 pub(super) struct Watches(Mutex<Vec<Weak<Watched>>>);
@@ -108,11 +111,11 @@ impl State {
 }
 
 impl Watch {
-    /// The keys that have changed since the last call, each with whether it exists afterwards. `None`: the watch is lost for good.
+    /// The keys that have changed since the last call. `None`: the watch is lost for good.
     ///
     /// # Errors
     /// Those of [`State::get_at`].
-    pub fn changes(&self) -> Result<Option<Vec<(Vec<u8>, bool)>>, StateError> {
+    pub fn changes(&self) -> Result<Option<Vec<KeyChange>>, StateError> {
         let is_live = self.state.read(Some(self.restores), |live, _| {
             Ok(Arc::ptr_eq(&live.watches, &self.watches))
         })?;
