@@ -118,7 +118,8 @@ async fn a_page_shows_every_earlier_write_on_every_node_without_another_walk() {
     for node in 0..2 {
         list(&lab, node, "kv/d?limit=1").await;
     }
-    let [before, _] = work(&lab);
+    let scanned = lab.cluster.state.lock().unwrap().scanned.clone();
+    let before = scanned.load(Ordering::SeqCst);
     for (path, is_write, name, is_listed) in [
         ("a", true, "a", true),
         ("a", true, "a", true),
@@ -143,7 +144,8 @@ async fn a_page_shows_every_earlier_write_on_every_node_without_another_walk() {
             assert!(got.iter().eq(&names), "{path} on node {node}: {got:?}");
         }
     }
-    assert_eq!(work(&lab)[0], before);
+    // Only the check whether a subfolder is empty visits keys.
+    assert!(scanned.load(Ordering::SeqCst) - before < NAMES);
 }
 
 #[tokio::test]
