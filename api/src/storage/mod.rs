@@ -18,6 +18,7 @@ mod cursor;
 mod error;
 mod layer;
 mod list;
+mod pages;
 mod reencrypt;
 
 use std::{
@@ -76,6 +77,7 @@ impl Storage {
             unwrapped: cache(CACHE_BYTES),
             parsed: cache(PARSED_BYTES),
             keys: Cache::new(FREQUENT_KEYS),
+            pages: Arc::default(),
         });
         Self {
             store,

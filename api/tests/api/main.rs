@@ -27,6 +27,7 @@ mod level_1;
 mod limits;
 mod mounts;
 mod once;
+mod pages;
 mod pipeline;
 mod policies;
 mod rekey;
