@@ -3,7 +3,7 @@
 use std::{
     hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::OnceLock,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use schemars::JsonSchema;
@@ -276,18 +276,22 @@ impl Kept for LastAuto {
     const FOLDER: &str = "auto-tidy";
 }
 
+/// How long one poll removes certificates. Its `now_ms` stands still, and a CRL's `Last-Modified` is at most 300 seconds later than that.
+const POLL_TIME: Duration = Duration::from_secs(200);
+
 /// The leader's periodic work.
 pub(crate) async fn periodically(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    let until = Instant::now() + POLL_TIME;
     // A failure here must not hold up tidy.
     let nonces = acme::clear_nonces(cx).await;
-    Box::pin(tidy::resume(cx)).await?;
-    Box::pin(automatically(cx)).await?;
+    Box::pin(tidy::resume(cx, until)).await?;
+    Box::pin(automatically(cx, until)).await?;
     cx.store.save().await?;
     nonces
 }
 
 /// Tidies as `config/auto-tidy` says, if it is due. A round that is cut off goes on [`POLL`] later.
-async fn automatically(cx: Cx<'_>) -> Result<(), Failure> {
+async fn automatically(cx: Cx<'_>, until: Instant) -> Result<(), Failure> {
     static FIRST_POLL_MS: OnceLock<u64> = OnceLock::new();
     let now_ms = cx.request.now_ms;
     let since_startup = FIRST_POLL_MS.get_or_init(|| now_ms).abs_diff(now_ms) / 1000;
@@ -303,7 +307,8 @@ async fn automatically(cx: Cx<'_>) -> Result<(), Failure> {
     if last.is_some_and(|last| last.0.abs_diff(now_ms) / 1000 < auto.interval_duration.0) {
         return Ok(());
     }
-    let status = tidy::completely(cx, &auto.tidy()).await?;
-    cx.store.put("", &LastAuto(now_ms))?;
-    cx.store.put("", &status)
+    if tidy::completely(cx, &auto.tidy(), until).await? {
+        cx.store.put("", &LastAuto(now_ms))?;
+    }
+    Ok(())
 }

@@ -160,7 +160,7 @@ pub(crate) async fn set_cluster(
 }
 
 /// CRL and OCSP configuration.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct CrlSettings {
     /// Validity period of a CRL.

@@ -41,9 +41,7 @@ struct State {
 impl State {
     /// Reads it, and renews the complete CRL if that is about to expire.
     async fn read(cx: Cx<'_>, crl: &str, which: Which) -> Result<Self, Failure> {
-        // The list first: settings that are older than it must not be cached under its version.
-        let mut list = List::load(cx, crl).await?;
-        let settings = CrlSettings::load(cx).await?;
+        let (mut list, settings) = list_and_settings(cx, crl).await?;
         let expiry = seconds(&settings.expiry);
         let grace = seconds(&settings.auto_rebuild_grace_period).min(expiry / 2);
         let is_due = cx.request.now_ms >= after(list.complete_at, expiry - grace);
@@ -75,6 +73,20 @@ impl State {
             },
         })
     }
+}
+
+/// Reads both as of one moment: a CRL number must never be signed with the settings of another.
+async fn list_and_settings(cx: Cx<'_>, crl: &str) -> Result<(List, CrlSettings), Failure> {
+    const ATTEMPTS: usize = 4;
+    for _ in 0..ATTEMPTS {
+        let before = CrlSettings::load(cx).await?;
+        let list = List::load(cx, crl).await?;
+        let settings = CrlSettings::load(cx).await?;
+        if settings == before {
+            return Ok((list, settings));
+        }
+    }
+    Err(Failure::Overtaken)
 }
 
 /// The CRL of the issuer that `reference` names.
@@ -171,7 +183,10 @@ async fn build(
     let scheme = signer.revocation_scheme();
     let is_heavy = entries.der().len() >= heavy::LARGE_BYTES;
     let unsigned = heavy::run_if(is_heavy, move || crl.unsigned(scheme, entries.der())).await?;
-    let der = signer.key.signed(scheme, unsigned).await?;
+    let der = signer
+        .key
+        .signed_in::<{ heavy::CRL_QUEUE }>(scheme, unsigned)
+        .await?;
     Ok(Ok(Arc::new(SignedCrl::new(der, modified))))
 }
 

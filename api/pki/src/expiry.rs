@@ -2,14 +2,15 @@
 //!
 //! Revoked certificates have an index of their own, so that a tidy of one kind does not read the other.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Instant};
 
 use strongroom_kit::{Cx, Failure};
 
 use crate::{
-    certs,
+    certs, crl_lock,
     crl_log::{self, Entry},
     revocation::{self, Revocation},
+    tidy::{self, Cutoffs},
     time_index::{self, Backfill, Index},
     x509,
 };
@@ -19,7 +20,7 @@ const REVOKED: Index = Index("revoked");
 const BACKFILL: &str = "certs";
 /// Certificates that one command removes: a revoked one takes about a kilobyte of it.
 const STEP: usize = 100;
-/// Attempts to commit a step, which conflicts with every concurrent revocation on the same CRL.
+/// Attempts to commit a step, which conflicts with a concurrent rebuild of the same CRL.
 const ATTEMPTS: usize = 16;
 
 /// Indexes a stored certificate.
@@ -81,6 +82,11 @@ pub(crate) struct Sweep {
     cutoff: Option<i64>,
     /// As `cutoff`, for revoked certificates. They stay as long as their revocation, whose expiry only they tell.
     revoked_cutoff: Option<i64>,
+    /// No candidate is accepted after this time.
+    until: Option<Instant>,
+    /// The stored operation that this continues. Each step is conditional on it.
+    pending: Option<Cutoffs>,
+    is_cancelled: bool,
     nominated: u64,
     step: Vec<Candidate>,
     pub(crate) removed: u64,
@@ -101,6 +107,15 @@ impl Sweep {
             cutoff,
             revoked_cutoff,
             ..Self::default()
+        }
+    }
+
+    /// Ends the sweep at `until`, or when `pending` is cancelled or replaced.
+    pub(crate) fn bounded(self, until: Option<Instant>, pending: Option<Cutoffs>) -> Self {
+        Self {
+            until,
+            pending,
+            ..self
         }
     }
 
@@ -126,7 +141,7 @@ impl Sweep {
             }
             self.commit(cx).await?;
         }
-        Ok(is_indexed)
+        Ok(is_indexed && !self.is_cancelled)
     }
 
     /// As [`Sweep::run`] at feature level 1, which has no index.
@@ -157,14 +172,15 @@ impl Sweep {
         cutoff.is_some_and(|cutoff| not_after < cutoff)
     }
 
-    /// Adds a candidate to the step. Returns `false` if the limit prevents that; the step is then committed.
+    /// Adds a candidate to the step. Returns `false` if a limit prevents that (the step is then committed), or after a cancellation.
     async fn nominate(
         &mut self,
         cx: Cx<'_>,
         candidate: Candidate,
         limit: u64,
     ) -> Result<bool, Failure> {
-        let has_room = self.nominated < limit;
+        let has_room =
+            self.nominated < limit && self.until.is_none_or(|until| Instant::now() < until);
         if has_room {
             self.nominated += 1;
             self.step.push(candidate);
@@ -172,11 +188,17 @@ impl Sweep {
         if !has_room || self.step.len() >= STEP {
             self.commit(cx).await?;
         }
-        Ok(has_room)
+        Ok(has_room && !self.is_cancelled)
     }
 
     async fn commit(&mut self, cx: Cx<'_>) -> Result<(), Failure> {
+        let _guard = crl_lock::acquire(cx).await;
         for _ in 0..ATTEMPTS {
+            if tidy::is_cancelled(cx, self.pending).await? {
+                self.is_cancelled = true;
+                self.step.clear();
+                return Ok(());
+            }
             let (certificates, revocations) = self.write_step(cx).await?;
             match cx.store.save().await {
                 Ok(()) => {

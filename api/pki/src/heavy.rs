@@ -7,6 +7,11 @@ pub(crate) const LARGE_BYTES: usize = 32 << 10;
 /// CRL entries from which parsing or encoding them is heavy.
 pub(crate) const MANY_ENTRIES: usize = 256;
 
+/// Signatures queue by purpose, so that unauthenticated OCSP requests cannot crowd out certificates and CRLs.
+pub(crate) const CERTIFICATE_QUEUE: u8 = 0;
+pub(crate) const CRL_QUEUE: u8 = 1;
+pub(crate) const OCSP_QUEUE: u8 = 2;
+
 /// Runs `work` in the pool if it `is_heavy`, and inline otherwise.
 pub(crate) async fn run_if<T: Send + 'static>(
     is_heavy: bool,

@@ -533,6 +533,16 @@ impl PrivateKey {
 
     /// What it has signed, as a whole: the thing, how it was signed, the signature.
     pub(crate) async fn signed(&self, scheme: Scheme, thing: Vec<u8>) -> Result<Vec<u8>, Failure> {
+        self.signed_in::<{ heavy::CERTIFICATE_QUEUE }>(scheme, thing)
+            .await
+    }
+
+    /// As [`Self::signed`]. The pool has a queue for each closure type, and so for each `QUEUE`.
+    pub(crate) async fn signed_in<const QUEUE: u8>(
+        &self,
+        scheme: Scheme,
+        thing: Vec<u8>,
+    ) -> Result<Vec<u8>, Failure> {
         let is_large = thing.len() >= heavy::LARGE_BYTES;
         if let (Pair::Managed(key), Scheme::Rsa(hash) | Scheme::Pss(hash) | Scheme::Ecdsa(hash)) =
             (&*self.0, scheme)

@@ -14,6 +14,7 @@
 //! | `certs.rs`, `revocation.rs`, `ocsp.rs` | what has been issued, and what of it is revoked |
 //! | `crl.rs`, `crl_cache.rs`, `crl_signing.rs` | building and caching CRLs; signing those that a client supplies |
 //! | `crl_log.rs`, `crl_entries.rs` | the stored state and recent changes of a CRL; its entries in memory |
+//! | `crl_lock.rs` | the queue of revocations and tidy steps |
 //! | `tidy.rs`, `auto_tidy.rs` | removing expired records, on request or periodically |
 //! | `expiry.rs`, `time_index.rs` | finding and removing expired certificates; indexes by time |
 //! | `heavy.rs` | which work runs in the pool for CPU-heavy work |
@@ -44,6 +45,7 @@ mod constraints;
 mod crl;
 mod crl_cache;
 mod crl_entries;
+mod crl_lock;
 mod crl_log;
 mod crl_signing;
 mod expiry;
@@ -138,8 +140,8 @@ fn issuing_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("sign-verbatim/{role}",                       issue::sign_verbatim,    "Signs a CSR verbatim, with the TTLs and issuer of a role").unsupported(&[CERT_METADATA]),
         write ("issuer/{issuer_ref}/sign-verbatim",          issue::sign_verbatim,    "Signs a CSR verbatim with the named issuer").unsupported(&[CERT_METADATA]),
         write ("issuer/{issuer_ref}/sign-verbatim/{role}",   issue::sign_verbatim,    "Signs a CSR verbatim with the named issuer and the TTLs of a role").unsupported(&[CERT_METADATA]),
-        write ("revoke",                                     revocation::by_serial,   "Revokes a certificate"),
-        write ("revoke-with-key",                            revocation::with_key,    "Revokes a certificate, given its private key as proof of possession"),
+        write ("revoke",                                     revocation::by_serial,   "Revokes a certificate").runs(Where::Leader),
+        write ("revoke-with-key",                            revocation::with_key,    "Revokes a certificate, given its private key as proof of possession").runs(Where::Leader),
         list  ("certs",                                      certs::list,             "Lists the serial numbers of stored certificates"),
         list  ("certs/detailed",                             certs::detailed,         "Lists stored certificates with their names, key types and validity periods"),
         list  ("certs/revoked",                              certs::revoked,          "Lists the serial numbers of revoked certificates"),

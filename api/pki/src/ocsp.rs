@@ -294,7 +294,7 @@ async fn signed(
     });
     let basic = signer
         .key
-        .signed(signer.revocation_scheme(), inside)
+        .signed_in::<{ crate::heavy::OCSP_QUEUE }>(signer.revocation_scheme(), inside)
         .await?;
     Ok(construct_der(|der| {
         der.write_sequence(|der| {

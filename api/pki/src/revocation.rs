@@ -10,6 +10,7 @@ use crate::{
     authorities::{Issuer, Register},
     certs,
     config::CrlSettings,
+    crl_lock,
     crl_log::{self, Entry, List},
     expiry,
     keys::PrivateKey,
@@ -80,8 +81,15 @@ pub(crate) async fn rotate_delta(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> 
     )
 }
 
+/// As [`revoke`], in the mount's queue, and commits the transaction. Only on the leader.
+pub(crate) async fn revoke_and_commit(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<(), Failure> {
+    let _guard = crl_lock::acquire(cx).await;
+    revoke(cx, serial, der).await?;
+    cx.store.save().await
+}
+
 /// Revokes a certificate that one of the issuers has signed. Doing it again changes nothing.
-pub(crate) async fn revoke(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<Revocation, Failure> {
+async fn revoke(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<Revocation, Failure> {
     if let Some(known) = cx.store.get::<Revocation>(serial).await? {
         return Ok(known);
     }
@@ -198,9 +206,9 @@ pub(crate) async fn end_lease(cx: Cx<'_>, leased: Leased) -> Result<(), Failure>
     if has_expired(cx, &der)? {
         return Ok(());
     }
-    match revoke(cx, &leased.serial_number, &der).await {
+    match revoke_and_commit(cx, &leased.serial_number, &der).await {
         // Its issuer was deleted: there is no list to put it in, however often this is tried.
-        Ok(_) | Err(Failure::BadRequest(_)) => Ok(()),
+        Ok(()) | Err(Failure::BadRequest(_)) => Ok(()),
         Err(other) => Err(other),
     }
 }
@@ -268,7 +276,14 @@ async fn meant(cx: Cx<'_>, serial: &str, pem: &str) -> Result<(String, Vec<u8>),
     }
 }
 
-async fn finish(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer, Failure> {
+async fn finish(cx: Cx<'_>, certificate: (String, Vec<u8>)) -> Result<Answer, Failure> {
+    let _guard = crl_lock::acquire(cx).await;
+    let answer = Box::pin(prepare(cx, certificate)).await?;
+    cx.store.save().await?;
+    Ok(answer)
+}
+
+async fn prepare(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer, Failure> {
     let settings = CrlSettings::load(cx).await?;
     let is_new = !cx.store.contains::<Revocation>(&serial).await?;
     if is_new && has_expired(cx, &der)? && !settings.allow_expired_cert_revocation {

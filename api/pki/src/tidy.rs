@@ -3,6 +3,8 @@
 //! It works in steps, each a command of its own, so that what is done stays done. Nothing that is still valid is ever removed.
 //! What exceeds the limits of a request is left to the periodic job.
 
+use std::time::{Duration, Instant};
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Answer, Cx, Data, Failure, Kept, Seconds};
@@ -27,7 +29,7 @@ const UNINDEXED_REQUEST: Limits = Limits {
     removals: 2_000,
     ..REQUEST
 };
-/// What the continuation of a request does before it updates the status and notices a cancellation.
+/// What the continuation of a request does before it updates the status.
 const CONTINUATION: Limits = Limits {
     backfill: usize::MAX,
     ..REQUEST
@@ -36,6 +38,9 @@ const UNLIMITED: Limits = Limits {
     removals: u64::MAX,
     backfill: usize::MAX,
 };
+
+/// How long a request removes certificates. Its steps queue with revocations, so their number does not bound that.
+const REQUEST_TIME: Duration = Duration::from_secs(20);
 
 /// Options of a tidy operation.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
@@ -200,7 +205,7 @@ pub(crate) async fn status(cx: Cx<'_>, (): ()) -> Result<Data<Status>, Failure> 
 /// Records that expired before these times are removed, in seconds since the Unix epoch; `None`: none of that kind are. Stored while a
 /// request continues in the background.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Cutoffs {
+pub(crate) struct Cutoffs {
     certificates: Option<i64>,
     revoked: Option<i64>,
     acme: Option<i64>,
@@ -208,6 +213,11 @@ struct Cutoffs {
 
 impl Kept for Cutoffs {
     const FOLDER: &str = "tidy-pending";
+}
+
+/// Whether the operation `pending` has been cancelled or replaced. The transaction becomes conditional on that.
+pub(crate) async fn is_cancelled(cx: Cx<'_>, pending: Option<Cutoffs>) -> Result<bool, Failure> {
+    Ok(pending.is_some() && cx.store.get::<Cutoffs>("").await? != pending)
 }
 
 /// `tidy`. It replaces an operation that continues in the background.
@@ -227,7 +237,7 @@ pub(crate) async fn tidy(cx: Cx<'_>, ask: Tidy) -> Result<Answer, Failure> {
 /// Tidies within `limits`, and leaves the rest to [`resume`] if the feature level allows that.
 pub(crate) async fn start(cx: Cx<'_>, ask: &Tidy, limits: Limits) -> Result<Answer, Failure> {
     let can_continue = time_index::is_enabled(cx);
-    let mut status = run(cx, ask, limits).await?;
+    let mut status = run(cx, ask, limits, Instant::now() + REQUEST_TIME).await?;
     let mut answer = accepted();
     if can_continue && status.message.is_some() {
         "Running".clone_into(&mut status.state);
@@ -263,14 +273,18 @@ fn cutoff(cx: Cx<'_>, buffer: Seconds) -> i64 {
     time::seconds(cx.request.now_ms).saturating_sub_unsigned(buffer.0)
 }
 
-/// Tidies without a limit.
-pub(crate) async fn completely(cx: Cx<'_>, ask: &Tidy) -> Result<Status, Failure> {
-    run(cx, ask, UNLIMITED).await
+/// Tidies with no limit but `until`, and returns whether it has finished. It keeps the status of a request that is still running.
+pub(crate) async fn completely(cx: Cx<'_>, ask: &Tidy, until: Instant) -> Result<bool, Failure> {
+    let status = run(cx, ask, UNLIMITED, until).await?;
+    if !cx.store.contains::<Cutoffs>("").await? {
+        cx.store.put("", &status)?;
+    }
+    Ok(status.message.is_none())
 }
 
-async fn run(cx: Cx<'_>, ask: &Tidy, limits: Limits) -> Result<Status, Failure> {
+async fn run(cx: Cx<'_>, ask: &Tidy, limits: Limits, until: Instant) -> Result<Status, Failure> {
     let started = time::of_ms(cx.request.now_ms);
-    let round = Round::run(cx, ask.cutoffs(cx), limits).await?;
+    let round = Round::run(cx, ask.cutoffs(cx), limits, until, None).await?;
     if ask.tidy_expired_issuers {
         expired_issuers(cx, |end| end < cutoff(cx, ask.issuer_safety_buffer)).await?;
     }
@@ -304,10 +318,21 @@ struct Round {
 }
 
 impl Round {
-    async fn run(cx: Cx<'_>, cutoffs: Cutoffs, limits: Limits) -> Result<Self, Failure> {
-        let mut sweep = Sweep::new(cutoffs.certificates, cutoffs.revoked);
+    async fn run(
+        cx: Cx<'_>,
+        cutoffs: Cutoffs,
+        limits: Limits,
+        until: Instant,
+        pending: Option<Cutoffs>,
+    ) -> Result<Self, Failure> {
+        // Without the index, the next round would start from the beginning.
+        let until = time_index::is_enabled(cx).then_some(until);
+        let mut sweep = Sweep::new(cutoffs.certificates, cutoffs.revoked).bounded(until, pending);
         let mut is_complete = Box::pin(sweep.run(cx, limits)).await?;
-        let mut acme = acme::Tidied::default();
+        let mut acme = acme::Tidied {
+            pending,
+            ..acme::Tidied::default()
+        };
         if let Some(cutoff) = cutoffs.acme {
             is_complete &= Box::pin(acme.run(cx, cutoff, limits)).await?;
         }
@@ -343,14 +368,20 @@ impl Status {
     }
 }
 
-/// Finishes what a request has left, unless it is cancelled or replaced meanwhile.
-pub(crate) async fn resume(cx: Cx<'_>) -> Result<(), Failure> {
-    while let Some(cutoffs) = cx.store.get::<Cutoffs>("").await? {
-        let round = Round::run(cx, cutoffs, CONTINUATION).await?;
-        if cx.store.get::<Cutoffs>("").await? == Some(cutoffs) {
-            let mut status = cx.store.get::<Status>("").await?.unwrap_or_default();
+/// Continues what a request has left, up to `until`, unless it is cancelled or replaced meanwhile.
+pub(crate) async fn resume(cx: Cx<'_>, until: Instant) -> Result<(), Failure> {
+    while Instant::now() < until
+        && let Some(cutoffs) = cx.store.get::<Cutoffs>("").await?
+    {
+        // Each step, and the status, reads `Cutoffs` in a transaction of its own.
+        cx.store.save().await?;
+        let round = Round::run(cx, cutoffs, CONTINUATION, until, Some(cutoffs)).await?;
+        cx.store.save().await?;
+        let is_current = !is_cancelled(cx, Some(cutoffs)).await?;
+        let mut status = cx.store.get::<Status>("").await?.unwrap_or_default();
+        if is_current || status.state == "Cancelled" {
             status.add(&round);
-            if round.is_complete {
+            if is_current && round.is_complete {
                 status.end(cx, "Finished");
             }
             cx.store.put("", &status)?;

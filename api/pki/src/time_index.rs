@@ -1,7 +1,8 @@
 //! Indexes of records by the time at which tidy is concerned with them, and the backfill of records from before feature level 2.
 //!
-//! An entry is an empty value at `expiry/INDEX/A/B/C/NAME,TIME`. The time is in seconds since the Unix epoch, and the folders span 12 days,
+//! An entry is an empty value at `expiry/INDEX/A/B/C/D/NAME,TIME`. The time is in seconds since the Unix epoch, and the folders span 12 days,
 //! 68 minutes and 16 seconds. Stored names are encrypted and have no order, so the folders are what limits a search to what is due.
+//! `D` is the first two characters of the name, which spreads records that have the same time.
 //!
 //! Invariants
 //! - Entries are written from feature level 2 on, together with their record.
@@ -31,7 +32,11 @@ pub(crate) struct Index(pub(crate) &'static str);
 impl Index {
     fn path(self, name: &str, at: i64) -> String {
         let [first, second, third] = FORMAT_SHIFTS.map(|shift| at >> shift);
-        format!("{FOLDER}/{}/{first}/{second}/{third}/{name},{at}", self.0)
+        let shard = name.get(..2).unwrap_or("-");
+        format!(
+            "{FOLDER}/{}/{first}/{second}/{third}/{shard}/{name},{at}",
+            self.0
+        )
     }
 
     /// Adds an entry, if the feature level allows it. `name` has no slash.
@@ -85,6 +90,10 @@ impl Due {
                 let below = numbers.iter().rev();
                 self.folders
                     .extend(below.map(|number| (format!("{folder}/{number}"), depth + 1)));
+            } else if depth == FORMAT_SHIFTS.len() {
+                let shards = names.iter().rev().filter_map(|name| name.strip_suffix('/'));
+                self.folders
+                    .extend(shards.map(|shard| (format!("{folder}/{shard}"), depth + 1)));
             } else {
                 self.entries.extend(names.iter().filter_map(|name| {
                     let (name, at) = name.rsplit_once(',')?;

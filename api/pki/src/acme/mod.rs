@@ -54,7 +54,7 @@ macro_rules! directory {
             write(concat!($at, "acme/order/{order_id}/cert"),     orders::certificate, "Downloads the certificate chain of an ACME order").for_anybody(),
             write(concat!($at, "acme/authorization/{auth_id}"),   orders::authorization, "Reads or deactivates an ACME authorization").for_anybody().runs(Where::Leader),
             write(concat!($at, "acme/challenge/{auth_id}/{challenge_type}"), challenges::answer, "Starts or polls the validation of an ACME challenge").for_anybody().runs(Where::Leader),
-            write(concat!($at, "acme/revoke-cert"),    orders::revoke,         "Revokes a certificate through ACME").for_anybody(),
+            write(concat!($at, "acme/revoke-cert"),    orders::revoke,         "Revokes a certificate through ACME").for_anybody().runs(Where::Leader),
             write(concat!($at, "acme/new-eab"),        settings::new_binding,  "Generates an external account binding (EAB) key for one ACME account"),
         ];
         rows.map(|row| if $at.is_empty() { row } else { row.unlisted() })

@@ -661,7 +661,7 @@ async fn revoked(cx: Cx<'_>, jws: &Jws) -> Outcome {
             Problem::new(Kind::AlreadyRevoked, "the certificate is already revoked").into(),
         );
     }
-    revocation::revoke(cx, &serial, &der).await?;
+    revocation::revoke_and_commit(cx, &serial, &der).await?;
     Ok(Answer {
         status: Some(200),
         ..Answer::default()

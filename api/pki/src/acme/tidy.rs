@@ -14,7 +14,11 @@ use super::{
     request::name_of,
     schedule::{self, ACCOUNTS, ISSUED_ORDERS, OPEN_ORDERS, OWNERS},
 };
-use crate::{expiry::Limits, time_index};
+use crate::{
+    expiry::Limits,
+    tidy::{Cutoffs, is_cancelled},
+    time_index,
+};
 
 /// Records that one command removes, roughly.
 const STEP: usize = 200;
@@ -24,6 +28,8 @@ const STEP: usize = 200;
 pub(crate) struct Tidied {
     pub(crate) orders: u64,
     pub(crate) accounts: u64,
+    /// The stored operation that this continues. Each step is conditional on it.
+    pub(crate) pending: Option<Cutoffs>,
 }
 
 #[derive(Clone, Copy)]
@@ -58,7 +64,9 @@ impl Tidied {
         ] {
             let (mut due, mut step) = (index.before(before), 0);
             while let Some((name, at)) = due.next(cx).await? {
-                if visited >= limits.removals {
+                if visited >= limits.removals
+                    || (step == 0 && is_cancelled(cx, self.pending).await?)
+                {
                     cx.store.save().await?;
                     return Ok(false);
                 }

@@ -34,6 +34,8 @@ impl Rows for Counting<'_> {
     }
 
     async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
+        // As a real commit does, it lets concurrent requests run.
+        tokio::task::yield_now().await;
         Rows::commit(self.0, gathered, lease).await
     }
 }
@@ -251,6 +253,52 @@ fn a_tidy_that_reaches_its_limit_continues_unless_it_is_cancelled() {
         assert_eq!(fetch(&mount, "crl").0.len(), 5 - removed);
         assert_eq!(stored(&mount, "tidy-pending"), [""; 0]);
     }
+}
+
+#[test]
+fn concurrent_revocations_and_tidy_succeed_at_the_first_attempt() {
+    let table = endpoints();
+    let mut mount = issuing_mount(&table);
+    revoke_many(&mount, 2);
+    mount.now_ms += 2 * HOUR_MS;
+    let call = |path: &'static str, body| Box::pin(measure(&mount, Operation::Write, path, body));
+    let [first, second, third] = [(); 3].map(|()| call("revoke", issue(&mount, "1h")));
+    let tidy = call("tidy", tidy_all());
+    block_on(async {
+        tokio::join!(first, tidy, second, third);
+    });
+    assert_eq!(fetch(&mount, "crl").0.len(), 3);
+    assert_eq!(read(&mount, "tidy-status")["revoked_cert_deleted_count"], 2);
+}
+
+#[test]
+fn a_cancellation_stops_the_step_in_progress() {
+    let table = endpoints();
+    let mut mount = issuing_mount(&table);
+    revoke_many(&mount, 5);
+    mount.now_ms += 2 * HOUR_MS;
+    let limits = crate::expiry::Limits {
+        removals: 2,
+        backfill: 2,
+    };
+    let (request, fields) = (
+        serde_json::from_value(tidy_all()).unwrap(),
+        Fields::default(),
+    );
+    block_on(mount.within(&fields, async |cx| {
+        crate::tidy::start(cx, &request, limits).await
+    }))
+    .unwrap();
+    let lock = mount.within(&fields, async |cx| Ok(crate::crl_lock::acquire(cx).await));
+    let guard = block_on(lock).unwrap();
+    let mut work = Box::pin(mount.within(&fields, async |cx| table.work(cx).await));
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    assert!(work.as_mut().poll(&mut context).is_pending());
+    write(&mount, "tidy-cancel", json!({}));
+    drop(guard);
+    block_on(work).unwrap();
+    assert_eq!(read(&mount, "tidy-status")["state"], "Cancelled");
+    assert_eq!(fetch(&mount, "crl").0.len(), 3);
 }
 
 #[test]
