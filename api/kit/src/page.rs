@@ -24,7 +24,7 @@ pub(crate) const PARAMETERS: [&str; 2] = ["after", "limit"];
 struct Parameters {
     /// Lists only the keys that sort after this one, which need not exist.
     after: String,
-    /// Maximum number of keys to list. 0 or less lists all.
+    /// Maximum number of keys to list. `max`, 0 or less lists all.
     limit: i64,
 }
 
@@ -107,7 +107,11 @@ impl<E> Cx<'_, E> {
             return Ok(Page::default());
         }
         let sent = PARAMETERS.iter();
-        let sent = sent.filter_map(|name| Some(Sent::json(name, fields.get(*name)?)));
+        let sent = sent.filter_map(|name| {
+            let value = fields.get(*name)?;
+            let is_max = *name == "limit" && value.as_str() == Some("max");
+            (!is_max).then_some(Sent::json(name, value))
+        });
         let Parameters { after, limit } =
             Parameters::take(&sent.collect::<Vec<_>>(), &mut Vec::new())?;
         let limit = usize::try_from(limit).ok().filter(|limit| *limit > 0);
@@ -159,17 +163,26 @@ impl Step {
 }
 
 impl Transaction<'_> {
-    /// A page of the `T`s, with their names.
+    /// A page of the `T`s, with their names. It is short only at the end of the list, even if records are deleted meanwhile.
     pub async fn records_page<T: Storable>(
         &self,
         page: &Page,
     ) -> Result<Vec<(String, T)>, Failure> {
         let mut records = Vec::new();
-        for name in self.names_page::<T>("", page).await? {
-            let record = self.get::<T>(&name).await?;
-            records.extend(record.map(|record| (name, record)));
+        let mut rest = page.clone();
+        loop {
+            let names = self.names_page::<T>("", &rest).await?;
+            let is_last = !rest.is_full(names.len());
+            for name in names {
+                rest.after.clone_from(&name);
+                let record = self.get::<T>(&name).await?;
+                records.extend(record.map(|record| (name, record)));
+            }
+            if is_last || page.is_full(records.len()) {
+                return Ok(records);
+            }
+            rest.limit = page.limit.map(|limit| limit - records.len());
         }
-        Ok(records)
     }
 
     /// A page of the full names of the `T`s in `folder` (`""`: all) and in the folders below it.
@@ -224,7 +237,9 @@ mod tests {
     use crate::{Kept, testing::MemoryRows};
 
     #[derive(Serialize, Deserialize)]
-    struct Item;
+    struct Item {
+        number: u8,
+    }
 
     impl Kept for Item {
         const FOLDER: &str = "items";
@@ -246,6 +261,27 @@ mod tests {
         assert_eq!(cut("c", None), Err(Failure::NotFound));
     }
 
+    #[test]
+    fn a_page_of_records_is_filled_past_names_without_a_record() {
+        let rows = MemoryRows::default();
+        let store = Transaction::new(&rows);
+        // Like a record that was just deleted, a folder is listed and cannot be read.
+        for name in ["a/x", "b", "c/x", "d", "e"] {
+            store.put(name, &Item { number: 1 }).unwrap();
+        }
+        assert!(rows.commit(store.finish()));
+        let store = Transaction::new(&rows);
+        for (limit, want) in [(1, "b"), (2, "b d"), (4, "b d e")] {
+            let page = Page {
+                after: String::new(),
+                limit: Some(limit),
+            };
+            let found = store.records_page::<Item>(&page).now_or_never().unwrap();
+            let names: Vec<_> = found.unwrap().into_iter().map(|(name, _)| name).collect();
+            assert_eq!(names.join(" "), want);
+        }
+    }
+
     proptest! {
         #[test]
         fn a_page_of_a_tree_is_that_of_its_sorted_names(
@@ -257,7 +293,7 @@ mod tests {
             let rows = MemoryRows::default();
             let store = Transaction::new(&rows);
             for name in &names {
-                store.put(name, &Item).unwrap();
+                store.put(name, &Item { number: 1 }).unwrap();
             }
             assert!(rows.commit(store.finish()));
             let page = Page { after, limit };

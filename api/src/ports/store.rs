@@ -128,6 +128,15 @@ pub trait Watch: Send + Sync {
     fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError>;
 }
 
+/// The watch of a store that does not record changes.
+struct LostWatch;
+
+impl Watch for LostWatch {
+    fn changes(&self) -> Result<Option<Vec<KeyChange>>, StoreError> {
+        Ok(None)
+    }
+}
+
 /// The replicated key space: opaque keys, opaque values.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
@@ -194,7 +203,11 @@ pub trait Store: Send + Sync + 'static {
     ) -> Result<Committed, StoreError>;
 
     /// Starts to record changes to the keys that start with `prefix`. A walk that starts later sees all earlier changes.
-    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn Watch>, StoreError>;
+    /// The default watch always reports lost changes, so each page of a list walks its folder.
+    fn watch(&self, prefix: &[u8]) -> Result<Box<dyn Watch>, StoreError> {
+        let _ = prefix;
+        Ok(Box::new(LostWatch))
+    }
 
     /// Log index this node has applied. Asked for with every request: cheap.
     fn applied(&self) -> u64;

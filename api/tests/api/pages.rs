@@ -104,6 +104,28 @@ async fn paging_walks_a_folder_once_and_reads_no_more_than_a_full_list() {
 }
 
 #[tokio::test]
+async fn finished_folders_do_not_evict_smaller_ones_that_are_being_paged() {
+    let lab = Lab::new(1).await;
+    for folder in 0..35 {
+        for name in 0..if folder < 33 { 4 } else { 3 } {
+            lab.set(&format!("kv/d{folder}/n{name}"), json!({ "v": 1 }))
+                .await;
+        }
+    }
+    for folder in 0..33 {
+        list(&lab, 0, &format!("kv/d{folder}?limit=9&after=a")).await;
+    }
+    let [before, _] = work(&lab);
+    for (after, next) in [("a", "n0"), ("n0", "n1"), ("n1", "n2")] {
+        for folder in 33..35 {
+            let path = format!("kv/d{folder}?limit=1&after={after}");
+            assert_eq!(list(&lab, 0, &path).await, [next]);
+        }
+    }
+    assert_eq!(work(&lab)[0], before + 2);
+}
+
+#[tokio::test]
 async fn concurrent_first_pages_share_one_walk() {
     let (lab, _) = large_folder(1).await;
     let [before, _] = work(&lab);

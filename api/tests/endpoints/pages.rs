@@ -71,10 +71,10 @@ async fn the_pages_of_every_list_endpoint_add_up_to_its_list() {
         longer += usize::from(keys.len() > 1);
         let failure = check_pages(&mut server, &call, &whole).await;
         failures.extend(failure.map(|failure| format!("{endpoint}: {failure}")));
-        for all in [0, -1] {
-            let all = call.clone().field("limit", json!(all));
-            if server.send(&all).await.response.json()["data"] != whole {
-                failures.push(format!("{endpoint}: a limit below 1 does not list all"));
+        for all in [json!(0), json!(-1), json!("max"), json!("")] {
+            let unlimited = call.clone().field("limit", all.clone());
+            if server.send(&unlimited).await.response.json()["data"] != whole {
+                failures.push(format!("{endpoint}: a limit of {all} does not list all"));
             }
         }
     }

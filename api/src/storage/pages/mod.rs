@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 use strongroom_kit::Page;
+use tokio::time::Instant;
 
 pub(super) use self::slots::Slots;
 use self::{index::Index, slots::Slot};
@@ -83,32 +84,32 @@ impl Storage {
         {
             *slot = Slot::Empty;
         }
-        if matches!(*slot, Slot::Empty) {
+        if slot.needs_index() {
             *slot = match Index::build(self, folder, label.is_some()).await {
                 Ok(index) => Slot::Indexed(Box::new(index)),
-                Err(StorageError::TooManyNames) => Slot::TooLarge,
+                Err(StorageError::TooManyNames) => Slot::TooLarge(Instant::now()),
                 Err(error) => return Err(error.into()),
             };
         }
         let Slot::Indexed(index) = &mut *slot else {
-            slots.keep(&key, &shared, 0);
+            slots.keep(&key, &shared, 0, true);
             return Ok(None);
         };
         let is_kept = index.len() > SMALL || !page.after.is_empty();
         if let Some(label) = label {
             // Already here, so that the next request continues if this one times out.
             if is_kept {
-                slots.keep(&key, &shared, index.bytes());
+                slots.keep(&key, &shared, index.bytes(), true);
             }
             index.read_labels(label).await?;
         }
         let names = index.page(page);
         let bytes = index.bytes();
         if bytes > slots::MAX_BYTES {
-            *slot = Slot::TooLarge;
-            slots.keep(&key, &shared, 0);
+            *slot = Slot::TooLarge(Instant::now());
+            slots.keep(&key, &shared, 0, true);
         } else if is_kept {
-            slots.keep(&key, &shared, bytes);
+            slots.keep(&key, &shared, bytes, page.is_full(names.len()));
         }
         Ok(Some(names))
     }

@@ -17,6 +17,8 @@ pub(super) const MAX_BYTES: usize = 128 << 20;
 const MAX_KEPT: usize = 32;
 /// An index that was not used for this long is dropped.
 const IDLE: Duration = Duration::from_secs(60);
+/// How long after a full page its client is expected to request the next one.
+const ACTIVE: Duration = Duration::from_secs(10);
 
 /// A folder, and whether it is listed by labels.
 type Key = (String, bool);
@@ -28,7 +30,19 @@ pub(super) enum Slot {
     #[default]
     Empty,
     Indexed(Box<Index>),
-    TooLarge,
+    /// With the time at which it was found too large.
+    TooLarge(Instant),
+}
+
+impl Slot {
+    /// Whether to build an index. A folder that was too large may have shrunk since.
+    pub(super) fn needs_index(&self) -> bool {
+        match self {
+            Self::Empty => true,
+            Self::Indexed(_) => false,
+            Self::TooLarge(since) => since.elapsed() >= IDLE,
+        }
+    }
 }
 
 /// The folders that clients are paging through.
@@ -48,6 +62,15 @@ struct Kept {
     _slot: Shared,
     bytes: usize,
     used: Instant,
+    /// Whether another page may follow the last one.
+    has_more: bool,
+}
+
+impl Kept {
+    /// Whether a client is in the middle of the folder.
+    fn is_active(&self) -> bool {
+        self.has_more && self.used.elapsed() < ACTIVE
+    }
 }
 
 impl Slots {
@@ -67,12 +90,13 @@ impl Slots {
         slot
     }
 
-    /// Keeps a slot of so many `bytes` for later requests. Others make room.
-    pub(super) fn keep(self: &Arc<Self>, key: &Key, slot: &Shared, bytes: usize) {
+    /// Keeps a slot of so many `bytes` for later requests. Others make room. `has_more`: another page may follow.
+    pub(super) fn keep(self: &Arc<Self>, key: &Key, slot: &Shared, bytes: usize, has_more: bool) {
         let kept = Kept {
             _slot: Arc::clone(slot),
             bytes,
             used: Instant::now(),
+            has_more,
         };
         // Declared first, so that they are freed without the lock.
         let mut evicted = Vec::new();
@@ -94,8 +118,8 @@ impl Inner {
         let victim = if self.kept.values().map(|kept| kept.bytes).sum::<usize>() > MAX_BYTES {
             others.min_by_key(|(_, kept)| kept.used)
         } else if self.kept.len() > MAX_KEPT {
-            // The cheapest to build again: a client that walks a tree must not evict the large folder that it will return to.
-            others.min_by_key(|(_, kept)| kept.bytes)
+            // Inactive ones first, and the cheapest to build again: a client that walks a tree must not evict the large folder that it will return to.
+            others.min_by_key(|(_, kept)| (kept.is_active(), kept.bytes))
         } else {
             None
         };
@@ -129,7 +153,7 @@ mod tests {
     fn keep(slots: &Arc<Slots>, folder: &str, bytes: usize) -> Weak<tokio::sync::Mutex<Slot>> {
         let key = (folder.to_owned(), false);
         let slot = slots.enter(&key);
-        slots.keep(&key, &slot, bytes);
+        slots.keep(&key, &slot, bytes, true);
         Arc::downgrade(&slot)
     }
 
@@ -147,6 +171,25 @@ mod tests {
         );
         let other = keep(&slots, "other", MAX_BYTES / 2);
         assert_eq!((large.strong_count(), other.strong_count()), (0, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_folders_are_evicted_before_smaller_active_ones() {
+        let slots = Arc::default();
+        for abandoned in 0..MAX_KEPT {
+            keep(&slots, &abandoned.to_string(), 100);
+        }
+        tokio::time::advance(ACTIVE).await;
+        let active = ["a", "b"].map(|folder| keep(&slots, folder, 1));
+        assert_eq!(active.map(|slot| slot.strong_count()), [1, 1]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_folder_that_was_too_large_is_tried_again() {
+        let slot = Slot::TooLarge(Instant::now());
+        assert!(!slot.needs_index());
+        tokio::time::advance(IDLE).await;
+        assert!(slot.needs_index());
     }
 
     #[tokio::test(start_paused = true)]
