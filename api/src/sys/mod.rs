@@ -1,6 +1,7 @@
 //! `sys/…`: status and administration. One table of endpoints, to which each file here contributes.
 
 pub(crate) mod access;
+mod bulk;
 pub(crate) mod cluster;
 pub(crate) mod diagnostics;
 mod level;

@@ -168,6 +168,61 @@ async fn bulk_work_continues_after_its_client_has_disconnected() {
     }
 }
 
+/// Lets the tasks run that are not blocked.
+async fn run_tasks() {
+    for _ in 0..1000 {
+        tokio::task::yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn orphaning_survives_a_disconnect_and_the_renewal_of_children() {
+    let lab = Lab::new(1).await;
+    let top = lab.token(json!({ "policies": ["all"] })).await;
+    let mut children = Vec::new();
+    for _ in 0..250 {
+        children.push(child(&lab, &top).await);
+    }
+    let (request, body) = ("POST auth/token/revoke-orphan", json!({ "token": top }));
+    lab.cluster.fail_next_commits(&[Fault::Held]);
+    tokio::select! {
+        response = lab.ask(0, request, &lab.root, body) => panic!("{response:?}"),
+        () = lab.cluster.held.notified() => {}
+    }
+    for token in &children {
+        lab.set("auth/token/renew", json!({ "token": token })).await;
+    }
+    lab.cluster.go_on.notify_one();
+    run_tasks().await;
+    let lookup = "GET auth/token/lookup-self";
+    assert_eq!(lab.ask(0, lookup, &top, Value::Null).await.code(), 403);
+    for token in &children {
+        assert_eq!(lab.ask(0, lookup, token, Value::Null).await.code(), 200);
+    }
+}
+
+#[tokio::test]
+async fn a_retry_waits_for_the_running_task() {
+    for request in [REVOKE, "DELETE sys/auth/approle"] {
+        let lab = Lab::new(1).await;
+        log_in(&lab, 350).await;
+        lab.cluster.fail_next_commits(&[Fault::None, Fault::Held]);
+        tokio::select! {
+            response = lab.ask(0, request, &lab.root, Value::Null) => panic!("{response:?}"),
+            () = lab.cluster.held.notified() => {}
+        }
+        let tokens = lab.stored("sys/token/id/").len();
+        let resume = async {
+            run_tasks().await;
+            assert_eq!(lab.stored("sys/token/id/").len(), tokens, "{request}");
+            lab.cluster.go_on.notify_one();
+        };
+        let (retry, ()) = tokio::join!(lab.ask(0, request, &lab.root, Value::Null), resume);
+        assert_eq!(retry.code(), 204);
+        assert_eq!(lab.stored("sys/token/id/").len(), 0);
+    }
+}
+
 /// Runs `request`, with `meanwhile` before each of its commits. Returns its status.
 async fn interleaved(lab: &Lab, request: &str, meanwhile: impl AsyncFn()) -> u16 {
     lab.cluster.fail_next_commits(&[Fault::Held]);

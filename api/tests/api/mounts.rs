@@ -264,10 +264,10 @@ async fn a_mount_gets_versions_and_keeps_its_secrets() {
     assert_eq!(back.error(), "cannot downgrade mount from version 2");
 }
 
-/// Of two copies of one request the first is held at its last step. Meanwhile the second finishes, and the mount is made anew.
+/// Of two copies of one request the first is held at its last step. Meanwhile the second finishes on another leader, and the mount is made anew.
 #[tokio::test]
 async fn a_late_copy_of_a_disable_spares_the_mount_that_came_after_it() {
-    let (cluster, nodes, token) = Cluster::start(1).await;
+    let (cluster, nodes, token) = Cluster::start(2).await;
     let node = &nodes[0];
     let send = |method: &str, path: &str, body: &str| {
         let request = request(method, path, &token, body);
@@ -283,7 +283,9 @@ async fn a_late_copy_of_a_disable_spares_the_mount_that_came_after_it() {
         async move { node.send(disable).await.code() }
     });
     cluster.held.notified().await;
-    assert_eq!(node.send(disable()).await.code(), 204);
+    cluster.set_leader(Some(1));
+    assert_eq!(nodes[1].send(disable()).await.code(), 204);
+    cluster.set_leader(Some(0));
     assert_eq!(send("POST", "sys/mounts/kv", MOUNT).await, 204);
     assert_eq!(send("PUT", "kv/a", r#"{"a":2}"#).await, 204);
     cluster.go_on.notify_one();

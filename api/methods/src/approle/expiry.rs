@@ -13,7 +13,7 @@ use strongroom_kit::{
 use super::secret_id::SecretId;
 
 const DUE: &str = "due";
-/// Secret IDs that are removed together with their role: a command has a largest size.
+/// Secret IDs that are removed by a tidy request, or together with their role: a command has a largest size.
 const MOST: usize = 1000;
 /// Secret IDs that one command of a tidy removes.
 const BATCH: usize = 100;
@@ -47,6 +47,16 @@ pub(super) fn forget(cx: Cx<'_>, place: &str, expires_ms: u64) {
 
 /// Removes all secret IDs that are due, in steps. Lists each folder once.
 pub(super) async fn clear(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
+    clear_up_to(cx, usize::MAX).await
+}
+
+/// As [`clear`], but stops after this many `commits`.
+async fn clear_up_to(cx: Cx<'_>, mut commits: usize) -> Result<(), Failure> {
+    let mut is_spent = move || {
+        let is_zero = commits == 0;
+        commits = commits.saturating_sub(1);
+        is_zero
+    };
     let now = folder(cx.request.now_ms);
     for day in cx.store.list(DUE).await? {
         for minute in cx.store.list(&format!("{DUE}/{day}")).await? {
@@ -57,12 +67,21 @@ pub(super) async fn clear(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
             let mut names = cx.store.list(&folder).await?;
             let roles: Vec<_> = names.extract_if(.., |name| !name.contains('.')).collect();
             for names in names.chunks(BATCH) {
+                if is_spent() {
+                    return Ok(());
+                }
                 clear_expired(cx, &folder, names).await?;
             }
             for role in roles {
                 for accessors in cx.store.names::<SecretId>(&role).await?.chunks(BATCH) {
+                    if is_spent() {
+                        return Ok(());
+                    }
                     remove(cx, &role, accessors);
                     cx.store.save().await?;
+                }
+                if is_spent() {
+                    return Ok(());
                 }
                 cx.store.write(format!("{folder}/{role}"), None, false);
                 cx.store.save().await?;
@@ -105,7 +124,8 @@ pub(super) async fn clear_role(cx: Cx<'_>, role: &str) -> Result<(), Failure> {
 }
 
 pub(super) async fn tidy(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
-    clear(cx, ()).await?;
+    // The periodic task removes the rest.
+    clear_up_to(cx, MOST / BATCH).await?;
     let answer = warning("Tidy operation successfully started.")?;
     Ok(Answer {
         status: Some(202),

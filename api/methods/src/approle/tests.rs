@@ -497,6 +497,21 @@ fn what_a_removed_role_leaves_is_cleared_away_later() {
     assert!(mount.data.all().is_empty());
 }
 
+#[test]
+fn a_tidy_request_removes_a_bounded_number_of_secret_ids() {
+    let mut mount = mount();
+    mount.ask(Write, "role/web", "{}").unwrap();
+    let others = mount.data.all().len();
+    for _ in 0..1100 {
+        make(&mount, "role/web/secret-id", json!({"ttl": "1m"})).unwrap();
+    }
+    mount.now_ms += 120_000;
+    for left in [100, 0] {
+        mount.ask(Write, "tidy/secret-id", "{}").unwrap();
+        assert_eq!(mount.data.all().len(), others + 2 * left);
+    }
+}
+
 #[tokio::test]
 async fn the_periodic_task_removes_all_expired_secret_ids_and_a_new_one_removes_none() {
     let mut mount = mount();

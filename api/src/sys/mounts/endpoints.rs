@@ -16,7 +16,7 @@ use strongroom_kit::{
 };
 
 use super::{
-    bulk, leases,
+    leases,
     mount_fields::{self, Tuning, checked_path, is_reserved, requested},
 };
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
         },
     },
     storage::{Batch, Cursor, Storage},
-    sys::{At, Sys, level, seal::wrap_config::check_mode},
+    sys::{At, Sys, bulk, level, seal::wrap_config::check_mode},
 };
 
 /// Stored keys removed per command when a mount's data goes.
@@ -452,9 +452,11 @@ async fn remove(cx: At<'_>, path: &str) -> Result<(), Failure> {
     else {
         return Ok(());
     };
-    let (core, mount) = (Arc::clone(core), Mount::clone(mount));
+    let target = format!("mount {}", mount.uuid);
+    let (owned, mount) = (Arc::clone(core), Mount::clone(mount));
     let (id, clock) = (sys.request_id.clone(), Clock::new(sys.node.now_ms(), None));
-    bulk::complete(async move { remove_tainted(&core, &mount, &id, clock).await }).await
+    let work = async move { remove_tainted(&owned, &mount, &id, clock).await };
+    bulk::complete(core, target, work).await
 }
 
 async fn remove_tainted(
@@ -464,6 +466,12 @@ async fn remove_tainted(
     clock: Clock,
 ) -> Result<(), Failure> {
     let storage = core.storage();
+    let table = core.mounts().current(storage).await?;
+    let there = table.of(&mount.namespace).get(mount.local_path());
+    // An earlier request has removed it, and the leases under its path may be those of a new mount.
+    if there.is_none_or(|there| there.uuid != mount.uuid) {
+        return Ok(());
+    }
     end_all_under(storage, &mount.path, request_id, clock).await?;
     // Only the engine can revoke them, by what it has stored.
     leases::settle_mount(core, mount, clock).await?;

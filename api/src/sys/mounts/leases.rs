@@ -13,7 +13,6 @@ use strongroom_kit::{
     Answer, Data, Endpoint, Failure, Keys, Lifetime, Renewal, Seconds, Where, list, read, write,
 };
 
-use super::bulk;
 use crate::{
     ports::Expect,
     state::{
@@ -24,7 +23,7 @@ use crate::{
         token::{self, LEASES, Read},
     },
     storage::{Batch, MAX_LISTED},
-    sys::{At, Sys},
+    sys::{At, Sys, bulk},
 };
 
 /// Leases that are shown at most unless somebody wants all; Vault's number.
@@ -360,7 +359,9 @@ async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, 
     let (core, namespace) = (Arc::clone(sys.core()?), sys.namespace.clone());
     let (id, clock) = (sys.request_id.clone(), Clock::new(cx.request.now_ms, None));
     let waits = asked.sync != Some(false) || by_force;
-    bulk::complete(async move {
+    // A forced or asynchronous revocation must not wait for one that an external system delays.
+    let target = format!("prefix {by_force} {waits} {folder}");
+    let work = async move {
         let storage = core.storage();
         leases::end_all_under(storage, &folder, &id, clock).await?;
         let is_covered = |id: &str| id == whole || id.starts_with(&folder);
@@ -375,8 +376,8 @@ async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, 
         }
         let pending = pending_in(&core, &namespace).await?;
         leases::settle_now(&core, pending, is_covered, by_force, clock).await
-    })
-    .await?;
+    };
+    bulk::complete(sys.core()?, target, work).await?;
     Ok(done(asked.sync))
 }
 
@@ -384,8 +385,9 @@ async fn end_under(cx: At<'_>, asked: Prefix, by_force: bool) -> Result<Answer, 
 pub(super) async fn end_all(sys: &Sys, prefix: &str) -> Result<(), Failure> {
     let (core, prefix) = (Arc::clone(sys.core()?), full(sys, prefix).await?);
     let (id, clock) = (sys.request_id.clone(), Clock::new(sys.node.now_ms(), None));
-    bulk::complete(async move { leases::end_all_under(core.storage(), &prefix, &id, clock).await })
-        .await
+    let target = format!("path {prefix}");
+    let work = async move { leases::end_all_under(core.storage(), &prefix, &id, clock).await };
+    bulk::complete(sys.core()?, target, work).await
 }
 
 /// Revokes all that `mount` has given out: it is about to be removed.

@@ -1,6 +1,5 @@
 //! Mounts, their leases and their managed keys.
 
-mod bulk;
 pub(super) mod catalog;
 pub(crate) mod endpoints;
 pub(crate) mod leases;

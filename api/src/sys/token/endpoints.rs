@@ -2,7 +2,7 @@
 //!
 //! Source: answers as recorded from the real server.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -13,23 +13,23 @@ use strongroom_kit::{
 
 use super::{
     create::create,
+    orphan,
     roles::{self, TokenRole, lesser_limit},
 };
 use crate::{
     ports::Expect,
     state::{
+        leases::Clock,
         rights::Caller,
         token::{
-            CHILDREN, Read, Remembered, TokenEntry, accessors, auth, end, has_family, id_behind,
-            is_live, put, read as read_entry, replace, time,
+            Read, Remembered, TokenEntry, accessors, auth, end, has_family, id_behind, is_live,
+            read as read_entry, replace, time,
         },
     },
-    storage::{Batch, Cursor},
-    sys::Sys,
+    storage::Batch,
+    sys::{Sys, bulk},
 };
 
-/// Children that are changed by one command.
-const TOGETHER: usize = 200;
 /// The table of `auth/token`.
 #[rustfmt::skip]
 pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
@@ -425,41 +425,24 @@ async fn revoke_orphan(cx: Cx<'_, Sys>, OfToken { token, .. }: OfToken) -> Resul
     let (sys, core) = (cx.engine, cx.engine.core()?);
     let storage = core.storage();
     let found = sys.token(token.reveal()).await?;
-    let not_found = || Failure::bad("token to revoke not found");
-    let found = found.ok_or_else(not_found)?;
+    let found = found.ok_or_else(orphan::not_found)?;
     // The children of an expired or revoked token are invalid, and would be valid again as orphans.
     if !is_live(storage, &found.entry, cx.request.now_ms).await? {
-        return Err(not_found());
+        return Err(orphan::not_found());
     }
-    let (children, mut cursor) = (format!("{CHILDREN}/{}", found.id), Cursor::default());
-    loop {
-        let below = cursor.remaining_names(storage, &children, TOGETHER).await?;
-        if below.is_empty() {
-            break;
-        }
-        let mut batch = Batch::default();
-        for child in below {
-            batch.delete(format!("{children}/{child}"));
-            if let Some(Read {
-                mut entry,
-                at,
-                mod_index,
-            }) = read_entry(storage, &child).await?
-            {
-                batch.check(at, Expect::ModIndex(mod_index));
-                entry.parent.clear();
-                put(storage.barrier(), &child, &entry, &mut batch)?;
-            }
-        }
-        // A repetition finds fewer children, and changes only those.
-        let id = sys.request_id.fresh();
-        let committed = storage.commit_maintenance(batch, &id, sys.deadline).await;
-        match committed.map_err(Failure::from) {
-            // A child was renewed meanwhile: the cursor returns to these.
-            Ok(_) | Err(Failure::Overtaken) => {}
-            Err(error) => return Err(error),
-        }
+    let (id, clock) = (Arc::clone(&found.id), Clock::new(cx.request.now_ms, None));
+    if orphan::has_many_children(storage, &id).await? {
+        let (owned, request_id) = (Arc::clone(core), sys.request_id.clone());
+        let target = format!("token {id}");
+        let work = async move {
+            orphan::release_children(owned.storage(), &id, &request_id, clock).await?;
+            orphan::revoke_parent(owned.storage(), &id, &request_id, clock).await
+        };
+        bulk::complete(core, target, work).await?;
+        return Ok(Answer::default());
     }
+    let release = orphan::release_children(storage, &id, &sys.request_id, clock);
+    Box::pin(release).await?;
     ends(cx, &found.id, &found.entry).await
 }
 

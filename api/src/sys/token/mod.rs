@@ -3,6 +3,7 @@
 mod create;
 mod endpoints;
 mod identity;
+mod orphan;
 mod roles;
 
 pub(crate) use self::endpoints::TABLE;

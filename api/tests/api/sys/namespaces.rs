@@ -432,7 +432,8 @@ async fn a_login_has_the_policies_and_identity_of_its_namespace() {
 
 #[tokio::test]
 async fn a_deletion_leaves_nothing_wherever_its_leader_is_lost() {
-    for steps in 0..5 {
+    let mut interrupted = 0;
+    for steps in 0..100 {
         let lab = Lab::new(2).await;
         lab.token(NONE).await;
         lab.sweep().await;
@@ -466,7 +467,10 @@ async fn a_deletion_leaves_nothing_wherever_its_leader_is_lost() {
         let (mut broom, core) = (Broom::default(), lab.nodes[0].core().unwrap());
         broom.sweep(&core, lab.cluster.now_ms()).await.unwrap();
         broom.finish().await;
-        assert_eq!(lab.codes("GET sys/namespaces/a", &lab.root).await, [200; 2]);
+        let unused = std::mem::take(&mut *lab.cluster.commit_faults.lock().unwrap());
+        let codes = lab.codes("GET sys/namespaces/a", &lab.root).await;
+        // The fault may also hit another job of the sweep.
+        interrupted += usize::from(codes == [200; 2]);
         lab.cluster.set_leader(Some(1));
         lab.sweep().await;
         lab.sweep().await;
@@ -475,7 +479,14 @@ async fn a_deletion_leaves_nothing_wherever_its_leader_is_lost() {
         // The same name, and the same policy: another namespace.
         make(&lab, "", "a").await;
         all_get(403).await;
+        if !unused.is_empty() {
+            assert_eq!(codes, [404; 2], "not cut off after {steps}");
+            // At least: leases, data, mounts, and the `sys/` mount.
+            assert!(interrupted >= 4, "{interrupted}");
+            return;
+        }
     }
+    panic!("the deletion never finished");
 }
 
 #[tokio::test]

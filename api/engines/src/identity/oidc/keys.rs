@@ -12,6 +12,7 @@ use super::{
     clients,
     roles::roles_with,
     signing::{Algorithm, PrivateKey, PublicKey, make},
+    successor,
 };
 
 /// There from the start, for all clients. Its signing keys are made when a role wants them.
@@ -98,14 +99,15 @@ impl NamedKey {
         now: u64,
         known: Seconds,
     ) -> Result<(), Failure> {
-        let signs = match self.signing.take() {
-            Some((old, next)) => {
+        self.signing = Some(match self.signing.take() {
+            Some((old, signs)) => {
                 self.retire(store, old, now, known).await?;
-                next
+                let (next, public) = successor::of(&signs.id, self.algorithm).await?;
+                store.put(&next.id, &public)?;
+                (signs, next)
             }
-            None => self.make(store).await?,
-        };
-        self.signing = Some((signs, self.make(store).await?));
+            None => (self.make(store).await?, self.make(store).await?),
+        });
         self.next_rotation = after(now, self.rotation_period);
         self.retired.retain(|(id, until)| {
             let stays = *until > now;

@@ -8,6 +8,7 @@ mod keys;
 mod provider;
 mod roles;
 mod signing;
+mod successor;
 mod template;
 #[cfg(test)]
 mod tests;

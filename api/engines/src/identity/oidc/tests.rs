@@ -39,6 +39,17 @@ async fn every_algorithm_signs_what_its_public_key_confirms() {
 }
 
 #[tokio::test]
+async fn concurrent_rotations_of_a_key_generate_one_successor() {
+    let after = async |id: &str| {
+        let pair = super::successor::of(id, Algorithm::Rs256).await;
+        pair.unwrap().0.id
+    };
+    let (first, second, other) = tokio::join!(after("a"), after("a"), after("b"));
+    assert_eq!(first, second);
+    assert_ne!(first, other);
+}
+
+#[tokio::test]
 async fn a_token_says_who_somebody_is_until_it_is_over() {
     let table = endpoints();
     let mut mount = TestMount::new(&table);

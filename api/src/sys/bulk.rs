@@ -2,24 +2,51 @@
 //!
 //! Such a task ends with the first error, a loss of leadership included. Its request has then not succeeded, and a retry does the rest.
 
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+};
+
 use strongroom_kit::Failure;
 use tokio::sync::{Semaphore, oneshot};
 use tracing::Instrument as _;
 
+use crate::state::core::Core;
+
+type Lock = tokio::sync::Mutex<()>;
+
+/// The locks of work that runs or waits, by the address of its core and its target.
+static LOCKS: Mutex<BTreeMap<(usize, String), Weak<Lock>>> = Mutex::new(BTreeMap::new());
+
 /// Tasks at a time. Further work runs in its request, and ends with it.
 static TASKS: Semaphore = Semaphore::const_new(64);
 
+fn lock_of(core: &Core, target: String) -> Arc<Lock> {
+    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    locks.retain(|_, lock| lock.strong_count() > 0);
+    let key = (std::ptr::from_ref(core).addr(), target);
+    let entry = locks.entry(key).or_default();
+    let lock = entry.upgrade().unwrap_or_default();
+    *entry = Arc::downgrade(&lock);
+    lock
+}
+
 /// Runs `work` to its end, even if this future is dropped. Each of its steps must have a deadline.
+///
+/// It first waits for earlier work on the same `target`, without a task: if this future is dropped meanwhile, `work` never starts.
 pub(super) async fn complete(
+    core: &Core,
+    target: String,
     work: impl Future<Output = Result<(), Failure>> + Send + 'static,
 ) -> Result<(), Failure> {
     let work = Box::pin(work);
+    let guard = lock_of(core, target).lock_owned().await;
     let Ok(permit) = TASKS.try_acquire() else {
         return work.await;
     };
     let (sender, outcome) = oneshot::channel();
     let task = async move {
-        let _permit = permit;
+        let _held = (permit, guard);
         match sender.send(work.await) {
             Ok(()) => {}
             Err(Ok(())) => {
