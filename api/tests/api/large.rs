@@ -92,7 +92,7 @@ async fn a_token_with_900_policies_works() {
 }
 
 #[tokio::test]
-async fn members_that_exceed_a_raft_entry_join_and_leave_in_steps() {
+async fn members_that_exceed_a_raft_entry_join_in_steps() {
     let (cluster, nodes, root) = Cluster::start(2).await;
     // Through the follower.
     let post = async |path, body| post(&nodes[1], &root, path, &body).await;
@@ -115,14 +115,16 @@ async fn members_that_exceed_a_raft_entry_join_and_leave_in_steps() {
         group.json()["data"]["member_entity_ids"].take()
     };
     let before = cluster.applied();
+    // The attempt to apply it atomically.
+    cluster.fail_next_commits(&[crate::support::Fault::TooLarge]);
     let created = post(
         "identity/group",
-        json!({"name": "all", "member_entity_ids": ids[..40]}),
+        json!({"name": "all", "member_entity_ids": ids[..50]}),
     )
     .await;
     assert!(created.json()["data"]["id"].is_string(), "{created:?}");
     assert!(cluster.applied() > before + 3);
-    assert_eq!(members().await, json!(ids[..40]));
+    assert_eq!(members().await, json!(ids[..50]));
 
     let invalid = [&ids[30..], &["missing".to_owned()]].concat();
     assert_eq!(
@@ -134,7 +136,7 @@ async fn members_that_exceed_a_raft_entry_join_and_leave_in_steps() {
         .code(),
         400
     );
-    assert_eq!(members().await, json!(ids[..40]));
+    assert_eq!(members().await, json!(ids[..50]));
     assert_eq!(
         post(
             "identity/group/name/all",

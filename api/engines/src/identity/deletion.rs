@@ -4,18 +4,25 @@
 
 use std::slice::from_ref;
 
-use strongroom_kit::{Failure, Transaction};
+use strongroom_kit::{Failure, Transaction, fields::Texts};
 use tokio::task::coop::consume_budget;
 
-use super::records::{Entity, STEP_BYTES, by_id, save};
+use super::records::{Entity, LARGEST_ENTRY, STEP_BYTES, by_id, commit_if_fits, save};
 
 /// What an encrypted path adds to a Raft entry, roughly.
 const PATH_BYTES: usize = 350;
 /// Paths that one step deletes or is conditional on.
 const STEP_PATHS: usize = STEP_BYTES / PATH_BYTES;
+/// Paths that fit an entry under the default `max_entry_size`.
+const ENTRY_PATHS: usize = 3 * STEP_PATHS;
+/// More paths than this fit no entry, however short they are.
+const MAX_PATHS: usize = LARGEST_ENTRY / 64;
 
 /// Deletes those of `ids` that exist. The last step is left to the request's transaction.
 pub(super) async fn delete(store: &Transaction<'_>, ids: &[String]) -> Result<(), Failure> {
+    if delete_at_once(store, ids).await? {
+        return Ok(());
+    }
     let (mut step, mut paths) = (Vec::new(), 0);
     for id in ids {
         consume_budget().await;
@@ -37,6 +44,28 @@ pub(super) async fn delete(store: &Transaction<'_>, ids: &[String]) -> Result<()
         step.extend(entity);
     }
     save(store, &step, &[])
+}
+
+/// Deletes them atomically. Returns `false` if that is too large: the transaction is then empty.
+async fn delete_at_once(store: &Transaction<'_>, ids: &[String]) -> Result<bool, Failure> {
+    let (mut entities, mut paths) = (Vec::new(), 0);
+    for id in ids {
+        consume_budget().await;
+        let entity = by_id::<Entity>(store, id).await?;
+        paths += entity.as_ref().map_or(1, paths_of);
+        if paths > MAX_PATHS {
+            // Nothing is written: this drops the conditions.
+            store.save().await?;
+            return Ok(false);
+        }
+        if let Some(mut entity) = entity {
+            // It takes memory, and no path depends on it.
+            entity.metadata = Texts::default();
+            entities.push(entity);
+        }
+    }
+    save(store, &entities, &[])?;
+    Ok(paths <= ENTRY_PATHS || commit_if_fits(store).await?)
 }
 
 fn links(entity: &Entity) -> usize {

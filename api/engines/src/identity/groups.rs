@@ -59,13 +59,20 @@ const ROUNDS: usize = 4;
 
 /// Makes or changes one.
 pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
-    for _ in 0..ROUNDS {
+    for round in 0..=ROUNDS {
         let Update { old, new, members } = prepare(cx, ask.clone()).await?;
-        if members.leave_first(cx.store).await? {
+        let at_once = round == 0 && members.might_fit();
+        if !at_once && members.leave_first(cx.store).await? {
             continue;
         }
         save(cx.store, old.as_slice(), std::slice::from_ref(&new))?;
-        members.apply(cx.store).await?;
+        if at_once {
+            if !members.apply_at_once(cx.store).await? {
+                continue;
+            }
+        } else {
+            members.apply(cx.store).await?;
+        }
         let (id, name) = (new.id, new.name);
         return Ok(old.is_none().then_some(Data(Made { id, name })));
     }
@@ -262,13 +269,17 @@ pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), 
 
 /// Its entities forget it when they log in.
 async fn take_out(cx: Cx<'_>, mut found: Option<Group>) -> Result<(), Failure> {
-    for _ in 0..ROUNDS {
+    for round in 0..=ROUNDS {
         let Some(group) = found else {
             return Ok(());
         };
         let mut changes = Changes::of(&group, cx.request.now_ms);
         changes.set_subgroups(cx.store, &group, Vec::new()).await?;
-        if !changes.leave_first(cx.store).await? {
+        if round == 0 && changes.deletion_might_fit(cx.store, &group).await? {
+            if changes.delete_at_once(cx.store, &group).await? {
+                return Ok(());
+            }
+        } else if !changes.leave_first(cx.store).await? {
             return changes.delete(cx.store, &group).await;
         }
         found = by_id(cx.store, &group.id).await?;

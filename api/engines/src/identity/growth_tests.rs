@@ -16,7 +16,7 @@ use super::{
     tests::{all, check, now, within},
 };
 
-/// Notes how many paths each step writes, and calls `between` after it.
+/// Rejects large commits, notes how many paths each step writes, and calls `between` after it.
 struct Steps<'a> {
     data: &'a MemoryRows,
     writes: Mutex<Vec<usize>>,
@@ -45,6 +45,9 @@ impl Rows for Steps<'_> {
 
     async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
         let count = gathered.writes.len();
+        if count > 750 {
+            return Err(Failure::EntryTooLarge("too many writes".to_owned()));
+        }
         Rows::commit(self.data, gathered, lease).await?;
         let mut writes = self.writes.lock().unwrap();
         writes.push(count);
@@ -95,30 +98,57 @@ fn nesting_reads_the_shorter_side_of_a_chain_and_finds_cycles() {
 }
 
 #[test]
-fn many_subgroups_join_leave_and_lose_their_group_in_steps() {
+fn a_large_change_that_storage_accepts_is_one_commit() {
     let mount = TestMount::new(&crate::IDENTITY);
     let ids = create(&mount, "group", 901);
     let (outer, inner) = ids.split_first().unwrap();
     for wanted in [&inner[..600], &inner[300..]] {
-        let body = json!({ "id": outer, "member_group_ids": wanted });
-        let (_, last) = now(mount.decide(Operation::Write, "group", body)).unwrap();
-        assert!(last.writes.is_empty());
+        nest(&mount, outer, wanted).unwrap();
         assert_eq!(
             stored(&mount, outer).members,
             wanted.iter().cloned().collect()
         );
+        let written_at = |id: &str| {
+            let path = format!("group/{id}");
+            now(Rows::written_at(&mount.data, &path, false)).unwrap()
+        };
+        assert_eq!(written_at(&inner[0]), written_at(outer));
+        assert_eq!(written_at(&wanted[599]), written_at(outer));
         check(&mount.data);
     }
-    assert_eq!(stored(&mount, outer).version, 3);
-    let parent = create(&mount, "group", 1).remove(0);
-    nest(&mount, &parent, std::slice::from_ref(outer)).unwrap();
     let path = format!("group/id/{outer}");
     let (_, last) = now(mount.decide(Operation::Delete, &path, "{}")).unwrap();
-    assert_eq!(last.writes.len(), 3);
-    // Its entities inherit the parent's policies as long as it exists.
-    assert!(stored(&mount, outer).parents.contains(&parent));
-    assert!(mount.data.commit(last));
-    assert_eq!(all::<Group>(&mount.data).len(), 901);
+    assert!(last.writes.is_empty());
+    assert_eq!(all::<Group>(&mount.data).len(), 900);
+    check(&mount.data);
+}
+
+#[test]
+fn subgroups_that_exceed_an_entry_join_or_leave_in_steps_but_not_both() {
+    let mount = TestMount::new(&crate::IDENTITY);
+    let ids = create(&mount, "group", 901);
+    let (outer, inner) = ids.split_first().unwrap();
+    let nothing = |_| {};
+    let steps = Steps::new(&mount.data, &nothing);
+    let store = Transaction::new(&steps);
+    let plan = |wanted: &[String]| {
+        let group = stored(&mount, outer);
+        let mut changes = Changes::of(&group, 1);
+        now(changes.set_subgroups(&store, &group, wanted.to_vec())).unwrap();
+        changes
+    };
+    let joining = plan(&inner[..800]);
+    assert!(joining.might_fit());
+    assert!(!now(joining.apply_at_once(&store)).unwrap());
+    now(joining.apply(&store)).unwrap();
+    assert!(steps.writes.lock().unwrap().len() <= 5);
+
+    let refused = now(plan(&inner[700..]).leave_first(&store)).unwrap_err();
+    assert!(matches!(refused, Failure::EntryTooLarge(_)), "{refused}");
+    assert_eq!(stored(&mount, outer).members.len(), 800);
+
+    assert!(now(plan(&[]).leave_first(&store)).unwrap());
+    assert!(stored(&mount, outer).members.is_empty());
     check(&mount.data);
 }
 

@@ -3,9 +3,10 @@
 //! Each one that joins or leaves is rewritten, so thousands do not fit one Raft entry, and are committed in steps.
 //!
 //! Invariants
+//! - A change takes steps only if it does not fit one entry.
 //! - Every ID is checked before the first step.
-//! - Members leave before the group's policies change, and join after that. So between the steps a member has the group's old policies,
-//!   its new ones, or none. One that leaves by one path and joins by another has none for a while.
+//! - Members leave before the group's policies change, and join after that. So between the steps each has the rights that it had
+//!   before the request, or those that it will have. A change in which one could leave by one path and join by another takes no steps.
 //! - Both sides of a link between two groups change in the same step. Only the parents of a deleted group may list it a little longer.
 //! - A step is conditional on the group, and on the absence of a cycle.
 //! - Repeating an interrupted request completes it.
@@ -14,7 +15,9 @@ use std::collections::BTreeSet;
 
 use strongroom_kit::{Failure, Transaction};
 
-use super::records::{Entity, Group, STEP_BYTES, by_id, members, save, stored_len};
+use super::records::{
+    Entity, Group, LARGEST_ENTRY, STEP_BYTES, by_id, commit_if_fits, members, save, stored_len,
+};
 
 /// Bytes that a step and the group's own links take together, at most: a little less than the default `max_entry_size`.
 const ENTRY_BYTES: usize = 896 << 10;
@@ -22,6 +25,8 @@ const ENTRY_BYTES: usize = 896 << 10;
 const LINK_BYTES: usize = 39;
 /// What a member adds besides its record: encrypted paths, a pointer and a condition.
 const OVERHEAD_BYTES: usize = 700;
+/// By how much that may be too high.
+const OVERHEAD_MARGIN: usize = 500;
 /// For a step that conflicts with logins of its entities.
 const STEP_ATTEMPTS: usize = 8;
 
@@ -31,6 +36,8 @@ pub(super) struct Changes {
     now_ms: u64,
     /// What one entry holds besides the group's record.
     room: usize,
+    /// Steps would fail before the last, because the group's record outgrows an entry.
+    outgrows_entry: bool,
     /// Those that leave come first.
     moves: Vec<Move>,
 }
@@ -55,6 +62,7 @@ impl Changes {
             group: group.id.clone(),
             now_ms,
             room: ENTRY_BYTES,
+            outgrows_entry: false,
             moves: Vec::new(),
         }
     }
@@ -102,12 +110,7 @@ impl Changes {
         let links = group.parents.len() + group.members.len().max(wanted.len());
         self.room = ENTRY_BYTES.saturating_sub(links * LINK_BYTES);
         let grows = wanted.len() > group.members.len();
-        if self.room == 0 && grows && self.bytes(Kind::Subgroup) > STEP_BYTES {
-            return Err(Failure::EntryTooLarge(format!(
-                "member_group_ids: a group cannot have more than {} member and parent groups",
-                ENTRY_BYTES / LINK_BYTES
-            )));
-        }
+        self.outgrows_entry = self.room == 0 && grows && self.bytes(Kind::Subgroup) > STEP_BYTES;
         self.moves.sort_by_key(|one| one.joins);
         refuse_cycle(store, group, &self.moves).await
     }
@@ -119,13 +122,47 @@ impl Changes {
         store: &Transaction<'_>,
         group: &Group,
     ) -> Result<(), Failure> {
+        self.delete_within(store, group, ENTRY_BYTES).await
+    }
+
+    /// As [`Self::might_fit`], for the deletion of `group`.
+    pub(super) async fn deletion_might_fit(
+        &self,
+        store: &Transaction<'_>,
+        group: &Group,
+    ) -> Result<bool, Failure> {
+        let mut bytes = self.bytes(Kind::Subgroup);
+        for id in &group.parents {
+            let len = stored_len::<Group>(store, id).await?;
+            bytes += len.unwrap_or_default() + OVERHEAD_BYTES;
+        }
+        let count = self.moves.len() + group.parents.len();
+        Ok((self.needs_steps() || bytes > ENTRY_BYTES) && fits_largest_entry(bytes, count))
+    }
+
+    /// As [`Self::apply_at_once`], for the deletion of `group`.
+    pub(super) async fn delete_at_once(
+        &self,
+        store: &Transaction<'_>,
+        group: &Group,
+    ) -> Result<bool, Failure> {
+        self.delete_within(store, group, usize::MAX).await?;
+        commit_if_fits(store).await
+    }
+
+    async fn delete_within(
+        &self,
+        store: &Transaction<'_>,
+        group: &Group,
+        entry_bytes: usize,
+    ) -> Result<(), Failure> {
         self.write(store, &self.moves).await?;
         save(store, std::slice::from_ref(group), &[])?;
         let mut bytes = self.bytes(Kind::Subgroup);
         for id in &group.parents {
             let len = stored_len::<Group>(store, id).await?;
             let own = len.unwrap_or_default() + OVERHEAD_BYTES;
-            if bytes > 0 && bytes + own > ENTRY_BYTES {
+            if bytes > 0 && bytes + own > entry_bytes {
                 store.save().await?;
                 bytes = 0;
             }
@@ -156,16 +193,49 @@ impl Changes {
 
     fn needs_steps(&self) -> bool {
         let (entities, subgroups) = (self.bytes(Kind::Entity), self.bytes(Kind::Subgroup));
-        self.moves.len() > 1 && (entities > STEP_BYTES || entities + subgroups > self.room)
+        self.moves.len() > 1 && entities + subgroups > self.room
+    }
+
+    /// Whether the changes seem to need steps, but could fit one entry. Only an attempt tells: sizes are estimates, and the limit is a setting.
+    pub(super) fn might_fit(&self) -> bool {
+        let bytes = self.bytes(Kind::Entity) + self.bytes(Kind::Subgroup);
+        self.needs_steps() && fits_largest_entry(bytes, self.moves.len())
+    }
+
+    /// Commits the transaction with all changes. Returns `false` if that is too large: the transaction is then discarded.
+    pub(super) async fn apply_at_once(&self, store: &Transaction<'_>) -> Result<bool, Failure> {
+        self.write(store, &self.moves).await?;
+        commit_if_fits(store).await
+    }
+
+    /// Fails if the changes cannot be made in steps, or if a member could lack the group's `deny` rules between them.
+    fn check_steps(&self) -> Result<(), Failure> {
+        if self.outgrows_entry {
+            return Err(Failure::EntryTooLarge(format!(
+                "member_group_ids: a group cannot have more than {} member and parent groups",
+                ENTRY_BYTES / LINK_BYTES
+            )));
+        }
+        let has = |joins: bool| self.moves.iter().any(|one| one.joins == joins);
+        if has(true) && has(false) && self.bytes(Kind::Subgroup) > 0 {
+            return Err(Failure::EntryTooLarge(
+                "member_group_ids: the change is too large to apply atomically (max_entry_size); add the new members in one request, and remove the old ones in another".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     /// If the changes need several steps, commits those in which members leave. Returns whether it has: what the request has read is
     /// then no longer a condition of what it writes.
     pub(super) async fn leave_first(&self, store: &Transaction<'_>) -> Result<bool, Failure> {
+        if !self.needs_steps() {
+            return Ok(false);
+        }
+        self.check_steps()?;
         let (leaving, _) = self
             .moves
             .split_at(self.moves.partition_point(|one| !one.joins));
-        if leaving.is_empty() || !self.needs_steps() {
+        if leaving.is_empty() {
             return Ok(false);
         }
         store.save().await?;
@@ -188,10 +258,18 @@ impl Changes {
         mut moves: &[Move],
     ) -> Result<(), Failure> {
         while !moves.is_empty() {
+            // A step with subgroups rewrites the group, so it takes all the room that the group leaves.
+            let len = stored_len::<Group>(store, &self.group).await;
+            let len = len.map_err(|cause| self.interrupted(&cause))?;
+            let room = ENTRY_BYTES.saturating_sub(len.unwrap_or_default());
             let mut bytes = 0;
             let fitting = moves.iter().take_while(|one| {
-                bytes += one.bytes;
-                bytes <= self.room.clamp(STEP_BYTES / 16, STEP_BYTES)
+                bytes += one.bytes + LINK_BYTES;
+                let limit = match one.kind {
+                    Kind::Entity => self.room.min(STEP_BYTES),
+                    Kind::Subgroup => room,
+                };
+                bytes <= limit.max(STEP_BYTES / 16)
             });
             let (step, rest) = moves.split_at(fitting.count().max(1));
             let committed = self.commit_step(store, step).await;
@@ -271,6 +349,11 @@ impl Changes {
         after.push(group);
         save(store, &before, &after)
     }
+}
+
+/// Whether `count` records, estimated at `bytes`, could fit an entry under the highest `max_entry_size`.
+fn fits_largest_entry(bytes: usize, count: usize) -> bool {
+    bytes <= LARGEST_ENTRY + count * OVERHEAD_MARGIN
 }
 
 fn set(ids: &mut BTreeSet<String>, id: &str, is_in: bool) {

@@ -22,6 +22,8 @@ use tokio::task::coop::consume_budget;
 
 /// Bytes that one step of a large change adds to the Raft log, roughly: a quarter of the default `max_entry_size`.
 pub(super) const STEP_BYTES: usize = 256 << 10;
+/// The highest value of `max_entry_size`.
+pub(super) const LARGEST_ENTRY: usize = 4 << 20;
 
 /// Somebody: a person or a program, whatever way they log in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -237,6 +239,14 @@ pub(crate) fn save<R: Record>(
         }
     }
     Ok(())
+}
+
+/// Commits the transaction. Returns `false` if it exceeds `max_entry_size`: its writes and conditions are then discarded.
+pub(super) async fn commit_if_fits(store: &Transaction<'_>) -> Result<bool, Failure> {
+    match store.save().await {
+        Err(Failure::EntryTooLarge(_)) => Ok(false),
+        outcome => outcome.map(|()| true),
+    }
 }
 
 /// The one with this id, whatever a client has sent as such.
