@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
+use futures_util::StreamExt as _;
 
 use crate::{
     ports::{KeysInUse, RequestId, StoreError},
@@ -76,12 +77,13 @@ async fn one_step(
             progress.ended_ms = now_ms;
             break;
         }
-        for key in found {
+        let mut found = storage.read_ahead(found).boxed();
+        while let Some((key, read)) = found.next().await {
             if *key == *own {
                 progress.after = BASE64.encode(&key);
                 continue;
             }
-            let looked = match storage.renew(&key, &keys).await {
+            let looked = match storage.renew_read(&key, read, &keys).await {
                 Ok(Some(looked)) if apart || looked.size() > max_bytes / 2 => {
                     renew_alone(storage, &key, &keys, looked, deadline).await
                 }

@@ -143,10 +143,12 @@ impl Workers {
             .filter(|system| system.state.tainted)
         {
             let key = (Work::Removal, system.namespace.id().to_owned());
-            self.begin(key, system.namespace.tenant(), now, |state| {
+            let tenant = system.namespace.tenant();
+            let is_last = self.places(Work::Removal, tenant) == 1;
+            self.begin(key, tenant, now, |state| {
                 // It may wait for days for a database, and leaves its place to others meanwhile.
                 state.next = Some(now + REMOVAL);
-                removal(Arc::clone(core), system.namespace.clone(), clock)
+                removal(Arc::clone(core), system.namespace.clone(), clock, is_last)
             });
         }
         // Mounts that are gone, and systems that are well.
@@ -154,6 +156,17 @@ impl Workers {
             !state.is_ready(now) || (*work == Work::TakeBack && !is_scanned)
         });
         Ok(())
+    }
+
+    /// How many more tasks of this kind and tenant may run.
+    fn places(&self, work: Work, tenant: Option<&str>) -> usize {
+        let own = self
+            .of_tenants
+            .values()
+            .filter(|(kind, whose)| *kind == work && Some(whose.as_str()) == tenant);
+        let of_tenant = MOST_OF_TENANT.saturating_sub(own.count());
+        let of_all = MOST.saturating_sub(self.tasks.len());
+        tenant.map_or(of_all, |_| of_all.min(of_tenant))
     }
 
     /// Begins a task, if it is time for it and there is a place.
@@ -167,12 +180,9 @@ impl Workers {
         F: Future<Output = Result<Settled, ApiError>> + Send + 'static,
     {
         let work = key.0;
+        let has_place = self.places(work, tenant) > 0;
         let state = self.states.entry(key).or_default();
-        let own = self
-            .of_tenants
-            .values()
-            .filter(|(kind, whose)| *kind == work && Some(whose.as_str()) == tenant);
-        if state.is_ready(now) && self.tasks.len() < MOST && own.count() < MOST_OF_TENANT {
+        if state.is_ready(now) && has_place {
             let id = self.tasks.spawn(task(state)).id();
             state.task = Some(id);
             self.of_tenants
@@ -265,9 +275,12 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
     }
 }
 
-/// One round of deleting a namespace.
-async fn removal(core: Arc<Core>, namespace: Namespace, clock: Clock) -> Result<Settled, ApiError> {
+/// One round of deleting a namespace. `is_last`: it took the last place, so others may be waiting for the next sweep.
+async fn removal(core: Arc<Core>, namespace: Namespace, clock: Clock, is_last: bool) -> Result<Settled, ApiError> {
     let outcome = namespace_removal::remove(&core, &namespace, clock).await;
+    if is_last && outcome.is_ok() {
+        core.sweep_soon();
+    }
     // Others pass by themselves: another leader, another change that came first.
     if let Err(ApiError::Internal(details)) = &outcome {
         tracing::warn!(id = namespace.id(), %details, "failed to delete a namespace; it will be retried");

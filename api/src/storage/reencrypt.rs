@@ -1,9 +1,16 @@
 //! Re-encryption of stored values, for rewrap and seal wrap conversion.
 
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 
 use super::{Entry, Layer, Storage, StorageError};
-use crate::ports::{BarrierError, Expect, KeysInUse};
+use crate::ports::{BarrierError, Expect, KeysInUse, StoreError, Versioned};
+
+/// Values that are read together.
+const READ_AHEAD: usize = 16;
+
+/// The result of reading a stored key.
+pub(crate) type Read = Result<Option<Versioned>, StoreError>;
 
 /// A stored value that was encrypted anew, by the keys in use.
 pub(crate) struct Renewed {
@@ -56,7 +63,28 @@ impl Storage {
         key: &[u8],
         keys: &KeysInUse,
     ) -> Result<Option<Looked>, StorageError> {
-        let Some(stored) = self.store.get(key).await? else {
+        self.renew_read(key, self.store.get(key).await, keys).await
+    }
+
+    /// The stored keys in order, each with what is stored under it, read a few at a time: reads from disk then share a thread's wakeup.
+    pub(crate) fn read_ahead(&self, keys: Vec<Bytes>) -> impl Stream<Item = (Bytes, Read)> + Send {
+        let read = move |key: Bytes| async move {
+            let read = self.store.get(&key).await;
+            (key, read)
+        };
+        let groups: Vec<_> = keys.chunks(READ_AHEAD).map(<[Bytes]>::to_vec).collect();
+        let groups = stream::iter(groups).then(move |group| join_all(group.into_iter().map(read)));
+        groups.flat_map(stream::iter)
+    }
+
+    /// As [`Storage::renew`], for a value that was read already.
+    pub(crate) async fn renew_read(
+        &self,
+        key: &[u8],
+        read: Read,
+        keys: &KeysInUse,
+    ) -> Result<Option<Looked>, StorageError> {
+        let Some(stored) = read? else {
             return Ok(None);
         };
         let wrapped_by = self.wrap.wrapped_by(&stored.value);

@@ -17,7 +17,7 @@ PAGING = 3.0
 class Kind(enum.Enum):
     SINGLE = "a single-item operation, sampled many times"
     BULK = "bulk work that can be repeated"
-    ONCE = "bulk work that creates or removes the records, so that a repetition needs a new cluster"
+    ONCE = "bulk work that changes the records or a cache, so that a repetition needs a new cluster"
 
 
 @dataclass(frozen=True)

@@ -60,7 +60,8 @@ class Folder:
         yield Step(area, f"{kv}: read a secret", Kind.SINGLE, size, self.read)
         yield Step(area, f"{kv}: write a secret", Kind.SINGLE, size, self.write)
         yield Step(area, listing, Kind.BULK, size, after(self.change, full_listing(self.site, self.metadata, self.names)))
-        yield Step(area, f"{kv}: all pages of {PAGE}", Kind.BULK, size, after(self.change, self.page_through), full_listing=listing)
+        # Only the first time includes building the node's index of the folder.
+        yield Step(area, f"{kv}: all pages of {PAGE}", Kind.ONCE, size, after(self.change, self.page_through), full_listing=listing)
         yield Step(area, f"{kv}: one page", Kind.SINGLE, size, page)
         yield Step(area, f"{kv}: one page after a change in the folder", Kind.SINGLE, size, after(self.change, page))
 
