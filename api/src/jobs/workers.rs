@@ -276,7 +276,12 @@ async fn regular(core: Arc<Core>, uuid: String, clock: Clock) -> Result<Settled,
 }
 
 /// One round of deleting a namespace. `is_last`: it took the last place, so others may be waiting for the next sweep.
-async fn removal(core: Arc<Core>, namespace: Namespace, clock: Clock, is_last: bool) -> Result<Settled, ApiError> {
+async fn removal(
+    core: Arc<Core>,
+    namespace: Namespace,
+    clock: Clock,
+    is_last: bool,
+) -> Result<Settled, ApiError> {
     let outcome = namespace_removal::remove(&core, &namespace, clock).await;
     if is_last && outcome.is_ok() {
         core.sweep_soon();

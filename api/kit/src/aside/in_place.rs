@@ -1,9 +1,10 @@
-//! Heavy work on borrowed data, which cannot move to the pool: parsing and auditing large requests.
+//! Heavy work on borrowed data, which cannot wait in the pool's queues: parsing and auditing large requests.
 //!
-//! The work stays on its thread, at normal priority, and the runtime continues its other tasks on another thread.
+//! It runs on further threads of the pool's priority. The request's thread blocks, and the runtime continues its other tasks on another.
 
 use std::sync::LazyLock;
 
+use rayon_core::{ThreadPool, ThreadPoolBuilder};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::Semaphore,
@@ -11,22 +12,49 @@ use tokio::{
 
 static TURNS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(super::pool().width()));
 
+/// `None` if the threads could not be started: the work then runs on the request's thread.
+static THREADS: LazyLock<Option<ThreadPool>> = LazyLock::new(|| {
+    let pool = super::pool();
+    let on_start = pool.on_start;
+    let threads = ThreadPoolBuilder::new()
+        .num_threads(pool.width() + 1)
+        .thread_name(|_| "cpu-pool-large".to_owned())
+        .start_handler(move |_| on_start());
+    threads.build().ok()
+});
+
 /// Runs `work` now. If it `is_heavy`, other tasks do not wait for it. For the later stages of a request, which [`in_turn`] has paced.
-pub fn in_place<T>(is_heavy: bool, work: impl FnOnce() -> T) -> T {
+pub fn in_place<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let has_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     if is_heavy && Handle::try_current().is_ok_and(has_threads) {
-        tokio::task::block_in_place(work)
+        tokio::task::block_in_place(|| match &*THREADS {
+            Some(threads) => threads.install(work),
+            None => work(),
+        })
     } else {
         work()
     }
 }
 
 /// As [`in_place`], but no more heavy work runs at a time than of one kind in the pool. The limits on requests bound those that wait.
-pub async fn in_turn<T>(is_heavy: bool, work: impl FnOnce() -> T) -> T {
+pub async fn in_turn<T: Send>(is_heavy: bool, work: impl FnOnce() -> T + Send) -> T {
     let _turn = if is_heavy {
         Box::pin(TURNS.acquire()).await.ok()
     } else {
         None
     };
     in_place(is_heavy, work)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn only_heavy_work_leaves_its_thread_and_it_may_borrow() {
+        let name = "cpu-pool-large".to_owned();
+        let is_moved = || std::thread::current().name() == Some(name.as_str());
+        assert!(in_turn(true, is_moved).await);
+        assert!(!in_turn(false, is_moved).await);
+    }
 }

@@ -26,7 +26,7 @@ pub(super) struct Pool {
     state: Mutex<State>,
     wakeup: Condvar,
     max_threads: usize,
-    on_start: fn(),
+    pub(super) on_start: fn(),
     queued: Gauge,
     running: Gauge,
     wait: Histogram,
