@@ -69,9 +69,10 @@ fn a_queue_that_moves_too_slowly_is_full() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn other_tasks_continue_beside_work_in_place() {
-    let work = in_turn(true, || {
+    let runtime = tokio::runtime::Handle::current();
+    let work = in_turn(true, move || {
         let (sender, received) = mpsc::channel();
-        tokio::spawn(async move { sender.send(7) });
+        runtime.spawn(async move { sender.send(7) });
         received.recv().unwrap()
     });
     assert_eq!(tokio::spawn(work).await.unwrap(), 7);
