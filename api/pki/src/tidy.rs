@@ -24,7 +24,7 @@ const REQUEST: Limits = Limits {
     removals: 20_000,
     backfill: 20_000,
 };
-/// The same at feature level 1, where it also reads all records.
+/// Limits of one request at feature level 1, where it also reads all records.
 const UNINDEXED_REQUEST: Limits = Limits {
     removals: 2_000,
     ..REQUEST

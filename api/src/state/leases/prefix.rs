@@ -27,7 +27,7 @@ const READS: usize = 10;
 const ATTEMPTS: usize = 16;
 /// Passes after which new leases are left alone.
 const PASSES: usize = 4;
-/// The same while orphan tokens are being created; then it is an error.
+/// Passes after which the revocation fails if orphan tokens are still being created.
 const MAX_PASSES: usize = 64;
 
 /// The end of some leases.

@@ -93,7 +93,7 @@ impl MountTable {
         self.by_uuid.get(uuid)
     }
 
-    /// The same by accessor.
+    /// The mount with this accessor, in any namespace.
     pub(crate) fn with_accessor(&self, accessor: &str) -> Option<&Arc<Mount>> {
         self.by_accessor.get(accessor)
     }
