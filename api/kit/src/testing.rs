@@ -231,7 +231,7 @@ impl<'t, E: Sync + 'static> TestMount<'t, E> {
         }
     }
 
-    /// The same as [`TestMount::run`] without a runtime, for handlers that wait for nothing but storage and the CPU pool.
+    /// As [`TestMount::run`], but without a runtime, for handlers that wait for nothing but storage and the CPU pool.
     pub fn ask(
         &self,
         operation: Operation,

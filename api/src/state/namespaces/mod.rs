@@ -259,7 +259,7 @@ impl<'t> OwnMounts<'t> {
         found.filter(|mount| mount.namespace == *self.namespace)
     }
 
-    /// The same by accessor.
+    /// The namespace's mount with this accessor.
     pub(crate) fn with_accessor(self, accessor: &str) -> Option<&'t Arc<Mount>> {
         let found = self.table.with_accessor(accessor);
         found.filter(|mount| mount.namespace == *self.namespace)
