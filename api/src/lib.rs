@@ -21,6 +21,7 @@ pub mod format0;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 pub mod http;
+pub mod import;
 mod jobs;
 mod message;
 mod state;

@@ -35,6 +35,8 @@ pub enum Feature {
     DirectSealWrap,
     /// The seal key is wrapped by AWS KMS, Google Cloud KMS or Azure Key Vault.
     CloudSeals,
+    /// The state of an import from Vault or OpenBao, and the fields that only imported records have.
+    Import,
 }
 
 impl Feature {
@@ -49,7 +51,8 @@ impl Feature {
             | Self::ConsoleSessions
             | Self::VaultSettings
             | Self::DirectSealWrap
-            | Self::CloudSeals => 2,
+            | Self::CloudSeals
+            | Self::Import => 2,
         }
     }
 
@@ -62,6 +65,7 @@ impl Feature {
             Self::RoleConstraints | Self::VaultSettings => "this setting",
             Self::DirectSealWrap => "direct seal wrap",
             Self::CloudSeals => "a cloud seal",
+            Self::Import => "importing a snapshot",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

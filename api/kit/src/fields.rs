@@ -112,7 +112,7 @@ impl Drop for Fields {
 }
 
 /// Wipes the strings in `value`; how deep it is was bounded when it was parsed.
-fn wipe(value: &mut Value) {
+pub fn wipe(value: &mut Value) {
     match value {
         Value::String(text) => wipe_text(text),
         Value::Array(items) => items.iter_mut().for_each(wipe),

@@ -6,6 +6,7 @@ pub mod autopilot;
 mod compiled;
 pub mod core;
 pub mod engines;
+pub(crate) mod import;
 pub(crate) mod leases;
 pub(crate) mod managed_keys;
 pub mod mounts;

@@ -56,6 +56,11 @@ const EXCLUDED: &[&str] = &[
     "api/src/format0/",
     "node/src/format0/",
     "raft/src/disk/format0/",
+    // The formats of Vault and OpenBao, and what `operator import` sends to a server of its own version.
+    "api/src/import/",
+    "api/src/state/import/item.rs",
+    "api/src/state/import/credentials.rs",
+    "node/import/",
     // Spoken between a server and its own child process.
     "seal/src/pkcs11/helper/",
 ];

@@ -1,0 +1,21 @@
+//! What `strongroom operator import` builds its [`Item`]s with. Nothing here needs a cluster, and no request uses it.
+
+use strongroom_kit::Endpoints;
+
+use crate::state::mounts::Mount;
+pub use crate::state::import::{
+    credentials::*,
+    item::{AuditDevice, Item, Row},
+};
+
+/// The secrets engine or auth method of `mount`; `None` for `sys/`, `auth/token/` and types that do not exist here.
+#[must_use]
+pub fn engine(mount: &Mount) -> Option<&'static Endpoints> {
+    mount.engine()
+}
+
+/// `mount` as its engine sees it.
+#[must_use]
+pub fn facts(mount: &Mount) -> strongroom_kit::Mount<'_> {
+    mount.facts()
+}

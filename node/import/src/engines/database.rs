@@ -1,0 +1,7 @@
+//! database
+
+use crate::{Error, job::*};
+
+pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+    unimplemented!()
+}

@@ -1,0 +1,57 @@
+//! The namespaces and mounts of the source.
+
+use strongroom_api::{mounts::Mount, namespaces::Namespace};
+
+/// A namespace of the source. The root is one too.
+pub(crate) struct SourceNamespace {
+    /// What its tokens and lease IDs end with; `root` for the root.
+    pub(crate) id: String,
+    /// The full path, with a trailing slash; empty for the root.
+    pub(crate) path: String,
+    /// The prefix of its records: `namespaces/<uuid>/`, or empty for the root.
+    pub(crate) folder: String,
+    /// What it becomes.
+    pub(crate) target: Namespace,
+    /// The mounts that are imported, the four built-in ones included.
+    pub(crate) mounts: Vec<SourceMount>,
+}
+
+/// A mount that is imported.
+pub(crate) struct SourceMount {
+    /// What it becomes, with the source's UUID, accessor and full path. `kind` is Strongroom's name of the type.
+    pub(crate) target: Mount,
+    /// The prefix of its records, with a trailing slash: `logical/<uuid>/` or `auth/<uuid>/` below that of the namespace. For `sys/` it is
+    /// `sys/`, and for `auth/token/` it is `sys/token/`.
+    pub(crate) folder: String,
+    /// Version 2 of `kv` keeps its records below this.
+    pub(crate) backend_aware_uuid: String,
+}
+
+impl SourceNamespace {
+    /// The first mount of this type; for the built-in ones, which are `system`, `token`, `identity` and `cubbyhole`.
+    pub(crate) fn built_in(&self, kind: &str) -> Option<&SourceMount> {
+        self.mounts.iter().find(|mount| mount.target.kind == kind)
+    }
+
+    /// The path of `mount` inside this namespace.
+    pub(crate) fn local_path<'m>(&self, mount: &'m SourceMount) -> &'m str {
+        let path = &mount.target.path;
+        path.strip_prefix(&self.path).unwrap_or(path)
+    }
+}
+
+impl strongroom_kit::Mounts for SourceNamespace {
+    fn by_accessor(&self, accessor: &str) -> Option<(String, String)> {
+        let mut mounts = self.mounts.iter();
+        let mount = mounts.find(|mount| mount.target.accessor == accessor)?;
+        Some((self.local_path(mount).to_owned(), mount.target.kind.clone()))
+    }
+
+    fn namespace_id(&self) -> &str {
+        &self.id
+    }
+
+    fn namespace_path(&self) -> &str {
+        &self.path
+    }
+}

@@ -1,0 +1,43 @@
+//! Converts a Raft snapshot of Vault or OpenBao into Strongroom's records. Only `strongroom operator import` uses it.
+//!
+//! In: a snapshot, and what opens its seal. Out: [`Item`]s for the server, and a [`Report`].
+//!
+//! Invariants
+//! - Every record of the snapshot is converted, known to be unneeded, or reported.
+//! - A restriction that cannot be carried over disables what it guards.
+//! - Plaintext stays in memory, and no report or error contains a secret value.
+//! - Converting needs no cluster and calls no other system, so a dry run reports the same as an import.
+#![cfg_attr(
+    test,
+    allow(
+        clippy::unwrap_used,
+        clippy::expect_used,
+        clippy::indexing_slicing,
+        clippy::panic,
+        clippy::wildcard_enum_match_arm
+    )
+)]
+
+mod convert;
+mod engines;
+mod error;
+mod identity;
+mod job;
+mod methods;
+mod report;
+pub mod snapshot;
+mod source;
+mod system;
+#[cfg(test)]
+mod testing;
+mod tokens;
+
+pub use strongroom_api::import::Item;
+
+pub use self::{
+    convert::{Options, convert},
+    error::Error,
+    job::Sink,
+    report::{Counts, Effect, Finding, Report},
+    source::{Product, Source},
+};

@@ -1,0 +1,7 @@
+//! methods
+
+use crate::{Error, job::*};
+
+pub(crate) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+    unimplemented!()
+}

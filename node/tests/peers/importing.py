@@ -1,0 +1,99 @@
+"""A real Vault or OpenBao on Raft storage, and the import of its snapshot."""
+
+import json
+import os
+import re
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+import requests
+from servers import Vault, dev_server, free_port, running, wait_for
+
+PROGRAMS = {"vault": "STRONGROOM_TEST_VAULT", "openbao": "STRONGROOM_TEST_BAO"}
+
+
+class Source(Vault):
+    """`product` is a key of PROGRAMS; `shares` are as many unseal keys as it takes."""
+
+    product, shares = "", ()
+
+    def save_snapshot(self, path):
+        response = requests.get(f"{self.address}/v1/sys/storage/raft/snapshot", headers={"X-Vault-Token": self.token}, timeout=120)
+        response.raise_for_status()
+        Path(path).write_bytes(response.content)
+        return path
+
+
+@contextmanager
+def raft_server(product, settings="", env=None):
+    """An initialized, unsealed node. `settings` is more HCL, such as a seal."""
+    program = os.environ.get(PROGRAMS[product])
+    if not program:
+        pytest.skip(f"{PROGRAMS[product]} is not set")
+    port = free_port()
+    address = f"http://127.0.0.1:{port}"
+    with TemporaryDirectory() as home:
+        config = Path(home, "server.hcl")
+        config.write_text(f"""
+            {"disable_mlock = true" if product == "vault" else ""}
+            api_addr = "{address}"
+            cluster_addr = "https://127.0.0.1:{port + 1}"
+            storage "raft" {{
+              path = "{home}"
+              node_id = "one"
+              performance_multiplier = 1
+            }}
+            listener "tcp" {{
+              address = "127.0.0.1:{port}"
+              tls_disable = true
+            }}
+            {settings}""")
+        with running([program, "server", f"-config={config}"], port, "server started", env) as log:
+            source = Source(address, "", log)
+            kind = "recovery" if re.search(r'\bseal\s+"', settings) else "secret"
+            keys = source.write("sys/init", **{f"{kind}_shares": 3, f"{kind}_threshold": 2})
+            source.product, source.token, source.shares = product, keys["root_token"], (keys.get("keys_base64") or [])[1:]
+            for share in source.shares:
+                source.write("sys/unseal", key=share)
+            wait_for(lambda: requests.get(f"{address}/v1/sys/health", timeout=60).status_code == 200)
+            yield source
+
+
+@contextmanager
+def empty_target():
+    with dev_server(os.environ["STRONGROOM_BIN"]) as target:
+        target.ask("DELETE", "sys/mounts/secret")
+        yield target
+
+
+def run_import(target, snapshot, shares, *flags, **env):
+    """The finished process."""
+    return target.cli("operator", "import", *flags, str(snapshot), stdin="".join(f"{share}\n" for share in shares), **env)
+
+
+@dataclass
+class Imported:
+    source: Source
+    target: Vault
+    report: dict
+
+    def findings(self, mount, effect=None):
+        """Subjects and reasons. `effect`: disabled, not_imported or changed."""
+        return {one["subject"]: one["reason"] for one in self.report["findings"] if one["mount"] == mount and effect in (None, one["effect"])}
+
+    def differences(self, path, ignore=()):
+        """The fields that the source returns for `path` and the target returns otherwise. Empty values are equal to missing ones."""
+        old, new = self.source.read(path), self.target.read(path)
+        return {name: (value, new.get(name)) for name, value in old.items() if name not in ignore and (value or None) != (new.get(name) or None)}
+
+
+@contextmanager
+def imported(source, *flags):
+    """Imports the present state of `source` into a new server. It is not activated, unless `flags` has `-activate`."""
+    with TemporaryDirectory() as folder, empty_target() as target:
+        done = run_import(target, source.save_snapshot(Path(folder, "source.snap")), source.shares, "-format=json", *flags)
+        assert done.returncode in (0, 3), done.stdout + done.stderr
+        yield Imported(source, target, json.loads(done.stdout))
