@@ -2,11 +2,11 @@
 
 use strongroom_kit::Endpoints;
 
-use crate::state::mounts::Mount;
 pub use crate::state::import::{
     credentials::*,
     item::{AuditDevice, Item, Row},
 };
+use crate::state::mounts::Mount;
 
 /// The secrets engine or auth method of `mount`; `None` for `sys/`, `auth/token/` and types that do not exist here.
 #[must_use]

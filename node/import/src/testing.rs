@@ -58,11 +58,13 @@ pub(crate) fn convert_mount(
 ) -> Converted {
     let mut mount = TestMount::new(import::engine(&target).unwrap());
     mount.options.clone_from(&target.options);
-    let mounts = std::iter::once(target).chain(others).map(|target| SourceMount {
-        target,
-        folder: String::new(),
-        backend_aware_uuid: "uuid".to_owned(),
-    });
+    let mounts = std::iter::once(target)
+        .chain(others)
+        .map(|target| SourceMount {
+            target,
+            folder: String::new(),
+            backend_aware_uuid: "uuid".to_owned(),
+        });
     let namespace = SourceNamespace {
         id: "root".to_owned(),
         path: String::new(),
@@ -90,7 +92,10 @@ pub(crate) fn convert_mount(
             writes,
         }));
     }
-    let open = source.records("").iter().filter(|it| it.fate() == Fate::Open);
+    let open = source
+        .records("")
+        .iter()
+        .filter(|it| it.fate() == Fate::Open);
     Converted {
         mount,
         findings,

@@ -62,7 +62,9 @@ mod optional_base64 {
         value.as_ref().map(encode).serialize(to)
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Text>, D::Error> {
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(
+        from: D,
+    ) -> Result<Option<Text>, D::Error> {
         let text = Option::<Secret>::deserialize(from)?;
         let bytes = text.map(|text| encoding::base64(text.reveal())).transpose();
         bytes.map_err(|_| D::Error::custom("a value is not base64"))

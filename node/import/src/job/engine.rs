@@ -115,7 +115,9 @@ fn check_names(row: &'static Row, fields: &Fields) -> Result<(), Problem> {
         let key = std::ptr::from_ref(row).addr();
         let known = all.entry(key).or_insert_with(|| field_names(row));
         match fields.keys().find(|name| !known.contains(name)) {
-            Some(name) if !known.is_empty() => Err(Problem::Record(format!("{name} is not supported"))),
+            Some(name) if !known.is_empty() => {
+                Err(Problem::Record(format!("{name} is not supported")))
+            }
             Some(_) | None => Ok(()),
         }
     })
@@ -125,8 +127,12 @@ fn check_names(row: &'static Row, fields: &Fields) -> Result<(), Problem> {
 fn field_names(row: &Row) -> Vec<String> {
     let schema = (row.ask)();
     let declared = schema.get("properties").and_then(Value::as_object);
-    let declared = declared.into_iter().flat_map(|fields| fields.keys().cloned());
+    let declared = declared
+        .into_iter()
+        .flat_map(|fields| fields.keys().cloned());
     let aliases = row.aliases.iter().map(|(old, _)| *old);
     let unsupported = row.unsupported.iter().map(|field| field.name);
-    declared.chain(aliases.chain(unsupported).map(str::to_owned)).collect()
+    declared
+        .chain(aliases.chain(unsupported).map(str::to_owned))
+        .collect()
 }

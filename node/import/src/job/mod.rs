@@ -43,7 +43,11 @@ pub(crate) struct Context<'a> {
 }
 
 impl<'a> Context<'a> {
-    pub(crate) fn new(source: &'a Source, sink: &'a mut dyn Sink, now_ms: u64) -> Result<Self, Error> {
+    pub(crate) fn new(
+        source: &'a Source,
+        sink: &'a mut dyn Sink,
+        now_ms: u64,
+    ) -> Result<Self, Error> {
         let runtime = Builder::new_current_thread().enable_time().build();
         Ok(Self {
             source,
@@ -60,7 +64,13 @@ impl<'a> Context<'a> {
         sink.send(item)
     }
 
-    pub(crate) fn note(&self, effect: Effect, mount: &str, subject: &str, reason: impl Into<String>) {
+    pub(crate) fn note(
+        &self,
+        effect: Effect,
+        mount: &str,
+        subject: &str,
+        reason: impl Into<String>,
+    ) {
         self.findings.borrow_mut().push(Finding {
             effect,
             mount: mount.to_owned(),
@@ -119,9 +129,17 @@ impl<'j, 'a> Job<'j, 'a> {
         work: impl FnOnce() -> Result<T, Problem>,
     ) -> Result<Option<T>, Error> {
         let outcome = work();
-        let Pending { items, paths, notes } = self.pending.take();
+        let Pending {
+            items,
+            paths,
+            notes,
+        } = self.pending.take();
         self.rows.end_attempt(outcome.is_ok());
-        let fate = if outcome.is_ok() { Fate::Converted } else { Fate::Reported };
+        let fate = if outcome.is_ok() {
+            Fate::Converted
+        } else {
+            Fate::Reported
+        };
         for path in paths {
             self.source.mark(&path, fate);
         }
@@ -130,7 +148,9 @@ impl<'j, 'a> Job<'j, 'a> {
                 for (effect, subject, reason) in notes {
                     self.note(effect, &subject, reason);
                 }
-                items.into_iter().try_for_each(|item| self.context.send(item))?;
+                items
+                    .into_iter()
+                    .try_for_each(|item| self.context.send(item))?;
                 Ok(Some(result))
             }
             Err(Problem::Record(reason)) => {
@@ -204,7 +224,8 @@ impl<'j, 'a> Job<'j, 'a> {
 
     /// Adds a finding about this mount.
     pub(crate) fn note(&self, effect: Effect, subject: &str, reason: impl Into<String>) {
-        self.context.note(effect, &self.mount.target.path, subject, reason);
+        self.context
+            .note(effect, &self.mount.target.path, subject, reason);
     }
 
     /// Reports each record that starts with `prefix` and has not been dealt with.

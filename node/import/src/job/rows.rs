@@ -7,7 +7,9 @@ use std::{
 };
 
 use async_trait::async_trait;
-use strongroom_kit::{Failure, Gathered, Identities, Lease, Rows, Stored, Text, Write, feature, password};
+use strongroom_kit::{
+    Failure, Gathered, Identities, Lease, Rows, Stored, Text, Write, feature, password,
+};
 
 #[derive(Default)]
 pub(super) struct MemoryRows(Mutex<State>);

@@ -73,7 +73,10 @@ impl Object {
     }
 
     /// Takes a field; `None` if it is absent or `null`.
-    pub(crate) fn optional<T: DeserializeOwned>(&mut self, name: &str) -> Result<Option<T>, Problem> {
+    pub(crate) fn optional<T: DeserializeOwned>(
+        &mut self,
+        name: &str,
+    ) -> Result<Option<T>, Problem> {
         let value = self.stored.remove(name).filter(|value| !value.is_null());
         let value = value.map(serde_json::from_value).transpose();
         value.map_err(|_| unexpected(name))
