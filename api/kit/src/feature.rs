@@ -35,6 +35,8 @@ pub enum Feature {
     DirectSealWrap,
     /// The seal key is wrapped by AWS KMS, Google Cloud KMS or Azure Key Vault.
     CloudSeals,
+    /// The links from an identity group to its subgroups are rows instead of a list in its record.
+    SubgroupRows,
 }
 
 impl Feature {
@@ -49,7 +51,8 @@ impl Feature {
             | Self::ConsoleSessions
             | Self::VaultSettings
             | Self::DirectSealWrap
-            | Self::CloudSeals => 2,
+            | Self::CloudSeals
+            | Self::SubgroupRows => 2,
         }
     }
 
@@ -62,6 +65,7 @@ impl Feature {
             Self::RoleConstraints | Self::VaultSettings => "this setting",
             Self::DirectSealWrap => "direct seal wrap",
             Self::CloudSeals => "a cloud seal",
+            Self::SubgroupRows => "storing subgroups as rows",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

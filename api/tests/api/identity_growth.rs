@@ -118,6 +118,50 @@ async fn a_login_in_thousands_of_groups_is_conditional_on_them() {
     );
 }
 
+#[tokio::test]
+async fn subgroups_of_level_1_keep_their_rights_and_links_at_level_2() {
+    let lab = Lab::new(2).await;
+    let set_level = |level| {
+        for node in &lab.nodes {
+            node.core().unwrap().storage().raise_feature_level(level);
+        }
+    };
+    let group = async |name: &str| {
+        let what = format!("GET identity/group/name/{name}");
+        lab.ask(1, &what, &lab.root, Value::Null).await.json()["data"].take()
+    };
+    let rows = || {
+        let paths = lab.stored("");
+        paths.iter().filter(|it| it.contains("/subgroup/")).count()
+    };
+    set_level(1);
+    let (token, _) = nested(&lab, 1).await;
+    let mut ids = vec![group("g0").await["id"].take()];
+    for n in 0..40 {
+        let path = format!("identity/group/name/other{n}");
+        ids.push(lab.set(&path, json!({})).await["data"]["id"].take());
+    }
+    let body = json!({ "member_group_ids": ids });
+    lab.set("identity/group/name/g1", body).await;
+    assert_eq!(rows(), 0);
+
+    set_level(MAX_LEVEL);
+    delete(&lab, "identity/group/name/other39").await;
+    assert_eq!(rows(), 40);
+    ids.pop();
+    ids.sort_by_key(Value::to_string);
+    let parent = group("g1").await;
+    assert_eq!(parent["member_group_ids"], json!(ids));
+    assert_eq!(lab.codes("GET kv/a", &token).await, [200; 2]);
+    let cycle = json!({ "member_group_ids": [parent["id"]] });
+    let refused = lab.ask(1, "POST identity/group/name/g0", &lab.root, cycle);
+    assert_eq!(refused.await.code(), 400);
+
+    delete(&lab, "identity/group/name/g1").await;
+    assert_eq!(rows(), 0);
+    assert_eq!(lab.codes("GET kv/a", &token).await, [403; 2]);
+}
+
 /// What node 1 decrypts after it has missed some changes of a table with so many namespaces.
 async fn cost_of_catching_up(namespaces: usize, level: u32) -> usize {
     let lab = Lab::new(2).await;

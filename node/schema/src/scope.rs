@@ -101,6 +101,7 @@ pub(crate) const CONSTANTS: &[&str] = &[
     "database TURNS",
     "engines MEMBERS",
     "engines MERGED",
+    "engines SUBGROUPS",
     "engines WRAPPED",
     "kit FOLDER_VERSIONS",
     "methods DUE",

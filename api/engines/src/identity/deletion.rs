@@ -7,10 +7,8 @@ use std::slice::from_ref;
 use strongroom_kit::{Failure, Transaction, fields::Texts};
 use tokio::task::coop::consume_budget;
 
-use super::records::{Entity, LARGEST_ENTRY, STEP_BYTES, by_id, commit_if_fits, save};
+use super::records::{Entity, LARGEST_ENTRY, PATH_BYTES, STEP_BYTES, by_id, commit_if_fits, save};
 
-/// What an encrypted path adds to a Raft entry, roughly.
-const PATH_BYTES: usize = 350;
 /// Paths that one step deletes or is conditional on.
 const STEP_PATHS: usize = STEP_BYTES / PATH_BYTES;
 /// Paths that fit an entry under the default `max_entry_size`.

@@ -11,6 +11,7 @@ use super::{
     entities::Id,
     membership::Changes,
     records::{Group, by_id, by_name, members, save},
+    subgroups,
     views::{AliasName, AliasView, Listed, MOST_DETAILS, filled},
 };
 use crate::time;
@@ -60,7 +61,11 @@ const ROUNDS: usize = 4;
 /// Makes or changes one.
 pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<Made>>, Failure> {
     for round in 0..=ROUNDS {
-        let Update { old, new, members } = prepare(cx, ask.clone()).await?;
+        let mut update = prepare(cx, ask.clone()).await?;
+        if round == 0 && subgroups::convert(cx.store, &update.new.id).await? {
+            update = prepare(cx, ask.clone()).await?;
+        }
+        let Update { old, new, members } = update;
         let at_once = round == 0 && members.might_fit();
         if !at_once && members.leave_first(cx.store).await? {
             continue;
@@ -212,6 +217,7 @@ struct Perhaps {
 impl GroupView {
     pub(crate) async fn of(cx: Cx<'_>, group: Group) -> Result<Self, Failure> {
         let entities = members(cx.store, &group.id).await?;
+        let subgroups = subgroups::of(cx.store, &group).await?;
         let alias = group.alias.as_ref();
         Ok(Self {
             alias: Perhaps {
@@ -225,7 +231,7 @@ impl GroupView {
             metadata: filled(&group.metadata),
             policies: filled(&group.policies),
             member_entity_ids: filled(&entities),
-            member_group_ids: filled(&group.members),
+            member_group_ids: filled(&subgroups),
             parent_group_ids: filled(&group.parents),
             creation_time: time(group.created),
             last_update_time: time(group.changed),
@@ -269,6 +275,15 @@ pub(crate) async fn remove_named(cx: Cx<'_>, Name { name }: Name) -> Result<(), 
 
 /// Its entities forget it when they log in.
 async fn take_out(cx: Cx<'_>, mut found: Option<Group>) -> Result<(), Failure> {
+    if let Some(group) = &found {
+        let mut is_stale = false;
+        for id in group.parents.iter().chain([&group.id]) {
+            is_stale |= subgroups::convert(cx.store, id).await?;
+        }
+        if is_stale {
+            found = by_id(cx.store, &group.id).await?;
+        }
+    }
     for round in 0..=ROUNDS {
         let Some(group) = found else {
             return Ok(());

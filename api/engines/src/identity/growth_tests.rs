@@ -13,6 +13,7 @@ use super::{
     deletion,
     membership::Changes,
     records::{Entity, Group, save},
+    subgroups,
     tests::{all, check, now, within},
 };
 
@@ -104,10 +105,11 @@ fn a_large_change_that_storage_accepts_is_one_commit() {
     let (outer, inner) = ids.split_first().unwrap();
     for wanted in [&inner[..600], &inner[300..]] {
         nest(&mount, outer, wanted).unwrap();
-        assert_eq!(
-            stored(&mount, outer).members,
-            wanted.iter().cloned().collect()
-        );
+        let group = stored(&mount, outer);
+        let members = within(&mount.data, async |store| {
+            subgroups::of(store, &group).await
+        });
+        assert_eq!(members, wanted.iter().cloned().collect());
         let written_at = |id: &str| {
             let path = format!("group/{id}");
             now(Rows::written_at(&mount.data, &path, false)).unwrap()

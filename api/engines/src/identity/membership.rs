@@ -15,8 +15,11 @@ use std::collections::BTreeSet;
 
 use strongroom_kit::{Failure, Transaction};
 
-use super::records::{
-    Entity, Group, LARGEST_ENTRY, STEP_BYTES, by_id, commit_if_fits, members, save, stored_len,
+use super::{
+    records::{
+        Entity, Group, LARGEST_ENTRY, STEP_BYTES, by_id, commit_if_fits, members, save, stored_len,
+    },
+    subgroups,
 };
 
 /// Bytes that a step and the group's own links take together, at most: a little less than the default `max_entry_size`.
@@ -29,6 +32,8 @@ const OVERHEAD_BYTES: usize = 700;
 const OVERHEAD_MARGIN: usize = 500;
 /// For a step that conflicts with logins of its entities.
 const STEP_ATTEMPTS: usize = 8;
+/// Groups that the search for a cycle reads upward before it lists subgroups, which may be many.
+const UPWARD_FIRST: usize = 64;
 
 /// What joins or leaves a group.
 pub(super) struct Changes {
@@ -38,6 +43,8 @@ pub(super) struct Changes {
     room: usize,
     /// Steps would fail before the last, because the group's record outgrows an entry.
     outgrows_entry: bool,
+    /// Whether subgroups that join are stored as rows.
+    uses_rows: bool,
     /// Those that leave come first.
     moves: Vec<Move>,
 }
@@ -63,6 +70,7 @@ impl Changes {
             now_ms,
             room: ENTRY_BYTES,
             outgrows_entry: false,
+            uses_rows: false,
             moves: Vec::new(),
         }
     }
@@ -99,7 +107,8 @@ impl Changes {
                 "member group ID is same as the ID of the group",
             ));
         }
-        for id in wanted.symmetric_difference(&group.members) {
+        let now = subgroups::of(store, group).await?;
+        for id in wanted.symmetric_difference(&now) {
             let joins = wanted.contains(id);
             match stored_len::<Group>(store, id).await? {
                 None if joins => return Err(Failure::listed("invalid member group ID")),
@@ -107,9 +116,11 @@ impl Changes {
             }
         }
         // Each step rewrites the group too.
-        let links = group.parents.len() + group.members.len().max(wanted.len());
+        self.uses_rows = subgroups::uses_rows(store, group);
+        let listed = if self.uses_rows { 0 } else { wanted.len() };
+        let links = group.parents.len() + group.members.len().max(listed);
         self.room = ENTRY_BYTES.saturating_sub(links * LINK_BYTES);
-        let grows = wanted.len() > group.members.len();
+        let grows = listed > group.members.len();
         self.outgrows_entry = self.room == 0 && grows && self.bytes(Kind::Subgroup) > STEP_BYTES;
         self.moves.sort_by_key(|one| one.joins);
         refuse_cycle(store, group, &self.moves).await
@@ -169,7 +180,7 @@ impl Changes {
             bytes += own;
             if let Some(old) = by_id::<Group>(store, id).await? {
                 let mut new = old.clone();
-                new.members.remove(&group.id);
+                subgroups::unlink(store, &mut new, &group.id);
                 new.touch(self.now_ms);
                 save(store, &[old], &[new])?;
             }
@@ -212,7 +223,7 @@ impl Changes {
     fn check_steps(&self) -> Result<(), Failure> {
         if self.outgrows_entry {
             return Err(Failure::EntryTooLarge(format!(
-                "member_group_ids: a group cannot have more than {} member and parent groups",
+                "member_group_ids: a group cannot have more than {} member and parent groups at feature level 1",
                 ENTRY_BYTES / LINK_BYTES
             )));
         }
@@ -258,7 +269,7 @@ impl Changes {
         mut moves: &[Move],
     ) -> Result<(), Failure> {
         while !moves.is_empty() {
-            // A step with subgroups rewrites the group, so it takes all the room that the group leaves.
+            // A step with subgroups rewrites the group. If that lists them, the step takes all the room that the group leaves.
             let len = stored_len::<Group>(store, &self.group).await;
             let len = len.map_err(|cause| self.interrupted(&cause))?;
             let room = ENTRY_BYTES.saturating_sub(len.unwrap_or_default());
@@ -267,6 +278,7 @@ impl Changes {
                 bytes += one.bytes + LINK_BYTES;
                 let limit = match one.kind {
                     Kind::Entity => self.room.min(STEP_BYTES),
+                    Kind::Subgroup if self.uses_rows => room.min(STEP_BYTES),
                     Kind::Subgroup => room,
                 };
                 bytes <= limit.max(STEP_BYTES / 16)
@@ -329,14 +341,21 @@ impl Changes {
     }
 
     async fn write_links(&self, store: &Transaction<'_>, moves: &[Move]) -> Result<(), Failure> {
-        let stored = store.get::<Group>(&self.group).await?;
-        let stored = stored.ok_or(Failure::Overtaken)?;
-        refuse_cycle(store, &stored, moves).await?;
-        let mut group = stored.clone();
-        let (mut before, mut after) = (vec![stored], Vec::new());
+        let group = store.get::<Group>(&self.group).await?;
+        let mut group = group.ok_or(Failure::Overtaken)?;
+        refuse_cycle(store, &group, moves).await?;
+        // All reads come first: each looks through the transaction's writes.
+        let mut found = Vec::new();
         for one in moves.iter().filter(|one| one.kind != Kind::Entity) {
-            let old = by_id::<Group>(store, &one.id).await?;
-            set(&mut group.members, &one.id, one.joins && old.is_some());
+            found.push((one, by_id::<Group>(store, &one.id).await?));
+        }
+        let (mut before, mut after) = (Vec::new(), Vec::new());
+        for (one, old) in found {
+            if one.joins && old.is_some() {
+                subgroups::link(store, &mut group, &one.id);
+            } else {
+                subgroups::unlink(store, &mut group, &one.id);
+            }
             let Some(old) = old else {
                 continue;
             };
@@ -346,7 +365,8 @@ impl Changes {
             before.push(old);
             after.push(new);
         }
-        after.push(group);
+        // Also if it is unchanged: requests that have listed its rows are conditional on it.
+        store.put(&self.group, &group)?;
         save(store, &before, &after)
     }
 }
@@ -366,7 +386,7 @@ fn set(ids: &mut BTreeSet<String>, id: &str, is_in: bool) {
 
 /// Fails if `group` is inside one of the groups that join it.
 ///
-/// Searches upward from `group` and downward from these in turn. Either search decides, so the cost is that of the shorter one.
+/// Searches upward from `group` and downward from these in turn. Either search decides, so the cost follows the shorter one.
 async fn refuse_cycle(
     store: &Transaction<'_>,
     group: &Group,
@@ -385,22 +405,34 @@ async fn refuse_cycle(
     let mut up: Vec<_> = group.parents.iter().cloned().collect();
     let mut down: Vec<_> = joining.iter().map(|id| ((*id).to_owned(), *id)).collect();
     let (mut above, mut below) = (BTreeSet::new(), BTreeSet::new());
-    while let Some((parent, (member, joiner))) = up.pop().zip(down.pop()) {
+    let mut unlisted = Vec::new();
+    while let Some(parent) = up.pop() {
+        if down.is_empty() && unlisted.is_empty() {
+            break;
+        }
         if joining.contains(parent.as_str()) {
             return cyclic(&parent);
-        }
-        if member == group.id {
-            return cyclic(joiner);
         }
         if above.insert(parent.clone())
             && let Some(found) = store.shared::<Group>(&parent).await?
         {
             up.extend(found.parents.iter().cloned());
         }
-        if below.insert(member.clone())
-            && let Some(found) = store.shared::<Group>(&member).await?
+        if let Some((member, joiner)) = down.pop() {
+            if member == group.id {
+                return cyclic(joiner);
+            }
+            if below.insert(member.clone())
+                && let Some(found) = store.shared::<Group>(&member).await?
+                && (found.has_subgroup_rows || !found.members.is_empty())
+            {
+                unlisted.push((found, joiner));
+            }
+        } else if above.len() > UPWARD_FIRST
+            && let Some((found, joiner)) = unlisted.pop()
         {
-            down.extend(found.members.iter().map(|id| (id.clone(), joiner)));
+            let ids = subgroups::of(store, &found).await?;
+            down.extend(ids.into_iter().map(|id| (id, joiner)));
         }
     }
     Ok(())

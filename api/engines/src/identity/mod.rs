@@ -6,6 +6,7 @@
 //! | file | |
 //! |---|---|
 //! | `records.rs` | what is stored, and how it is found |
+//! | `subgroups.rs` | the links from a group to its subgroups |
 //! | `standing.rs` | what the rest of the server asks: who logs in, and what they may do |
 //! | `oidc/` | tokens that tell others who an entity is, and programs that people log in to through this server |
 //! | `mfa/` | a second factor at logins |
@@ -27,6 +28,9 @@ mod mfa;
 mod oidc;
 mod records;
 mod standing;
+#[cfg(test)]
+mod subgroup_tests;
+mod subgroups;
 #[cfg(test)]
 mod tests;
 mod views;

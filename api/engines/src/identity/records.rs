@@ -1,8 +1,8 @@
 //! What is stored of entities and groups, and how they are found.
 //!
 //! Invariants
-//! - Beside each record stand its pointers: paths that hold its id. Storage holds the records and all of their pointers, and nothing else:
-//!   [`save`] is the only one that writes, and compares what a record put there before with what it puts there now.
+//! - Beside each record stand its pointers: paths that hold its id. Only [`save`] writes pointers: it compares what a record put there
+//!   before with what it puts there now. Storage holds nothing else but the rows of `subgroups.rs`.
 //! - Who is in a group is said by the entity, with a pointer for each of its groups. So joining one does not rewrite a list that may
 //!   be long, and two who join at once are not in each other's way.
 //! - An entity may name a group that is gone, until its next login. Ids are never used again, so that this means nothing.
@@ -22,6 +22,8 @@ use tokio::task::coop::consume_budget;
 
 /// Bytes that one step of a large change adds to the Raft log, roughly: a quarter of the default `max_entry_size`.
 pub(super) const STEP_BYTES: usize = 256 << 10;
+/// What an encrypted path adds to a Raft entry, roughly.
+pub(super) const PATH_BYTES: usize = 350;
 /// The highest value of `max_entry_size`.
 pub(super) const LARGEST_ENTRY: usize = 4 << 20;
 
@@ -59,8 +61,11 @@ pub(crate) struct Group {
     pub(crate) alias: Option<Alias>,
     /// Groups that this one is in. They say the same from their side.
     pub(crate) parents: BTreeSet<String>,
-    /// Groups that are in this one.
+    /// The subgroups that the record itself lists, as feature level 1 requires. `subgroups::of` returns all.
     pub(crate) members: BTreeSet<String>,
+    /// Whether it may have subgroups that are stored as rows.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_subgroup_rows: bool,
     pub(crate) created: u64,
     pub(crate) changed: u64,
     /// Counts the changes.

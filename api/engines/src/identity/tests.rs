@@ -14,7 +14,7 @@ use crate::recorded::answer;
 use super::{
     LoggedIn, endpoints, of_login,
     records::{Entity, Group, Record, rows},
-    standing,
+    standing, subgroups,
 };
 
 /// Two auth methods, as in the recordings.
@@ -303,7 +303,18 @@ pub(super) fn check(data: &MemoryRows) {
     let (entities, groups) = (all::<Entity>(data), all::<Group>(data));
     let mut wanted = rows(&entities).unwrap();
     wanted.extend(rows(&groups).unwrap());
+    let by_id: BTreeMap<_, _> = groups.iter().map(|group| (&group.id, group)).collect();
     let stored: Vec<_> = data.all().into_iter().map(|(path, _)| path).collect();
+    for group in &groups {
+        for parent in group.parents.iter().map(|id| by_id[id]) {
+            let row = subgroups::row(&parent.id, &group.id);
+            if parent.has_subgroup_rows && stored.binary_search(&row).is_ok() {
+                wanted.insert(row, Vec::new().into());
+            } else {
+                assert!(parent.members.contains(&group.id), "{group:?}");
+            }
+        }
+    }
     assert_eq!(stored, wanted.keys().cloned().collect::<Vec<_>>());
     for (path, value) in &wanted {
         let stored = now(data.get(path, false)).unwrap().unwrap();
@@ -314,13 +325,9 @@ pub(super) fn check(data: &MemoryRows) {
         let mounts: BTreeSet<_> = mounts.collect();
         assert_eq!(mounts.len(), entity.aliases.len(), "{entity:?}");
     }
-    let by_id: BTreeMap<_, _> = groups.iter().map(|group| (&group.id, group)).collect();
     for group in &groups {
         for member in &group.members {
             assert!(by_id[member].parents.contains(&group.id), "{group:?}");
-        }
-        for parent in &group.parents {
-            assert!(by_id[parent].members.contains(&group.id), "{group:?}");
         }
         let (mut above, mut ahead) = (BTreeSet::new(), vec![&group.id]);
         while let Some(next) = ahead.pop() {
@@ -430,12 +437,14 @@ proptest! {
 
     #[test]
     fn whatever_is_done_storage_fits_together(
-        steps in proptest::collection::vec((0..20_u8, any::<[u8; 4]>()), 1..60)
+        steps in proptest::collection::vec((0..20_u8, any::<[u8; 4]>()), 1..60),
+        steps_at_level_1 in 0..40_usize,
     ) {
         let table = endpoints();
         let mut mount = TestMount::new(&table);
         mount.mounts = mounts();
-        for (what, numbers) in steps {
+        for (at, (what, numbers)) in steps.into_iter().enumerate() {
+            mount.data.set_feature_level(if at < steps_at_level_1 { 1 } else { 2 });
             take(&mount, &Step(what, numbers));
             check(&mount.data);
         }

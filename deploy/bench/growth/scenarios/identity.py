@@ -1,4 +1,4 @@
-"""Entities, and a tenth as many groups. Each group has ten entities, and up to ten groups as members."""
+"""Entities, and a tenth as many groups. Each group has ten entities, and up to ten groups as members. Then one group with as many subgroups as there were entities."""
 
 from collections.abc import Iterator
 
@@ -56,6 +56,38 @@ def single_records(site: Site, kind: str, ids: list[str]) -> Iterator[Step]:
         yield Step(AREA, f"{verb} {noun}", Kind.SINGLE, len(ids), run)
 
 
+def wide_group(site: Site, size: int) -> Iterator[Step]:
+    """One group with `size` direct subgroups."""
+    path = "identity/group/name/wide"
+    requests = (Request("POST", "identity/group", {"name": f"subgroup-{n}"}) for n in range(size))
+    subgroups: list[str] = [response.data["id"] for response in site.responses(requests)]
+    site.call("POST", path, {})
+
+    def set_subgroups(meter: Meter, _: int) -> None:
+        with meter.timed():
+            site.call("POST", path, {"member_group_ids": subgroups})
+        require(site.call("GET", path).data["member_group_ids"] == sorted(subgroups), "subgroups are missing")
+
+    def update(meter: Meter, sample: int) -> None:
+        # Checked by a change of name, because reading the group lists all subgroups, which would disturb the next sample.
+        with meter.timed():
+            site.call("POST", f"identity/group/id/{parent}", {"name": f"wide-{sample}", "policies": [f"unrelated-{sample}"]})
+        renamed = site.call("POST", "identity/group", {"id": subgroups[0], "name": f"wide-{sample}"}, tolerate=400)
+        require(renamed.status == 400, "the group was not updated")
+
+    def delete_subgroup(meter: Meter, _: int) -> None:
+        subgroup = f"identity/group/id/{subgroups.pop()}"
+        require(site.call("GET", subgroup).data["parent_group_ids"] == [parent], "the group is not a subgroup")
+        with meter.timed():
+            site.call("DELETE", subgroup)
+        require(site.call("GET", subgroup, tolerate=404).status == 404, "the subgroup was not deleted")
+
+    parent = site.call("GET", path).data["id"]
+    yield Step(AREA, "Set the subgroups of one group", Kind.ONCE, size, set_subgroups)
+    yield Step(AREA, "Update a group with many subgroups", Kind.SINGLE, size, update)
+    yield Step(AREA, "Delete one of many subgroups", Kind.SINGLE, size, delete_subgroup, max_samples=50)
+
+
 def steps(site: Site, size: int) -> Iterator[Step]:
     entities: list[str] = []
     groups: list[str] = []
@@ -109,3 +141,4 @@ def steps(site: Site, size: int) -> Iterator[Step]:
     yield from single_records(site, "group", groups)
     yield Step(AREA, "Create a group of all entities", Kind.ONCE, size, create_large_group)
     yield Step(AREA, "Delete all entities with batch-delete", Kind.ONCE, size, delete_entities)
+    yield from wide_group(site, size)

@@ -1,0 +1,120 @@
+//! Which groups are directly in a group.
+//!
+//! A subgroup names its parents in its own record, and rights depend on that alone. The other direction is an empty row for each link or,
+//! at feature level 1, a list in the parent's record.
+//!
+//! Invariants
+//! - The subgroups are those in the list and those that have a row. A link may be in both, so it is removed from both.
+//! - A group has rows only if `has_subgroup_rows` is set. From then on its list never grows.
+//! - A commit that adds or removes a link writes the parent's record. A request that reads the record and then lists the rows is
+//!   therefore conditional on the listing.
+
+use std::{
+    collections::BTreeSet,
+    ops::Bound::{Excluded, Unbounded},
+};
+
+use strongroom_kit::{Failure, Kept, Storable, Transaction, feature::Feature, store::nothing};
+use tokio::task::coop::consume_budget;
+
+use super::records::{Group, PATH_BYTES, STEP_BYTES, commit_if_fits};
+
+/// Has a folder for each group, with a row for each of its subgroups.
+const SUBGROUPS: &str = "subgroup";
+/// A list up to this length costs too little to be worth the commits that convert it.
+const SHORT_LIST: usize = 32;
+
+/// The path of the row that links `parent` to its subgroup `id`.
+pub(super) fn row(parent: &str, id: &str) -> String {
+    [SUBGROUPS, parent, id].join("/")
+}
+
+fn allows_rows(store: &Transaction<'_>) -> bool {
+    store.feature_level() >= Feature::SubgroupRows.level()
+}
+
+/// Whether new links from `group` are stored as rows.
+pub(super) fn uses_rows(store: &Transaction<'_>, group: &Group) -> bool {
+    group.has_subgroup_rows || allows_rows(store)
+}
+
+/// IDs of the direct subgroups, without the links that this transaction has written.
+pub(super) async fn of(
+    store: &Transaction<'_>,
+    group: &Group,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut ids = group.members.clone();
+    if group.has_subgroup_rows {
+        ids.extend(store.list(&[SUBGROUPS, &group.id].join("/")).await?);
+    }
+    Ok(ids)
+}
+
+/// Adds the parent's side of a link. The caller writes `parent` in the same commit.
+pub(super) fn link(store: &Transaction<'_>, parent: &mut Group, id: &str) {
+    if uses_rows(store, parent) {
+        parent.has_subgroup_rows = true;
+        store.write(row(&parent.id, id), Some(nothing()), false);
+    } else {
+        parent.members.insert(id.to_owned());
+    }
+}
+
+/// Removes the parent's side of a link. The caller writes `parent` in the same commit.
+pub(super) fn unlink(store: &Transaction<'_>, parent: &mut Group, id: &str) {
+    parent.members.remove(id);
+    if parent.has_subgroup_rows {
+        store.write(row(&parent.id, id), None, false);
+    }
+}
+
+/// Moves a long list from the record of the group `id` into rows, in commits that change no membership. Returns whether it has tried:
+/// what the request has read is then no longer a condition of what it writes. The request must not have written anything.
+pub(super) async fn convert(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
+    if !allows_rows(store) || !has_long_list(store, id).await? {
+        return Ok(false);
+    }
+    let mut last = String::new();
+    // The list is emptied last, so that the record is written twice however many steps there are.
+    while let Some(group) = store.shared::<Group>(id).await? {
+        let rest = group
+            .members
+            .range::<str, _>((Excluded(last.as_str()), Unbounded));
+        let step: Vec<_> = rest.take(STEP_BYTES / PATH_BYTES).collect();
+        let is_done = step.is_empty();
+        match step.last() {
+            Some(&end) if group.has_subgroup_rows => {
+                for member in &step {
+                    store.write(row(id, member), Some(nothing()), false);
+                }
+                last.clone_from(end);
+            }
+            Some(_) => {
+                let mut marked = Group::clone(&group);
+                marked.has_subgroup_rows = true;
+                store.put(id, &marked)?;
+            }
+            None if group.members.is_empty() => break,
+            None => {
+                let mut emptied = Group::clone(&group);
+                emptied.members.clear();
+                store.put(id, &emptied)?;
+            }
+        }
+        // Under a `max_entry_size` that is too low for a step, the list stays in use.
+        if !commit_if_fits(store).await? || is_done {
+            break;
+        }
+    }
+    Ok(true)
+}
+
+/// The request is not conditional on the result.
+async fn has_long_list(store: &Transaction<'_>, id: &str) -> Result<bool, Failure> {
+    // Called for each of many parents, and a read from memory does not yield.
+    consume_budget().await;
+    let path = [<Group as Kept>::FOLDER, id].join("/");
+    let stored = store.glance(&path, false).await?;
+    let group = stored.and_then(|stored| Group::decode(&stored));
+    Ok(group.is_some_and(|group| group.members.len() > SHORT_LIST))
+}
