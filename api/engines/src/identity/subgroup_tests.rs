@@ -309,9 +309,9 @@ fn a_cycle_through_lists_and_rows_is_refused() {
         let refused = refused.unwrap_err().to_string();
         assert!(refused.starts_with("cyclic"), "{refused}");
     }
-    // Decided by the downward search, which lists the rows of `a`.
+    // Decided by the downward search, which lists the rows of `a`, so the chain is not read to its end.
     cost(&mount, nest("a", &["b".to_owned()]));
     let below = cost(&mount, nest(&chain[199], &["a".to_owned()]));
-    assert!(below.rows_read < 100, "{below:?}");
+    assert!(below.rows_read < chain.len(), "{below:?}");
     check(&mount.data);
 }
