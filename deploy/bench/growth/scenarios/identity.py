@@ -1,4 +1,4 @@
-"""Entities, and a tenth as many groups. Each group has ten entities, and up to ten groups as members. Then one group with as many subgroups as there were entities."""
+"""Entities, and a tenth as many groups. Each group has ten entities, and up to ten groups as members. Then one group with very many subgroups."""
 
 from collections.abc import Iterator
 
