@@ -37,6 +37,8 @@ pub enum Feature {
     CloudSeals,
     /// The state of an import from Vault or OpenBao, and the fields that only imported records have.
     Import,
+    /// The links from an identity group to its subgroups are rows instead of a list in its record.
+    SubgroupRows,
 }
 
 impl Feature {
@@ -52,7 +54,8 @@ impl Feature {
             | Self::VaultSettings
             | Self::DirectSealWrap
             | Self::CloudSeals
-            | Self::Import => 2,
+            | Self::Import
+            | Self::SubgroupRows => 2,
         }
     }
 
@@ -66,6 +69,7 @@ impl Feature {
             Self::DirectSealWrap => "direct seal wrap",
             Self::CloudSeals => "a cloud seal",
             Self::Import => "importing a snapshot",
+            Self::SubgroupRows => "storing subgroups as rows",
             Self::ConsoleSessions => "storing console sessions",
         }
     }
