@@ -62,6 +62,13 @@ pub(crate) async fn turn(cx: Cx<'_>, name: &str) -> Option<OwnedMutexGuard<()>> 
     Some(turn.lock_owned().await)
 }
 
+/// Where a name of no user is counted. Unauthenticated clients do not know the accessor, so cannot tell which names share a place. No
+/// user's name begins with `~`.
+fn shared_place(accessor: &str, name: &str) -> Result<String, Failure> {
+    let hash = hmac(accessor, name)?;
+    Ok(["~", hash.get(..4).unwrap_or_default()].concat())
+}
+
 /// A login that is being decided.
 pub(crate) struct Attempt {
     /// Where it is counted.
@@ -76,9 +83,7 @@ impl Attempt {
         let place = if is_user {
             name.to_owned()
         } else {
-            // Unauthenticated clients do not know the accessor, so cannot tell which names share a place. No user's name begins with `~`.
-            let hash = hmac(mount.accessor, name)?;
-            ["~", hash.get(..4).unwrap_or_default()].concat()
+            shared_place(mount.accessor, name)?
         };
         let before = match mount.lockout {
             Some(_) => cx.store.get::<Failures>(&place).await?,
@@ -130,6 +135,19 @@ pub async fn locked(
         }
     }
     Ok(locked)
+}
+
+/// For an import: locks `name` out as of its last failed login, whether or not the method knows such a user yet.
+pub fn lock(cx: Cx<'_>, name: &str, last_ms: u64) -> Result<(), Failure> {
+    let mount = &cx.request.mount;
+    let Some(lockout) = mount.lockout else {
+        return Ok(());
+    };
+    let (name, count) = (name.to_lowercase(), lockout.threshold);
+    let failures = Failures { count, last_ms };
+    cx.store
+        .put(&shared_place(mount.accessor, &name)?, &failures)?;
+    cx.store.put(&name, &failures)
 }
 
 /// Lets the user log in again.

@@ -91,8 +91,8 @@ pub struct Device {
 }
 
 impl Device {
-    /// Checks that it can work beside the devices of `table`, on this node at least. The error is for the operator who enables it.
-    pub(crate) async fn try_out(&self, table: &Table) -> Result<(), String> {
+    /// Checks its type and options, without opening its target.
+    pub(crate) fn check(&self) -> Result<(), String> {
         // Not in `Settings::parse`: a stored device that has the option must keep working.
         if self
             .options
@@ -104,6 +104,12 @@ impl Device {
                     .to_owned(),
             );
         }
+        Settings::parse(&self.kind, &self.options).map(drop)
+    }
+
+    /// Checks that it can work beside the devices of `table`, on this node at least. The error is for the operator who enables it.
+    pub(crate) async fn try_out(&self, table: &Table) -> Result<(), String> {
+        self.check()?;
         let target = Settings::parse(&self.kind, &self.options)?.target;
         let (done, outcome) = oneshot::channel();
         let failed = match &target {

@@ -1,5 +1,8 @@
 //! What `strongroom operator import` builds its [`Item`]s with. Nothing here needs a cluster, and no request uses it.
 
+pub mod layout;
+pub mod settings;
+
 use strongroom_kit::Endpoints;
 
 pub use crate::state::import::{
@@ -8,9 +11,13 @@ pub use crate::state::import::{
 };
 use crate::state::mounts::Mount;
 
-/// The secrets engine or auth method of `mount`; `None` for `sys/`, `auth/token/` and types that do not exist here.
+/// The secrets engine or auth method of `mount`; `None` for `auth/token/` and types that do not exist here. For `sys/`, the
+/// endpoints that need only its storage.
 #[must_use]
 pub fn engine(mount: &Mount) -> Option<&'static Endpoints> {
+    if mount.kind == "system" {
+        return Some(&*settings::ENDPOINTS);
+    }
     mount.engine()
 }
 

@@ -71,6 +71,7 @@ pub(crate) fn convert_mount(
         folder: String::new(),
         target: Namespace::default(),
         mounts: mounts.collect(),
+        left_out: Vec::new(),
     };
     for SourceMount { target, .. } in &namespace.mounts {
         let place = (target.path.clone(), target.kind.clone());

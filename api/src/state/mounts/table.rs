@@ -123,6 +123,13 @@ impl MountTable {
         self.namespace_ids.get(id).map(|system| &system.namespace)
     }
 
+    /// A table of `mounts`, which have different UUIDs, that is not read from storage.
+    pub(crate) fn detached(mounts: impl Iterator<Item = Mount>) -> Self {
+        let mut table = Self::default();
+        mounts.for_each(|mount| table.insert(mount));
+        table
+    }
+
     /// Adds a mount whose UUID is not in the table.
     fn insert(&mut self, mount: Mount) {
         let mount = Arc::new(mount);

@@ -37,11 +37,14 @@ pub(super) fn names(rights: Rights) -> Vec<&'static str> {
 }
 
 impl Acl {
-    /// Of all policies of a token. One with the name `root` allows everything.
+    /// Of all policies of a token. One with the name `root` allows everything; otherwise a disabled one denies everything.
     #[must_use]
     pub fn new(policies: &[Arc<Policy>], subject: &Subject) -> Self {
         if policies.iter().any(|policy| policy.name() == "root") {
             return Self::root();
+        }
+        if policies.iter().any(|policy| policy.is_disabled) {
+            return Self::new(&[], subject);
         }
         let rules = policies.iter().flat_map(|policy| {
             policy.rules.iter().enumerate().map(move |(at, rule)| {

@@ -45,6 +45,8 @@ pub struct Policy {
     text: String,
     /// Whether what stands for `{{…}}` may hold slashes.
     slashes: bool,
+    /// It cannot be enforced, so a token that has it may do nothing.
+    is_disabled: bool,
     rules: Vec<rules::Rule>,
 }
 
@@ -55,8 +57,19 @@ impl Policy {
             name: name.to_owned(),
             text: text.to_owned(),
             slashes: false,
+            is_disabled: false,
             rules: rules::parse(text)?,
         })
+    }
+
+    fn disabled(name: &str, text: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            text: text.to_owned(),
+            slashes: false,
+            is_disabled: true,
+            rules: Vec::new(),
+        }
     }
 
     /// Lets what stands for `{{…}}` hold slashes: whoever chooses their own name then chooses how deep the path is.

@@ -14,6 +14,10 @@ pub struct StoredPolicy {
     /// Whether the value of an `{{identity.…}}` template in a rule's path may contain slashes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_slashes_in_identity_templates: bool,
+    /// Why an imported policy cannot be enforced. Every request of a token that has the policy is denied until the policy is rewritten or
+    /// deleted. Omitted for all other policies.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub disabled_reason: String,
 }
 
 impl Kept for StoredPolicy {
@@ -49,6 +53,9 @@ impl StoredPolicy {
 
     /// What it says.
     pub fn parse(&self, name: &str) -> Result<Policy, PolicyError> {
+        if !self.disabled_reason.is_empty() {
+            return Ok(Policy::disabled(name, &self.policy));
+        }
         let policy = Policy::parse(name, &self.policy)?;
         Ok(policy.with_slashes(self.allow_slashes_in_identity_templates))
     }

@@ -18,7 +18,7 @@ use strongroom_kit::{
 use crate::{
     state::{
         mounts::{self, Mount, MountTable},
-        namespaces::{self, MAX_PATH, RESERVED},
+        namespaces::{self, MAX_PATH, Namespace, RESERVED},
     },
     storage::Batch,
     sys::{At, Sys},
@@ -205,8 +205,12 @@ async fn set(cx: At<'_>, wanted: Wanted) -> Result<Data<Shown>, Failure> {
     save(cx, &table, &system, &others)
 }
 
-/// Those of a new child, if there can be one of this name.
-fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4], Failure> {
+/// A child of `parent`, if there can be one of this name.
+pub(crate) fn checked_child(
+    parent: &Namespace,
+    name: &str,
+    id: String,
+) -> Result<Namespace, Failure> {
     let refused = |why: String| Err(Failure::BadRequest(why));
     if RESERVED.contains(&name) {
         return refused(format!(
@@ -218,13 +222,20 @@ fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4]
             "{name:?} cannot be used as a namespace name: use letters, digits and '_', with '-' and '.' allowed between them"
         ));
     }
-    let parent = &cx.engine.namespace;
-    let namespace = parent.child(name, made::base62(ID_LEN)?.to_string());
+    let namespace = parent.child(name, id);
     if namespace.path().len() > MAX_PATH {
         return refused(format!(
             "the full path of a namespace must not exceed {MAX_PATH} bytes"
         ));
     }
+    Ok(namespace)
+}
+
+/// Those of a new child, if there is a place for it.
+fn first_mounts(cx: At<'_>, table: &MountTable, name: &str) -> Result<[Mount; 4], Failure> {
+    let refused = |why: String| Err(Failure::BadRequest(why));
+    let parent = &cx.engine.namespace;
+    let namespace = checked_child(parent, name, made::base62(ID_LEN)?.to_string())?;
     if table.namespaces.size() >= MAX_NAMESPACES {
         return refused(format!(
             "cannot create more than {MAX_NAMESPACES} namespaces"
@@ -315,8 +326,13 @@ struct Key {
 
 impl Key {
     fn digest(&self) -> String {
-        hex::encode(Sha256::digest(encoding::trimmed(self.unlock_key.reveal())))
+        lock_digest(self.unlock_key.reveal())
     }
+}
+
+/// What is stored of an unlock key.
+pub(crate) fn lock_digest(unlock_key: &str) -> String {
+    hex::encode(Sha256::digest(encoding::trimmed(unlock_key)))
 }
 
 /// Whether the caller can lift or replace a lock without its key. A namespace is locked when its own tokens are not trusted any more.

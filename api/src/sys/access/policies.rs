@@ -84,6 +84,7 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failu
     let policy = StoredPolicy {
         policy: decoded(written.policy),
         allow_slashes_in_identity_templates: written.allow_slashes_in_identity_templates,
+        disabled_reason: String::new(),
     };
     if policy.policy.is_empty() {
         return Err(Failure::bad("'policy' parameter not supplied or empty"));

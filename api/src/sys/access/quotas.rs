@@ -146,7 +146,7 @@ fn names<'q, T: 'q>(
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct NewRate {
+pub(crate) struct NewRate {
     /// The name of the quota.
     name: String,
     /// The namespace, mount, or path within a mount that the quota applies to. A trailing `*` matches a prefix within a mount. Empty
@@ -236,12 +236,22 @@ async fn rate(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownRate>, Failur
 }
 
 async fn set_rate(cx: At<'_>, new: NewRate) -> Result<(), Failure> {
+    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
+    add_rate(&mut quotas, &mounts, new)?;
+    cx.store.put("", &quotas)
+}
+
+/// Checks `new` and adds it to `quotas`.
+pub(crate) fn add_rate(
+    quotas: &mut Quotas,
+    mounts: &MountTable,
+    new: NewRate,
+) -> Result<(), Failure> {
     if !new.rate.is_finite() || new.rate <= 0.0 {
         return Err(Failure::bad("'rate' is invalid"));
     }
     new.check_grouping()?;
-    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
-    let scope = scope(&mounts, &new.path, &new.role)?;
+    let scope = scope(mounts, &new.path, &new.role)?;
     let rate = Rate {
         inheritable: new.inheritable.unwrap_or(scope == Scope::default()),
         scope,
@@ -250,8 +260,7 @@ async fn set_rate(cx: At<'_>, new: NewRate) -> Result<(), Failure> {
         block_interval: new.block_interval,
     };
     let named = (new.name, rate);
-    add(&mut quotas.rates, |rate| &rate.scope, &mounts, named)?;
-    cx.store.put("", &quotas)
+    add(&mut quotas.rates, |rate| &rate.scope, mounts, named)
 }
 
 async fn drop_rate(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
@@ -264,7 +273,7 @@ async fn drop_rate(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct NewCount {
+pub(crate) struct NewCount {
     /// The name of the quota.
     name: String,
     /// The namespace or mount that the quota applies to. Empty means a global quota.
@@ -317,14 +326,24 @@ async fn count(cx: At<'_>, Name { name }: Name) -> Result<Data<ShownCount>, Fail
 }
 
 async fn set_count(cx: At<'_>, new: NewCount) -> Result<(), Failure> {
+    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
+    add_count(&mut quotas, &mounts, new)?;
+    cx.store.put("", &quotas)
+}
+
+/// Checks `new` and adds it to `quotas`.
+pub(crate) fn add_count(
+    quotas: &mut Quotas,
+    mounts: &MountTable,
+    new: NewCount,
+) -> Result<(), Failure> {
     if new.max_leases == 0 {
         return Err(Failure::bad("'max_leases' is invalid"));
     }
     if !new.role.is_empty() {
         return Err(Failure::bad("role is not supported for lease count quotas"));
     }
-    let (mut quotas, mounts) = (stored(cx).await?, mounts(cx).await?);
-    let scope = scope(&mounts, &new.path, "")?;
+    let scope = scope(mounts, &new.path, "")?;
     if !scope.inside.is_empty() {
         return Err(Failure::bad(
             "the path of a lease count quota must be a namespace or a mount, not a path within a mount",
@@ -336,8 +355,7 @@ async fn set_count(cx: At<'_>, new: NewCount) -> Result<(), Failure> {
         max_leases: new.max_leases,
     };
     let named = (new.name, count);
-    add(&mut quotas.counts, |count| &count.scope, &mounts, named)?;
-    cx.store.put("", &quotas)
+    add(&mut quotas.counts, |count| &count.scope, mounts, named)
 }
 
 async fn drop_count(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {

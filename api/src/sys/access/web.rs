@@ -14,7 +14,7 @@ use crate::state::web::{Cors, Web};
 /// Each is sent with every page.
 const MAX_HEADERS: usize = 64;
 /// Vault's. What the API knows besides these has to be named.
-const ALWAYS_ALLOWED: [&str; 10] = [
+pub const ALWAYS_ALLOWED: [&str; 10] = [
     "Content-Type",
     "Authorization",
     "X-Vault-Token",
@@ -28,7 +28,7 @@ const ALWAYS_ALLOWED: [&str; 10] = [
 ];
 
 #[rustfmt::skip]
-pub(in crate::sys) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
+pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
     vec![
         read  ("config/cors",                cors,        "Reads the CORS configuration").sudo(),
         write ("config/cors",                enable,      "Enables CORS and replaces its configuration").sudo()

@@ -4,6 +4,6 @@ pub(super) mod catalog;
 pub(crate) mod endpoints;
 pub(crate) mod leases;
 pub(super) mod managed_keys;
-mod mount_fields;
+pub(crate) mod mount_fields;
 pub(super) mod plugins;
 pub(super) mod remount;

@@ -75,7 +75,7 @@ pub(super) fn is_reserved(path: &str) -> bool {
 }
 
 /// The mount path with exactly one trailing slash.
-pub(super) fn checked_path(path: &str) -> Result<String, ApiError> {
+pub(crate) fn checked_path(path: &str) -> Result<String, ApiError> {
     let bare = path.trim_end_matches('/');
     if bare.is_empty() || bare.len() > MAX_PATH {
         return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
@@ -90,7 +90,7 @@ pub(super) fn checked_path(path: &str) -> Result<String, ApiError> {
 }
 
 /// The same of an auth method, given without `auth/`.
-pub(super) fn checked_auth_path(path: &str) -> Result<String, ApiError> {
+pub(crate) fn checked_auth_path(path: &str) -> Result<String, ApiError> {
     let bare = path.trim_end_matches('/');
     if bare.is_empty() || bare.len() > MAX_PATH {
         return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
@@ -102,7 +102,7 @@ pub(super) fn checked_auth_path(path: &str) -> Result<String, ApiError> {
 }
 
 /// The mount that an enable asks for.
-pub(super) fn requested(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
+pub(crate) fn requested(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
     let mut options = options(fields)?;
     let kind = kind(fields, &mut options)?;
     check_options(kind, options.as_ref())?;
@@ -110,7 +110,7 @@ pub(super) fn requested(path: &str, fields: &Fields) -> Result<Mount, ApiError> 
 }
 
 /// The same for an auth method.
-pub(super) fn requested_auth(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
+pub(crate) fn requested_auth(path: &str, fields: &Fields) -> Result<Mount, ApiError> {
     let kind = match text(fields, "type")? {
         "" | "plugin" => text(fields, "plugin_name")?,
         name => name,

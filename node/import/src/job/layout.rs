@@ -14,6 +14,8 @@ pub(crate) struct SourceNamespace {
     pub(crate) target: Namespace,
     /// The mounts that are imported, the four built-in ones included.
     pub(crate) mounts: Vec<SourceMount>,
+    /// The full paths of its mounts that are not imported.
+    pub(crate) left_out: Vec<String>,
 }
 
 /// A mount that is imported.

@@ -1,0 +1,56 @@
+//! Namespaces and mounts that keep the identifiers they had on another server.
+
+use serde_json::{Map, Value};
+use strongroom_kit::{Failure, fields::Texts};
+
+use crate::{
+    state::{
+        mounts::{self, Mount},
+        namespaces::Namespace,
+    },
+    sys::{
+        access::namespaces::{checked_child, lock_digest},
+        mounts::mount_fields,
+    },
+};
+
+/// The child of `parent` with this name and ID, if Strongroom can have it.
+pub fn namespace(parent: &Namespace, name: &str, id: &str) -> Result<Namespace, Failure> {
+    if matches!(id, "" | "root") || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(Failure::bad("its ID is not valid"));
+    }
+    checked_child(parent, name, id.to_owned())
+}
+
+/// The mounts that every namespace has, `sys/` first, with new identifiers.
+#[must_use]
+pub fn built_in(namespace: &Namespace) -> [Mount; 4] {
+    mounts::built_in(namespace)
+}
+
+/// Sets the state of the namespace whose `sys/` mount is `system`. It is locked unless `unlock_key` is empty.
+pub fn set_state(system: &mut Mount, custom_metadata: Texts, unlock_key: &str) {
+    system.state.custom_metadata = custom_metadata;
+    system.state.lock = (!unlock_key.is_empty()).then(|| lock_digest(unlock_key));
+}
+
+/// A secrets engine with default settings and new identifiers, if its type and path can be enabled.
+pub fn secrets_engine(namespace: &Namespace, path: &str, kind: &str) -> Result<Mount, Failure> {
+    let path = mount_fields::checked_path(path)?;
+    Ok(mount_fields::requested(&path, &of_type(kind))?.within(namespace))
+}
+
+/// The same for an auth method. `path` is without `auth/`.
+pub fn auth_method(namespace: &Namespace, path: &str, kind: &str) -> Result<Mount, Failure> {
+    let path = mount_fields::checked_auth_path(path)?;
+    Ok(mount_fields::requested_auth(&path, &of_type(kind))?.within(namespace))
+}
+
+fn of_type(kind: &str) -> Map<String, Value> {
+    Map::from_iter([("type".to_owned(), kind.into())])
+}
+
+/// Enables seal wrap on a mount that has no data yet, unless its type has a fixed setting.
+pub fn enable_seal_wrap(mount: &mut Mount) {
+    mount.seal_wrap |= mount.may_change_seal_wrap();
+}

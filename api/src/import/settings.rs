@@ -1,0 +1,96 @@
+//! Settings of `sys/`, checked as requests are, without a cluster.
+
+use std::{collections::BTreeMap, sync::LazyLock};
+
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
+use strongroom_kit::{Endpoints, Failure, Fields, Secret, Transaction};
+
+use super::AuditDevice;
+pub use crate::sys::access::web::ALWAYS_ALLOWED as STANDARD_CORS_HEADERS;
+use crate::{
+    audit::Device,
+    state::{
+        mounts::{Mount, MountTable},
+        quotas::Quotas,
+    },
+    sys::access::{policies, quotas, web},
+};
+
+/// Policies, password policies, CORS and UI headers.
+pub(super) static ENDPOINTS: LazyLock<Endpoints> = LazyLock::new(|| {
+    let parts = [policies::endpoints(), web::endpoints()];
+    Endpoints::new("system", "Imported settings", parts.into_iter().flatten())
+});
+
+/// Collects all quotas, which are stored as one row. Its methods take the fields of the requests to `sys/quotas`, with exact types.
+pub struct QuotaSet {
+    quotas: Quotas,
+    mounts: MountTable,
+}
+
+impl QuotaSet {
+    /// No quotas yet, on a cluster with these mounts.
+    pub fn new<'m>(mounts: impl Iterator<Item = &'m Mount>) -> Self {
+        Self {
+            quotas: Quotas::default(),
+            mounts: MountTable::detached(mounts.cloned()),
+        }
+    }
+
+    /// Sets the global configuration.
+    pub fn configure(&mut self, fields: &Fields) -> Result<(), Failure> {
+        self.quotas.config = decode(fields)?;
+        Ok(())
+    }
+
+    /// Adds a rate limit quota.
+    pub fn add_rate_limit(&mut self, fields: &Fields) -> Result<(), Failure> {
+        quotas::add_rate(&mut self.quotas, &self.mounts, decode(fields)?)
+    }
+
+    /// Adds a lease count quota.
+    pub fn add_lease_count(&mut self, fields: &Fields) -> Result<(), Failure> {
+        quotas::add_count(&mut self.quotas, &self.mounts, decode(fields)?)
+    }
+
+    /// Writes them to `store`, which belongs to the root namespace's `sys/`.
+    pub fn save(&self, store: &Transaction<'_>) -> Result<(), Failure> {
+        store.put("", &self.quotas)
+    }
+}
+
+fn decode<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<T, Failure> {
+    serde_json::from_value(Value::Object(fields.clone()))
+        .map_err(|_| Failure::bad("a field has an unexpected type"))
+}
+
+/// The item for an audit device, if its type and options are supported. Its target is not opened.
+pub fn audit_device(
+    path: &str,
+    kind: String,
+    description: String,
+    local: bool,
+    options: BTreeMap<String, String>,
+    salt: Secret,
+) -> Result<AuditDevice, Failure> {
+    let device = Device {
+        kind,
+        description,
+        local,
+        options,
+        salt,
+    };
+    device.check().map_err(Failure::BadRequest)?;
+    let request = json!({
+        "type": device.kind,
+        "description": device.description,
+        "local": device.local,
+        "options": device.options,
+    });
+    Ok(AuditDevice {
+        path: format!("{}/", path.trim_matches('/')),
+        request: request.to_string().into(),
+        salt: device.salt,
+    })
+}
