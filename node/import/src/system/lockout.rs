@@ -1,5 +1,6 @@
 //! Users who are locked out after failed logins. Each record has the time of the last one, in seconds.
 
+use strongroom_kit::Cx;
 use strongroom_methods::lockout;
 
 use super::outside;
@@ -35,7 +36,7 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
                         );
                     } else if !name.split('/').any(str::is_empty) {
                         let last_ms = last.saturating_mul(1000);
-                        method.run_once(async |cx| lockout::lock(cx, name, last_ms))?;
+                        method.run_once(async |cx: Cx<'_>| lockout::lock(cx, name, last_ms))?;
                     }
                     Ok(())
                 })?;

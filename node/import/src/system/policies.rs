@@ -5,6 +5,7 @@
 
 use sha2::{Digest as _, Sha256};
 use strongroom_api::policy::StoredPolicy;
+use strongroom_kit::Cx;
 
 use super::essential;
 use crate::{
@@ -88,7 +89,7 @@ fn convert_policy(job: &Job<'_, '_>, path: &str, name: &str) -> Result<(), Error
     }
     job.attempt(path, || {
         job.used(path);
-        job.run_once(async |cx| cx.store.put(name, &policy))
+        job.run_once(async |cx: Cx<'_>| cx.store.put(name, &policy))
             .map_err(|why| Problem::Fatal(essential(path, why)))
     })?;
     Ok(())

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use strongroom_api::import::settings::QuotaSet;
+use strongroom_kit::Cx;
 
 use crate::{
     Effect, Error,
@@ -59,7 +60,9 @@ pub(super) fn convert(job: &Job<'_, '_>, namespaces: &[SourceNamespace]) -> Resu
         quota.copy(&["max_leases"]);
         Ok(quotas.add_lease_count(&quota.finish()?)?)
     })?;
-    job.attempt("quotas", || job.run_once(async |cx| quotas.save(cx.store)))?;
+    job.attempt("quotas", || {
+        job.run_once(async |cx: Cx<'_>| quotas.save(cx.store))
+    })?;
     Ok(())
 }
 
