@@ -10,6 +10,7 @@
 //! | `standing.rs` | what the rest of the server asks: who logs in, and what they may do |
 //! | `oidc/` | tokens that tell others who an entity is, and programs that people log in to through this server |
 //! | `mfa/` | a second factor at logins |
+//! | `import.rs` | what `operator import` stores |
 //! | the others | the endpoints |
 
 mod alias_metadata;
@@ -21,6 +22,7 @@ mod group_aliases;
 mod groups;
 #[cfg(test)]
 mod growth_tests;
+pub mod import;
 mod lookup;
 mod membership;
 mod merge;

@@ -38,7 +38,7 @@ pub(crate) struct Entity {
     /// Its ID in another system, unique among entities. Empty: none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) external_id: String,
-    /// At most one for each mount.
+    /// At most one for each mount, unless it was imported with more.
     pub(crate) aliases: Vec<Alias>,
     /// Groups that it is in itself.
     pub(crate) groups: BTreeSet<String>,

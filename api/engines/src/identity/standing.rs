@@ -45,7 +45,10 @@ pub async fn of_login(
         }
     };
     let mut own = new.aliases.iter_mut();
-    if let Some(own) = own.find(|own| own.mount_accessor == mount_accessor)
+    // An imported entity may have several aliases of one mount.
+    let name = alias.name.to_lowercase();
+    if let Some(own) =
+        own.find(|own| own.mount_accessor == mount_accessor && own.name.to_lowercase() == name)
         && own.metadata != alias.metadata
     {
         own.metadata.clone_from(&alias.metadata);
@@ -197,7 +200,8 @@ pub async fn standing(
         }
     };
     let groups = groups.into_iter().map(facts).collect();
-    let aliases = entity.aliases.into_iter().map(|alias| {
+    // Of several aliases of one mount, the first counts.
+    let aliases = entity.aliases.into_iter().rev().map(|alias| {
         let facts = AliasFacts {
             id: alias.id,
             name: alias.name,

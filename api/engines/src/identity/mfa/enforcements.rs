@@ -31,12 +31,12 @@ const AUTH_METHOD_TYPES: [&str; 11] = [
 /// An enforcement. By its name.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Enforcement {
-    id: String,
+    pub(super) id: String,
     pub(crate) mfa_method_ids: Vec<String>,
-    auth_method_accessors: Vec<String>,
-    auth_method_types: Vec<String>,
-    identity_group_ids: Vec<String>,
-    identity_entity_ids: Vec<String>,
+    pub(super) auth_method_accessors: Vec<String>,
+    pub(super) auth_method_types: Vec<String>,
+    pub(super) identity_group_ids: Vec<String>,
+    pub(super) identity_entity_ids: Vec<String>,
 }
 
 impl Kept for Enforcement {

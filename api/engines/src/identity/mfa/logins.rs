@@ -157,10 +157,10 @@ async fn check_one(
     let Some(key) = store.get::<AppKey>(&place).await? else {
         return wrong("MFA secret for this method is not set up for the entity");
     };
+    let manner = key.manner.unwrap_or(method.manner);
     let key = codes::decode(key.key.reveal());
     let key =
         key.ok_or_else(|| Failure::Internal("a stored MFA secret is malformed".to_owned()))?;
-    let manner = method.manner;
     let mut uses = store.get::<Uses>(&place).await?.unwrap_or_default();
     let wait = manner.period.saturating_mul(2 + manner.skew);
     if now >= uses.failed_at.saturating_add(wait) {

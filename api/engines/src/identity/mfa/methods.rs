@@ -24,12 +24,12 @@ pub(crate) struct Method {
     pub(crate) id: String,
     /// Can be empty.
     pub(crate) name: String,
-    issuer: String,
+    pub(super) issuer: String,
     pub(crate) manner: Manner,
     /// Bytes of new keys.
-    key_size: i64,
+    pub(super) key_size: i64,
     /// Pixels of a side of the QR code; 0: none.
-    qr_size: i64,
+    pub(super) qr_size: i64,
     /// Wrong codes after which somebody has to wait.
     pub(crate) max_validation_attempts: u32,
 }
@@ -42,6 +42,9 @@ impl Kept for Method {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct AppKey {
     pub(crate) key: Secret,
+    /// The settings of an imported enrollment, which replace those of the method.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) manner: Option<Manner>,
 }
 
 impl Kept for AppKey {
@@ -366,6 +369,7 @@ async fn app_key(cx: Cx<'_>, method_id: &str, entity_id: &str) -> Result<Answer,
     let barcode = codes::barcode_of(&url, size).await?;
     let kept = AppKey {
         key: Secret::from(key.to_string()),
+        manner: None,
     };
     cx.store.put(&place, &kept)?;
     Answer::of(&Setup { barcode, url })

@@ -12,6 +12,7 @@
 //! - A code is right once. Who has guessed too often has to wait, whichever login and whichever node they try.
 
 mod enforcements;
+pub(super) mod import;
 mod logins;
 mod merge;
 mod methods;

@@ -36,7 +36,7 @@ impl Kept for Client {
 
 /// A client's name, by its id.
 #[derive(Serialize, Deserialize)]
-struct ById(String);
+pub(super) struct ById(pub(super) String);
 
 impl Kept for ById {
     const FOLDER: &str = "oidc-client-id";

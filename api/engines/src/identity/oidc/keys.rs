@@ -22,16 +22,16 @@ const DAY: Seconds = Seconds(86_400);
 /// A named key.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct NamedKey {
-    algorithm: Algorithm,
-    rotation_period: Seconds,
+    pub(super) algorithm: Algorithm,
+    pub(super) rotation_period: Seconds,
     pub(crate) verification_ttl: Seconds,
-    allowed_client_ids: Vec<String>,
+    pub(super) allowed_client_ids: Vec<String>,
     /// The one that signs, and the next.
-    signing: Option<(PrivateKey, PrivateKey)>,
+    pub(super) signing: Option<(PrivateKey, PrivateKey)>,
     /// Ids of those before, and until when (in milliseconds) they are known.
-    retired: Vec<(String, u64)>,
+    pub(super) retired: Vec<(String, u64)>,
     /// In milliseconds.
-    next_rotation: u64,
+    pub(super) next_rotation: u64,
 }
 
 impl Kept for NamedKey {

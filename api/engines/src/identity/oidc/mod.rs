@@ -4,6 +4,8 @@ mod clients;
 mod flow;
 #[cfg(test)]
 mod flow_tests;
+pub(super) mod import;
+mod jwk;
 mod keys;
 mod provider;
 mod roles;

@@ -41,7 +41,7 @@ pub(crate) enum Algorithm {
 }
 
 /// What a kind of key signs with.
-enum Scheme {
+pub(super) enum Scheme {
     Rsa(&'static dyn RsaEncoding),
     /// And the curve's name.
     Ecdsa(&'static EcdsaSigningAlgorithm, &'static str),
@@ -59,7 +59,7 @@ impl Algorithm {
         Self::EdDsa,
     ];
 
-    fn scheme(self) -> (Scheme, &'static dyn VerificationAlgorithm) {
+    pub(super) fn scheme(self) -> (Scheme, &'static dyn VerificationAlgorithm) {
         use signature as s;
         match self {
             Self::Rs256 => (
@@ -96,17 +96,17 @@ impl Algorithm {
 pub(crate) struct PrivateKey {
     /// The `kid` of tokens.
     pub(crate) id: String,
-    algorithm: Algorithm,
+    pub(super) algorithm: Algorithm,
     /// PKCS#8 in base64.
-    key: Secret,
+    pub(super) key: Secret,
 }
 
 /// What anybody can check tokens with. By its id.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct PublicKey {
-    algorithm: Algorithm,
+    pub(super) algorithm: Algorithm,
     /// In base64: what aws-lc-rs takes.
-    key: String,
+    pub(super) key: String,
     /// The same for others: RFC 7517.
     pub(crate) jwk: BTreeMap<String, String>,
     /// Milliseconds since the Unix epoch: tokens that it has signed are not valid any more. Nothing while it signs.
@@ -135,7 +135,7 @@ pub(crate) async fn make(algorithm: Algorithm) -> Result<(PrivateKey, PublicKey)
     }
 }
 
-fn make_now(algorithm: Algorithm) -> Result<(PrivateKey, PublicKey), Failure> {
+pub(super) fn make_now(algorithm: Algorithm) -> Result<(PrivateKey, PublicKey), Failure> {
     let private: Zeroizing<Vec<u8>>;
     let (public, fields) = match algorithm.scheme().0 {
         Scheme::Rsa(_) => {

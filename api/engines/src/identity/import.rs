@@ -1,0 +1,157 @@
+//! Stores identities that come from another server, with their IDs, times and keys.
+//!
+//! Nothing here reads storage. The caller makes sure that names, aliases and external IDs are unique, and that links lead somewhere.
+
+use std::collections::BTreeSet;
+
+use strongroom_kit::{Failure, Transaction, fields::Texts, store::nothing, table::is_name};
+
+use super::{check, records, subgroups};
+pub use super::{mfa::import::*, oidc::import::*};
+
+/// An alias of an entity or a group. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Default)]
+pub struct Alias {
+    /// Its ID.
+    pub id: String,
+    /// The name that the auth method reports.
+    pub name: String,
+    /// The auth mount, which need not exist.
+    pub mount_accessor: String,
+    /// Set by the auth method.
+    pub metadata: Texts,
+    /// Set by the operator.
+    pub custom_metadata: Texts,
+    /// The user's ID at the identity provider.
+    pub external_id: String,
+    /// That identity provider.
+    pub issuer: String,
+    /// The entities that it belonged to before they were merged.
+    pub merged_from: Vec<String>,
+    /// Creation time.
+    pub created: u64,
+    /// Time of the last update.
+    pub updated: u64,
+}
+
+/// An entity. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Default)]
+pub struct Entity {
+    /// Its ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Set by the operator.
+    pub metadata: Texts,
+    /// Names of its policies.
+    pub policies: Vec<String>,
+    /// Whether its logins and tokens are refused.
+    pub disabled: bool,
+    /// Its ID in another system, or empty.
+    pub external_id: String,
+    /// Of several aliases of one mount, templates use the first.
+    pub aliases: Vec<Alias>,
+    /// IDs of the groups that it is a direct member of.
+    pub groups: BTreeSet<String>,
+    /// IDs of the entities that were merged into it.
+    pub merged: Vec<String>,
+    /// Creation time.
+    pub created: u64,
+    /// Time of the last update.
+    pub updated: u64,
+}
+
+/// A group. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Default)]
+pub struct Group {
+    /// Its ID.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Whether an auth method decides who is a member.
+    pub external: bool,
+    /// Set by the operator.
+    pub metadata: Texts,
+    /// Names of its policies.
+    pub policies: Vec<String>,
+    /// The alias of an external group.
+    pub alias: Option<Alias>,
+    /// IDs of the groups that it is a direct member of.
+    pub parents: BTreeSet<String>,
+    /// Whether another group names it as a parent.
+    pub has_subgroups: bool,
+    /// Creation time.
+    pub created: u64,
+    /// Time of the last update.
+    pub updated: u64,
+    /// The number of updates.
+    pub modify_index: u64,
+}
+
+/// Fails for an ID that no request could look up.
+pub(super) fn check_id(id: &str) -> Result<(), Failure> {
+    if id.len() > 64 || !is_name(id) {
+        return Err(Failure::BadRequest(format!("{id:?} is not a valid ID")));
+    }
+    Ok(())
+}
+
+fn stored_alias(alias: Alias) -> Result<records::Alias, Failure> {
+    check_id(&alias.id)?;
+    Ok(records::Alias {
+        id: alias.id,
+        name: alias.name,
+        mount_accessor: alias.mount_accessor,
+        metadata: alias.metadata,
+        custom_metadata: alias.custom_metadata,
+        external_id: alias.external_id,
+        issuer: alias.issuer,
+        merged_from: alias.merged_from,
+        created: alias.created,
+        changed: alias.updated,
+    })
+}
+
+/// Stores an entity with its aliases and memberships.
+pub fn entity(store: &Transaction<'_>, entity: Entity) -> Result<(), Failure> {
+    check_id(&entity.id)?;
+    entity.merged.iter().try_for_each(|id| check_id(id))?;
+    let aliases = entity.aliases.into_iter().map(stored_alias);
+    let stored = records::Entity {
+        id: entity.id,
+        name: entity.name,
+        metadata: entity.metadata,
+        policies: check::policies(entity.policies)?,
+        disabled: entity.disabled,
+        external_id: entity.external_id,
+        aliases: aliases.collect::<Result<_, _>>()?,
+        groups: entity.groups,
+        merged: entity.merged,
+        created: entity.created,
+        changed: entity.updated,
+    };
+    records::save(store, &[], &[stored])
+}
+
+/// Stores a group with its alias and the links from its parents.
+pub fn group(store: &Transaction<'_>, group: Group) -> Result<(), Failure> {
+    check_id(&group.id)?;
+    for parent in &group.parents {
+        store.write(subgroups::row(parent, &group.id), Some(nothing()), false);
+    }
+    let stored = records::Group {
+        id: group.id,
+        name: group.name,
+        external: group.external,
+        metadata: group.metadata,
+        policies: check::policies(group.policies)?,
+        alias: group.alias.map(stored_alias).transpose()?,
+        parents: group.parents,
+        members: BTreeSet::new(),
+        has_subgroup_rows: group.has_subgroups,
+        created: group.created,
+        changed: group.updated,
+        version: group.modify_index,
+    };
+    records::save(store, &[], &[stored])
+}
