@@ -60,7 +60,7 @@ fn verification_key(jwk: &Jwk, algorithm: Algorithm) -> Result<Vec<u8>, Failure>
         }
         Scheme::Ecdsa(..) => {
             // An uncompressed point.
-            let mut point = vec![4];
+            let mut point = vec![4_u8];
             point.extend_from_slice(&binary(jwk, "x")?);
             point.extend_from_slice(&binary(jwk, "y")?);
             point
