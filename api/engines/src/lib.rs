@@ -28,6 +28,15 @@ use strongroom_kit::{Endpoints, Failure, Unsupported, table::is_name};
 
 pub use self::kv_v2::{KV_INTERNAL, KV_METADATA, kv_upgrade};
 
+/// Stores what `strongroom operator import` cannot set through an endpoint. No request uses it.
+pub mod import {
+    pub use crate::{
+        kv_v2::import::{KvActor, KvHistory, KvVersion, kv_history, kv_v1_secret, kv_version_data},
+        ssh::import::ssh_issuer,
+        transit::transit_wrapping_key,
+    };
+}
+
 static KV_V1: LazyLock<Endpoints> = LazyLock::new(kv_v1::endpoints);
 static KV_V2: LazyLock<Endpoints> = LazyLock::new(kv_v2::endpoints);
 static CUBBYHOLE: LazyLock<Endpoints> = LazyLock::new(cubbyhole::endpoints);

@@ -15,21 +15,21 @@ use super::{Config, Key};
 /// Versions with an attribution. The record is one Raft entry: without a bound, a high `max_versions` would make a secret unwritable.
 const MAX_ATTRIBUTED: usize = 500;
 /// Characters of a display name that are kept.
-const MAX_ACTOR: usize = 128;
+pub(super) const MAX_ACTOR: usize = 128;
 
 /// The caller that made a change.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub(super) struct Attribution {
     /// Display name of the token that made the change.
-    actor: String,
+    pub(super) actor: String,
     /// Entity ID of the token that made the change. Omitted if it has no entity.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    client_id: String,
+    pub(super) client_id: String,
     /// Entity ID of the token that made the change. Omitted if it has no entity.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    entity_id: String,
+    pub(super) entity_id: String,
     /// Type of change: `create`, `update`, `patch`, `delete` or `undelete`.
-    operation: String,
+    pub(super) operation: String,
 }
 
 /// The attributions of one secret; the maps are by version.
@@ -65,6 +65,17 @@ impl Attributions {
             return Ok(None);
         }
         Ok(Some(cx.store.get(path).await?.unwrap_or_default()))
+    }
+
+    /// Stores those of the newest versions of `key`.
+    pub(super) fn save(mut self, cx: Cx<'_>, path: &str, key: &Key) -> Result<(), Failure> {
+        for by_version in [&mut self.created_by, &mut self.deleted_by] {
+            by_version.retain(|number, _| *number >= key.oldest_version);
+            while by_version.len() > MAX_ATTRIBUTED {
+                by_version.pop_first();
+            }
+        }
+        cx.store.put(path, &self)
     }
 }
 
@@ -105,11 +116,5 @@ pub(super) async fn record(cx: Cx<'_>, path: &str, event: Event<'_>) -> Result<(
         }
     }
     all.last_updated_by = Some(attribution);
-    for by_version in [&mut all.created_by, &mut all.deleted_by] {
-        by_version.retain(|number, _| *number >= key.oldest_version);
-        while by_version.len() > MAX_ATTRIBUTED {
-            by_version.pop_first();
-        }
-    }
-    cx.store.put(path, &all)
+    all.save(cx, path, &key)
 }

@@ -29,7 +29,7 @@ pub(super) struct Key {
     pub(super) oldest_version: u64,
     /// Up to the current one.
     #[serde(deserialize_with = "versions::read")]
-    versions: VecDeque<Version>,
+    pub(super) versions: VecDeque<Version>,
     pub(super) settings: Settings,
     /// Counts the changes of `settings`.
     pub(super) settings_version: u64,
@@ -146,7 +146,7 @@ impl Upgraded {
 }
 
 /// Where a slot of a secret is. Its number is what follows the last dot, so that no two slots meet.
-fn place(path: &str, slot: u64) -> String {
+pub(super) fn place(path: &str, slot: u64) -> String {
     ["./versions/", path, ".", &slot.to_string()].concat()
 }
 

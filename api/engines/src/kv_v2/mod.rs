@@ -14,6 +14,7 @@
 mod attribution;
 mod config;
 mod data;
+pub(crate) mod import;
 mod key;
 mod metadata;
 mod versions;

@@ -23,12 +23,12 @@ const DEFAULT: &str = "default";
 pub(super) struct Issuer {
     /// ID of the issuer.
     #[serde(rename = "issuer_id")]
-    id: String,
+    pub(super) id: String,
     /// Name of the issuer. Empty if it has none.
     #[serde(rename = "issuer_name")]
-    name: String,
+    pub(super) name: String,
     /// Public key of the CA, in OpenSSH `authorized_keys` format.
-    public_key: String,
+    pub(super) public_key: String,
     /// ID of the managed key, if the private key is in an HSM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) managed_key_id: Option<String>,

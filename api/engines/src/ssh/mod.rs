@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `keys.rs` | keys that sign, and keys that are made for who asks |
 //! | `issuers.rs` | the keys that a mount signs with |
+//! | `import.rs` | issuers of another server, with their IDs |
 //! | `roles.rs` | for whom, and for what |
 //! | `sign.rs` | certificates |
 //! | `otp.rs` | one-time passwords |
@@ -12,6 +13,7 @@
 //! - Private keys lie behind the HSM's layer, whatever the mount was made with.
 //! - A one-time password is stored as its hash, and goes with its first use.
 
+pub(crate) mod import;
 mod issuers;
 mod keys;
 mod managed;

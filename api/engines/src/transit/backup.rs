@@ -482,6 +482,12 @@ pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
     key.store_with(cx.store, &name, versions)
 }
 
+/// The key in a backup without its base64, and its versions.
+pub(super) async fn parse(json: &[u8]) -> Result<(Key, BTreeMap<u32, Version>), Failure> {
+    let whole: Whole = serde_json::from_slice(json).map_err(|_| invalid())?;
+    whole.read().await
+}
+
 fn invalid() -> Failure {
     Failure::bad("the backup is malformed or does not contain a valid key")
 }

@@ -26,7 +26,7 @@ use strongroom_kit::{
 use zeroize::Zeroizing;
 
 use super::{
-    bytes, keys,
+    backup, bytes, keys,
     kind::{Family, Kind},
     material::{self, Bytes, Derivation, HMAC_SIZES, Material, failed},
     ring::{Key, Ring, Version, encoded},
@@ -64,6 +64,15 @@ pub(super) async fn wrapping_key(cx: Cx<'_>, (): ()) -> Result<Data<PublicKey>, 
     let public_key = aside(move || Material::plain(Kind::Rsa4096, &key).public());
     let public_key = public_key.await??.unwrap_or_default();
     Ok(Data(PublicKey { public_key }))
+}
+
+/// Makes the latest version of the key in `json`, a backup without its base64, the mount's wrapping key.
+pub async fn transit_wrapping_key(cx: Cx<'_>, json: &[u8]) -> Result<(), Failure> {
+    let (key, mut versions) = Box::pin(backup::parse(json)).await?;
+    let latest = versions.pop_last().map(|(_, version)| version.key);
+    let latest = latest.filter(|secret| key.kind == Kind::Rsa4096 && !secret.reveal().is_empty());
+    let key = latest.ok_or_else(|| Failure::bad("the wrapping key is no private RSA-4096 key"))?;
+    cx.store.put("", &WrappingKey { key })
 }
 
 /// OAEP by the hash of this name.

@@ -53,6 +53,7 @@ use strongroom_kit::{
 };
 use zeroize::Zeroizing;
 
+pub use self::import::transit_wrapping_key;
 use ring::{Cache, Key, Settings};
 
 /// The table.
