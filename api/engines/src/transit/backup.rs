@@ -485,7 +485,7 @@ pub(super) async fn restore(cx: Cx<'_>, ask: Restore) -> Result<(), Failure> {
 /// The key in a backup without its base64, and its versions.
 pub(super) async fn parse(json: &[u8]) -> Result<(Key, BTreeMap<u32, Version>), Failure> {
     let whole: Whole = serde_json::from_slice(json).map_err(|_| invalid())?;
-    whole.read().await
+    Box::pin(whole.read()).await
 }
 
 fn invalid() -> Failure {

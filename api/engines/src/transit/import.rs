@@ -68,7 +68,7 @@ pub(super) async fn wrapping_key(cx: Cx<'_>, (): ()) -> Result<Data<PublicKey>, 
 
 /// Makes the latest version of the key in `json`, a backup without its base64, the mount's wrapping key.
 pub async fn transit_wrapping_key(cx: Cx<'_>, json: &[u8]) -> Result<(), Failure> {
-    let (key, mut versions) = Box::pin(backup::parse(json)).await?;
+    let (key, mut versions) = backup::parse(json).await?;
     let latest = versions.pop_last().map(|(_, version)| version.key);
     let latest = latest.filter(|secret| key.kind == Kind::Rsa4096 && !secret.reveal().is_empty());
     let key = latest.ok_or_else(|| Failure::bad("the wrapping key is no private RSA-4096 key"))?;

@@ -221,6 +221,12 @@ fn key_lengths(role: &mut Object) -> Result<Map<String, Value>, Problem> {
                 .map(|(kind, bits)| (kind, Some(vec![bits]))),
         );
     }
+    let is_restricted = !lists.is_empty();
+    // The source refuses a type without sizes.
+    lists.retain(|_, bits| bits.as_ref().is_some_and(|bits| !bits.is_empty()));
+    if is_restricted && lists.is_empty() {
+        return Err(Problem::new("allowed_user_key_lengths allows no key"));
+    }
     let lists = lists.into_iter();
     let lists = lists.map(|(kind, bits)| (kind, Value::from(bits.unwrap_or_default())));
     Ok(lists.collect())
