@@ -258,6 +258,17 @@ pub(crate) async fn keep_key(
     }
     check_name(&register.keys, name, "", "key")?;
     let id = made::uuid()?;
+    put_key(cx, &id, key)?;
+    register.keys.insert(id.clone(), name.to_owned());
+    if register.default_key.is_empty() {
+        register.default_key.clone_from(&id);
+    }
+    Ok((id, true))
+}
+
+/// Stores a key and its secret. The caller adds it to the register.
+pub(crate) fn put_key(cx: Cx<'_>, id: &str, key: &PrivateKey) -> Result<(), Failure> {
+    let public = BASE64_STANDARD.encode(key.public()?);
     let kind = key.kind();
     let (kind, bits) = (kind.name().to_owned(), kind.bits());
     let secret = KeySecret {
@@ -269,13 +280,8 @@ pub(crate) async fn keep_key(
         },
         managed: key.managed_id().map(str::to_owned),
     };
-    cx.store.put(&id, &secret)?;
-    cx.store.put(&id, &Key { kind, bits, public })?;
-    register.keys.insert(id.clone(), name.to_owned());
-    if register.default_key.is_empty() {
-        register.default_key.clone_from(&id);
-    }
-    Ok((id, true))
+    cx.store.put(id, &secret)?;
+    cx.store.put(id, &Key { kind, bits, public })
 }
 
 /// Removes a key and its secret.

@@ -50,6 +50,14 @@ impl Urls {
             && self.ocsp_servers.is_empty()
     }
 
+    /// Whether a certificate can hold all of them.
+    pub(crate) fn are_ascii(&mut self) -> bool {
+        let lists = self.lists();
+        lists
+            .iter()
+            .all(|(_, urls)| urls.iter().all(|url| url.is_ascii()))
+    }
+
     /// Finds what is no address, in Vault's words. Templates are looked at when they are filled in.
     pub(crate) fn check(&mut self) -> Result<(), Failure> {
         let is_template = self.enable_templating;

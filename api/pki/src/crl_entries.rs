@@ -1,6 +1,6 @@
 //! The encoded entries of a CRL. A node lists the revocations once, and then reads only what has changed.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use strongroom_kit::{Cx, Failure};
 
@@ -110,16 +110,19 @@ impl Entries {
 
     fn updated(&self, changes: &[Change], until: Position) -> Self {
         let removed = changes.iter().flat_map(|change| &change.removed);
-        let removed: BTreeMap<_, _> = removed
+        // Imported revocations may have the same time.
+        let mut removed: Vec<_> = removed
             .filter_map(|entry| Some((entry.at, entry_der(&entry.serial, entry.at)?)))
             .collect();
+        removed.sort_unstable();
         let mut entries = Self {
             since: self.since.clone(),
             until,
             ..Self::default()
         };
         let mut keep = |at: u64, der: &[u8]| {
-            if removed.get(&at).is_none_or(|removed| removed != der) {
+            let found = removed.binary_search_by(|one| (one.0, one.1.as_slice()).cmp(&(at, der)));
+            if found.is_err() {
                 entries.push(at, der);
             }
         };

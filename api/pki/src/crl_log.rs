@@ -176,6 +176,24 @@ pub(crate) async fn record(
     )
 }
 
+/// Starts a CRL whose `size` entries were imported. It follows the CRL with this `number`, and the revocation of the time `latest_at`.
+pub(crate) fn start(
+    cx: Cx<'_>,
+    crl: &str,
+    number: u64,
+    latest_at: u64,
+    size: u64,
+) -> Result<(), Failure> {
+    let old = List {
+        // 0 stands for a CRL without entries.
+        number: number.max(1),
+        changed_at: latest_at,
+        size: Some(size),
+        ..List::default()
+    };
+    append(cx, crl, old, None, Vec::new(), true).map(drop)
+}
+
 fn append(
     cx: Cx<'_>,
     crl: &str,

@@ -41,9 +41,14 @@ pub(crate) async fn initialize(cx: Cx<'_>) -> Result<(), Failure> {
         && Backfill::resume(cx, BACKFILL, 0).await?.is_some()
         && certs::serials(cx).await?.is_empty()
     {
-        Backfill::skip(cx, BACKFILL)?;
+        skip_backfill(cx)?;
     }
     Ok(())
+}
+
+/// Records that all certificates are indexed.
+pub(crate) fn skip_backfill(cx: Cx<'_>) -> Result<(), Failure> {
+    Backfill::skip(cx, BACKFILL)
 }
 
 /// Indexes up to `limit` further certificates, and commits its progress. Returns whether all are indexed.

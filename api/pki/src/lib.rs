@@ -17,6 +17,7 @@
 //! | `crl_lock.rs` | the queue of revocations and tidy steps |
 //! | `tidy.rs`, `auto_tidy.rs` | removing expired records, on request or periodically |
 //! | `expiry.rs`, `time_index.rs` | finding and removing expired certificates; indexes by time |
+//! | `import.rs` | the records of another server, for `strongroom operator import` |
 //! | `heavy.rs` | which work runs in the pool for CPU-heavy work |
 //! | `acme/` | certificates for programs that prove that they control a name |
 //!
@@ -52,6 +53,7 @@ mod expiry;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
 mod heavy;
+pub mod import;
 mod issue;
 mod issuer_keys;
 mod issuers;

@@ -130,7 +130,17 @@ pub(crate) async fn add(
 ) -> Result<Revocation, Failure> {
     let completes = !CrlSettings::load(cx).await?.auto_rebuild;
     let list = crl_log::record(cx, crl, Some(serial), Vec::new(), completes).await?;
-    let at = list.latest().at;
+    put(cx, serial, not_after, crl, list.latest().at)
+}
+
+/// Stores a revocation of the time `at`. The caller must record it in the state of its CRL.
+pub(crate) fn put(
+    cx: Cx<'_>,
+    serial: &str,
+    not_after: i64,
+    crl: &str,
+    at: u64,
+) -> Result<Revocation, Failure> {
     let name = format!("{}/{serial},{at}", entries(crl));
     cx.store.write(name, Some(nothing()), false);
     expiry::mark_revoked(cx, serial, not_after);

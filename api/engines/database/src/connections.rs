@@ -15,9 +15,9 @@ use crate::{
 
 /// That a new password is on its way to the database of this name.
 #[derive(Serialize, Deserialize)]
-struct Rotation {
+pub(crate) struct Rotation {
     /// Milliseconds since the Unix epoch.
-    since_ms: u64,
+    pub(crate) since_ms: u64,
 }
 
 impl Kept for Rotation {

@@ -4,6 +4,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | `import.rs` | the records of another server, for `strongroom operator import` |
 //! | `static_roles.rs` | passwords of users that are there anyway |
 //! | `rotation.rs` | rotates them |
 //! | `roles.rs` | users for a time |
@@ -35,6 +36,7 @@
 mod connections;
 mod details;
 mod drivers;
+pub mod import;
 mod locks;
 mod records;
 mod roles;

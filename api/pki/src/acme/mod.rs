@@ -8,6 +8,7 @@
 //! | `accounts.rs`, `orders.rs` | accounts; orders, authorizations, certificates |
 //! | `challenges.rs`, `reach.rs`, `dns.rs` | the proof; reaching the machine that gives it; DNS lookups |
 //! | `management.rs`, `tidy.rs`, `schedule.rs` | accounts as operators see them; removing expired orders and unused accounts; finding them |
+//! | `import.rs` | settings, accounts and bindings of another server |
 //!
 //! A directory is at `acme/`, and one for each role and issuer below their paths. A binding and an account are valid in one directory only,
 //! except accounts that were created at feature level 1, which cannot record theirs.
@@ -22,6 +23,7 @@ mod challenges;
 mod dns;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+pub(crate) mod import;
 mod jws;
 mod management;
 mod orders;

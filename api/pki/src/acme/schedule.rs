@@ -18,7 +18,7 @@ use crate::time_index::{self, Backfill, Index};
 pub(super) const OPEN_ORDERS: Index = Index("acme-orders");
 /// Orders, by the expiry of their certificate.
 pub(super) const ISSUED_ORDERS: Index = Index("acme-issued");
-/// The [`Owner`] records from before feature level 2, by the expiry of their certificate. They may have no order.
+/// The [`Owner`] records that are imported or from before feature level 2, by the expiry of their certificate. They may have no order.
 pub(super) const OWNERS: Index = Index("acme-owners");
 /// Accounts, by a time from which they may have been unused.
 pub(super) const ACCOUNTS: Index = Index("acme-accounts");
@@ -33,7 +33,7 @@ impl Kept for RecentOrder {
     const FOLDER: &str = "acme/recent-order";
 }
 
-/// When the last certificate expires that an account had before feature level 2.
+/// When the last certificate expires that an account had before feature level 2, or before it was imported.
 #[derive(Serialize, Deserialize)]
 struct LastExpiry {
     /// Seconds since the Unix epoch.
@@ -102,6 +102,11 @@ pub(super) async fn last_expiry(cx: Cx<'_>, account: &str) -> Result<Option<i64>
     Ok(last.map(|last| last.not_after))
 }
 
+/// See [`LastExpiry`].
+pub(super) fn set_last_expiry(cx: Cx<'_>, account: &str, not_after: i64) -> Result<(), Failure> {
+    cx.store.put(account, &LastExpiry { not_after })
+}
+
 /// Removes what is recorded here about an account.
 pub(super) fn forget_account(cx: Cx<'_>, account: &str) {
     cx.store.remove::<RecentOrder>(account);
@@ -166,7 +171,7 @@ async fn backfill_owners(cx: Cx<'_>, limit: usize) -> Result<bool, Failure> {
                 && expiry > last_expiry(cx, &account).await?
                 && cx.store.contains::<Account>(&account).await?
             {
-                cx.store.put(&account, &LastExpiry { not_after })?;
+                set_last_expiry(cx, &account, not_after)?;
             }
         }
         if !backfill.advance(cx, &serial).await? {

@@ -1,7 +1,0 @@
-//! pki
-
-use crate::{Error, job::*};
-
-pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
-    unimplemented!()
-}

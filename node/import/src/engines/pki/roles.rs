@@ -1,0 +1,129 @@
+//! Roles, with the forms that older versions stored.
+
+use std::net::IpAddr;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde_json::Value;
+use strongroom_kit::duration;
+
+use crate::{error::Problem, job::Job, source::object::Object};
+
+/// Each is false if a role is older than the field, whatever the default of new roles is.
+const FLAGS: [&str; 21] = [
+    "allow_any_name",
+    "allow_bare_domains",
+    "allow_glob_domains",
+    "allow_globs_in_identity_templates",
+    "allow_ip_sans",
+    "allow_localhost",
+    "allow_subdomains",
+    "allow_token_displayname",
+    "allowed_domains_template",
+    "allowed_uri_sans_template",
+    "basic_constraints_valid_for_non_ca",
+    "client_flag",
+    "code_signing_flag",
+    "email_protection_flag",
+    "enforce_hostnames",
+    "no_store",
+    "require_cn",
+    "server_flag",
+    "use_csr_common_name",
+    "use_csr_sans",
+    "use_pss",
+];
+
+pub(super) fn convert(job: &Job<'_, '_>, name: &str, json: &[u8]) -> Result<(), Problem> {
+    let mut role = Object::parse(json)?;
+    for field in FLAGS {
+        let is_set: bool = role.take(field)?;
+        role.set(field, is_set);
+    }
+    if role.take::<bool>("allow_base_domain")? {
+        role.set("allow_bare_domains", true);
+    }
+    for field in ["allow_wildcard_certificates", "generate_lease"] {
+        let is_set: Option<bool> = role.optional(field)?;
+        role.set(field, is_set.unwrap_or(true));
+    }
+    // A source without this field does not let a request choose the start of the validity period.
+    role.set("not_before_bound", "forbid");
+    role.copy_set(&[
+        "allowed_other_sans",
+        "allowed_serial_numbers",
+        "allowed_uri_sans",
+        "allowed_user_ids",
+        "cn_validations",
+        "country",
+        "ext_key_usage_oids",
+        "extended_key_usage_list=ext_key_usage",
+        "issuer=issuer_ref",
+        "key_bits",
+        "key_type",
+        "locality",
+        "not_after",
+        "not_after_bound",
+        "not_before",
+        "not_before_bound",
+        "policy_identifiers",
+        "postal_code",
+        "province",
+        "serial_number_source",
+        "signature_bits",
+        "street_address",
+    ]);
+    lists(&mut role)?;
+    ttl(&mut role, "ttl", "lease")?;
+    ttl(&mut role, "max_ttl", "lease_max")?;
+    let backdating = role.seconds("not_before_duration")?;
+    role.set("not_before_duration", backdating);
+    let networks: Vec<Value> = role.take("allowed_ip_sans_cidr")?;
+    let networks: Option<Vec<String>> = networks.iter().map(network).collect();
+    let networks = networks.ok_or_else(|| Problem::new("allowed_ip_sans_cidr is malformed"))?;
+    role.set("allowed_ip_sans_cidr", networks);
+    // No metadata is stored, and a role signs no CA.
+    role.ignore(&["no_store_metadata", "MaxPathLength"]);
+    job.write_once(&format!("roles/{name}"), &role.finish()?)?;
+    Ok(())
+}
+
+/// The lists that were once texts with commas. The text takes precedence.
+fn lists(role: &mut Object) -> Result<(), Problem> {
+    let mut base_domain: Option<String> = role.optional("allowed_base_domain")?;
+    for field in ["allowed_domains", "key_usage", "organization", "ou"] {
+        let mut list: Vec<String> = role.take(&format!("{field}_list"))?;
+        let legacy: String = role.take(field)?;
+        if !legacy.is_empty() {
+            list = legacy.split(',').map(str::to_owned).collect();
+        }
+        if field == "allowed_domains" {
+            let base = base_domain.take();
+            let base = base.filter(|base| !base.is_empty() && !list.contains(base));
+            list.extend(base);
+        }
+        role.set(field, list);
+    }
+    Ok(())
+}
+
+/// A TTL was once a text under the name of its field, and before that under the name `oldest`.
+fn ttl(role: &mut Object, field: &str, oldest: &str) -> Result<(), Problem> {
+    let mut seconds = role.seconds(&format!("{field}_duration"))?;
+    for name in [field, oldest] {
+        let text: String = role.take(name)?;
+        if seconds == 0 && !text.is_empty() {
+            seconds = duration::parse_rounding_up(&text)
+                .ok_or_else(|| Problem::Record(format!("{name} is not a duration")))?;
+        }
+    }
+    role.set(field, seconds);
+    Ok(())
+}
+
+/// The CIDR notation of Go's `net.IPNet`.
+fn network(stored: &Value) -> Option<String> {
+    let address: IpAddr = stored.get("IP")?.as_str()?.parse().ok()?;
+    let mask = BASE64_STANDARD.decode(stored.get("Mask")?.as_str()?).ok()?;
+    let bits: u32 = mask.iter().map(|byte| byte.count_ones()).sum();
+    Some(format!("{address}/{bits}"))
+}

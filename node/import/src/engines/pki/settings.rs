@@ -1,0 +1,99 @@
+//! `config/urls`, `config/cluster`, `config/crl` and `config/auto-tidy`.
+
+use std::time::Duration;
+
+use strongroom_kit::{Fields, duration};
+use strongroom_pki::import;
+
+use crate::{Effect, Error, error::Problem, job::Job, source::object::Object};
+
+pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
+    job.record("urls", |json| {
+        let fields = urls(Object::parse(json)?)?;
+        job.run(async |cx| import::urls(cx, &fields))
+    })?;
+    job.record("config/cluster", |json| {
+        let mut config = Object::parse(json)?;
+        config.copy_set(&["aia_path", "path"]);
+        job.write("config/cluster", &config.finish()?)
+    })?;
+    job.record("config/crl", |json| {
+        job.write("config/crl", &crl(job, Object::parse(json)?)?)
+    })?;
+    job.record("config/auto-tidy", |json| {
+        job.write("config/auto-tidy", &auto_tidy(Object::parse(json)?)?)
+    })?;
+    Ok(())
+}
+
+/// The URLs of a mount or of an issuer.
+pub(super) fn urls(mut urls: Object) -> Result<Fields, Problem> {
+    urls.copy_set(&[
+        "crl_distribution_points",
+        "delta_crl_distribution_points",
+        "enable_templating",
+        "issuing_certificates",
+        "ocsp_servers",
+    ]);
+    urls.finish()
+}
+
+fn crl(job: &Job<'_, '_>, mut config: Object) -> Result<Fields, Problem> {
+    config.copy_set(&[
+        "allow_expired_cert_revocation",
+        "auto_rebuild",
+        "auto_rebuild_grace_period",
+        "delta_rebuild_interval",
+        "disable",
+        "enable_delta",
+        "expiry",
+        "max_crl_entries",
+        "ocsp_disable",
+        "ocsp_expiry",
+    ]);
+    for field in [
+        "cross_cluster_revocation",
+        "unified_crl",
+        "unified_crl_on_existing_paths",
+    ] {
+        if config.take::<bool>(field)? {
+            let reason = format!("{field} is not supported: CRLs list this cluster's revocations");
+            job.note(Effect::NotImported, "config/crl", reason);
+        }
+    }
+    config.ignore(&["version"]);
+    config.finish()
+}
+
+fn auto_tidy(mut config: Object) -> Result<Fields, Problem> {
+    config.copy_set(&[
+        "enabled",
+        "maintain_stored_certificate_counts",
+        "page_size",
+        "publish_stored_certificate_count_metrics",
+        "tidy_acme",
+        "tidy_cert_store",
+        "tidy_cross_cluster_revoked_certs",
+        "tidy_expired_issuers",
+        "tidy_invalid_certs",
+        "tidy_move_legacy_ca_bundle",
+        "tidy_revocation_queue",
+        "tidy_revoked_cert_issuer_associations",
+        "tidy_revoked_certs",
+    ]);
+    config.copy_durations(&[
+        "acme_account_safety_buffer",
+        "interval_duration",
+        "issuer_safety_buffer",
+        "max_startup_backoff_duration",
+        "min_startup_backoff_duration",
+        "revocation_queue_safety_buffer",
+        "revoked_safety_buffer",
+        "safety_buffer",
+    ])?;
+    let pause = Duration::from_nanos(config.take("pause_duration")?);
+    config.set("pause_duration", duration::go(pause));
+    // There are no such records to tidy.
+    config.ignore(&["tidy_cert_metadata", "tidy_cmpv2_nonce_store"]);
+    config.finish()
+}
