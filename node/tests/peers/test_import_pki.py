@@ -146,7 +146,8 @@ def fill_others(source):
         username_template="u{{random 8}}",
         **common,
     )
-    source.write("db/config/mysql", plugin_name="mysql-database-plugin", connection_url=f"u:p@tcp(127.0.0.1:{free_port()})/", **common)
+    dsn = f"{{{{username}}}}:{{{{password}}}}@tcp(127.0.0.1:{free_port()})/"
+    source.write("db/config/mysql", plugin_name="mysql-database-plugin", connection_url=dsn, **common)
     statements = {f"{kind}_statements": [f"SELECT '{kind}', 1"] for kind in ["creation", "revocation", "rollback", "renew"]}
     source.write("db/roles/app", db_name="postgres", default_ttl="1h", max_ttl="2h", **statements)
     source.write("sys/mounts/mq", type="rabbitmq")

@@ -48,6 +48,12 @@ pub async fn acme_settings(cx: Cx<'_>, given: &Fields) -> Result<(), Failure> {
     ) {
         return Err(Failure::bad("its eab_policy is not supported"));
     }
+    let resolver = &settings.dns_resolver;
+    if !resolver.is_empty() && resolver.parse::<std::net::SocketAddr>().is_err() {
+        return Err(Failure::bad(
+            "its dns_resolver is not an IP address and a port",
+        ));
+    }
     reach::check_ranges(&settings.challenge_excluded_ip_ranges)?;
     reach::check_ranges(&settings.challenge_permitted_ip_ranges)?;
     keep_nonce_key(cx).await?;

@@ -96,6 +96,7 @@ fn issuer(job: &Job<'_, '_>, id: &str, mut stored: Object) -> Result<NewIssuer, 
     let usage = USAGES.iter().filter(|(bit, _)| bits & bit != 0);
     let behavior = NOT_AFTER_BEHAVIORS
         .get(stored.take::<usize>("not_after_behavior")?)
+        .copied()
         .ok_or_else(|| Problem::new("its leaf_not_after_behavior is not supported"))?;
     let algorithm = signature_algorithm(stored.take("revocation_signature_algorithm")?);
     if algorithm.is_none() {

@@ -72,7 +72,9 @@ fn legacy_revocations_are_on_the_first_crl_until_tidy_removes_them() {
 
 #[test]
 fn a_malformed_revocation_disables_crls_and_ocsp() {
-    let converted = legacy_mount(&[("revoked/0e", json!({"certificate_bytes": "AAAA"}))]);
+    let mut converted = legacy_mount(&[("revoked/0e", json!({"certificate_bytes": "AAAA"}))]);
+    // The process caches CRLs by accessor.
+    converted.mount.accessor = "pki_malformed";
     let effects: Vec<_> = converted.findings.iter().map(|it| it.effect).collect();
     assert_eq!(effects, [Effect::NotImported, Effect::Disabled]);
     assert_eq!(
