@@ -31,6 +31,7 @@ mod cloud;
 pub mod fuzz;
 mod gcp;
 mod github;
+pub mod import;
 mod jose;
 mod jwt;
 mod kubernetes;

@@ -23,6 +23,7 @@ use strongroom_kit::{
 use crate::hmac;
 
 mod expiry;
+pub mod import;
 mod login;
 mod secret_id;
 #[cfg(test)]
@@ -105,6 +106,9 @@ struct Role {
     key: Secret,
     /// `role_id` is not set here.
     settings: Settings,
+    /// Some of its secret IDs may have an imported accessor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_imported_accessors: bool,
 }
 
 impl Kept for Role {
@@ -133,6 +137,7 @@ impl Role {
             folder: made::uuid()?,
             key: made::base62(32)?.into(),
             settings: Settings::new(),
+            has_imported_accessors: false,
         })
     }
 }

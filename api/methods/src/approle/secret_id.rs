@@ -2,13 +2,18 @@
 //!
 //! Invariant: a secret id is stored nowhere. Its accessor follows from it, by an HMAC under a key that only the role has, and what it may
 //! do is stored under the accessor. So one read finds it, nothing is compared, and an accessor is of no use for a login.
+//!
+//! An imported secret ID is stored in the same way, but keeps the accessor that it had. An empty row beside it, named
+//! `<accessor>.<name of the record>`, leads from that accessor to the record, and expires and is deleted with it.
+
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Kept, Keys, Name, Seconds, Secret, addresses, fields::Texts, made,
-    table::is_name,
+    page::Page, table::is_name,
 };
 
 use super::{Role, expiry, need};
@@ -24,11 +29,14 @@ pub(super) struct SecretId {
     pub(super) metadata: Texts,
     /// Logins it is still good for; 0: any number.
     pub(super) num_uses: u64,
-    ttl: Seconds,
-    created_ms: u64,
+    pub(super) ttl: Seconds,
+    pub(super) created_ms: u64,
     pub(super) updated_ms: u64,
     /// 0: never.
     pub(super) expires_ms: u64,
+    /// Empty unless it was imported.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub(super) imported_accessor: String,
 }
 
 impl Kept for SecretId {
@@ -40,6 +48,22 @@ impl SecretId {
     /// Whether it has not expired.
     fn lives(&self, now_ms: u64) -> bool {
         self.expires_ms == 0 || now_ms < self.expires_ms
+    }
+
+    /// Where the row of its imported accessor is, if it is stored at `place`.
+    pub(super) fn accessor_place(&self, place: &str) -> Option<String> {
+        let accessor = &self.imported_accessor;
+        let (folder, name) = place.split_once('/').filter(|_| !accessor.is_empty())?;
+        Some(format!("{folder}/{accessor}.{name}"))
+    }
+
+    /// Removes the rows that lead to it.
+    fn unlink(&self, cx: Cx<'_>, place: &str) {
+        expiry::forget(cx, place, self.expires_ms);
+        if let Some(place) = self.accessor_place(place) {
+            cx.store.remove::<Self>(&place);
+            expiry::forget(cx, &place, self.expires_ms);
+        }
     }
 }
 
@@ -70,24 +94,49 @@ impl Role {
         let stored = cx.store.get::<SecretId>(&place).await?;
         let living = stored.filter(|secret_id| secret_id.lives(cx.request.now_ms));
         Ok(living.map(|secret_id| Found {
-            accessor,
+            accessor: match secret_id.imported_accessor.as_str() {
+                "" => accessor,
+                imported => imported.to_owned(),
+            },
             place,
             secret_id,
         }))
+    }
+
+    /// The name of the record that `accessor` stands for.
+    async fn record_name(&self, cx: Cx<'_>, accessor: &str) -> Result<String, Failure> {
+        if !self.has_imported_accessors {
+            return Ok(accessor.to_owned());
+        }
+        let page = Page {
+            after: format!("{accessor}."),
+            limit: Some(1),
+        };
+        let next = cx.store.names_page::<SecretId>(&self.folder, &page).await?;
+        let name = next.first().and_then(|row| row.strip_prefix(&page.after));
+        Ok(name.unwrap_or(accessor).to_owned())
     }
 }
 
 impl Found {
     pub(super) fn destroy(&self, cx: Cx<'_>) {
         cx.store.remove::<SecretId>(&self.place);
-        expiry::forget(cx, &self.place, self.secret_id.expires_ms);
+        self.secret_id.unlink(cx, &self.place);
     }
 }
 
 pub(super) async fn accessors(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Keys>, Failure> {
     let role = need(cx, &name).await?;
     let page = cx.page()?;
-    Keys::of(cx.store.names_page::<SecretId>(&role.folder, &page).await?)
+    if !role.has_imported_accessors {
+        return Keys::of(cx.store.names_page::<SecretId>(&role.folder, &page).await?);
+    }
+    let rows = cx.store.names::<SecretId>(&role.folder).await?;
+    let links = rows.iter().filter_map(|row| row.split_once('.'));
+    let imported: BTreeSet<_> = links.map(|(_, name)| name).collect();
+    let accessors = rows.iter().filter(|row| !imported.contains(row.as_str()));
+    let accessors = accessors.filter_map(|row| row.split('.').next());
+    Keys::of(page.of_unsorted(accessors.map(str::to_owned).collect()))
 }
 
 /// Parameters of a new secret ID.
@@ -172,7 +221,7 @@ pub(super) async fn take(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Made>, Failu
         if old.lives(cx.request.now_ms) {
             return Err(Failure::bad("SecretID is already registered"));
         }
-        expiry::forget(cx, &place, old.expires_ms);
+        old.unlink(cx, &place);
     }
     let now_ms = cx.request.now_ms;
     let made = SecretId {
@@ -183,6 +232,7 @@ pub(super) async fn take(cx: Cx<'_>, wanted: Wanted) -> Result<Data<Made>, Failu
         ttl: Seconds(ttl),
         created_ms: now_ms,
         updated_ms: now_ms,
+        imported_accessor: String::new(),
         expires_ms: if ttl == 0 {
             0
         } else {
@@ -324,10 +374,13 @@ impl Accessor {
             return Err(Failure::bad("missing secret_id_accessor"));
         }
         let role = need(cx, &self.name).await?;
-        if !is_name(&self.secret_id_accessor) {
+        let accessor = self.secret_id_accessor;
+        if !is_name(&accessor) || accessor.contains('.') {
             return Err(Failure::NotFound);
         }
-        let found = role.find_accessor(cx, self.secret_id_accessor).await?;
+        let name = role.record_name(cx, &accessor).await?;
+        let found = role.find_accessor(cx, name).await?;
+        let found = found.filter(|found| found.accessor == accessor);
         found.ok_or(Failure::NotFound)
     }
 }

@@ -43,6 +43,14 @@ mod sts;
 mod tests;
 mod xml;
 
+pub use self::{
+    ec2::{
+        access_list::{ImportedInstance, import_instance},
+        deny_list::import_denied_tag,
+    },
+    role::{ImportedRole, import_role},
+};
+
 const UNSUPPORTED_CLIENT: &[Unsupported] =
     &[Unsupported::ignored("role_arn", cloud::NO_FEDERATION)];
 

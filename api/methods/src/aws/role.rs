@@ -6,12 +6,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Kept, Seconds, TokenSettings, made, with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, Secret, TokenSettings, made,
+    with_token_settings,
 };
 
 use super::{
     Arn,
     account::{Account, LookupError},
+    ec2::role_tag,
     iam, partition,
 };
 use crate::{
@@ -339,4 +341,37 @@ async fn unique_ids(cx: Cx<'_>, role: &Role) -> Result<Vec<String>, Failure> {
         }
     }
     Ok(ids)
+}
+
+/// What an imported role has besides the fields of a request.
+pub struct ImportedRole {
+    /// Names entity aliases.
+    pub role_id: String,
+    /// The unique IDs of its principals; `None` if it binds by name.
+    pub principal_ids: Option<Vec<String>>,
+    /// Has signed its role tags.
+    pub tag_key: Secret,
+}
+
+/// Creates a role without resolving its principals.
+pub async fn import_role(
+    cx: Cx<'_>,
+    name: &str,
+    fields: &Fields,
+    imported: ImportedRole,
+) -> Result<(), Failure> {
+    crate::import::checked_name(&imported.role_id).map_err(|_| Failure::bad("invalid role_id"))?;
+    let mut by_name = Map::clone(fields);
+    by_name.insert("resolve_aws_unique_ids".to_owned(), false.into());
+    let request = crate::import::change::<Role>(name, &Fields::from(by_name))?;
+    let name = request.name.clone();
+    Box::pin(change(cx, request)).await?;
+    let mut role: Role = cx.store.need(&name).await?;
+    role.role_id = imported.role_id;
+    role.resolve_aws_unique_ids = Some(imported.principal_ids.is_some());
+    role.bound_iam_principal_id = imported.principal_ids.unwrap_or_default();
+    if !role.role_tag.is_empty() {
+        role_tag::import_key(cx, &role, imported.tag_key)?;
+    }
+    cx.store.put(&name, &role)
 }

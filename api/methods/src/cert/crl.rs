@@ -36,7 +36,7 @@ static FETCHED: LazyLock<Memory<Revoked, CallError>> = LazyLock::new(|| Memory::
 /// What is on a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Revoked {
-    /// Who has issued the certificates: the name in DER, in hexadecimal digits.
+    /// Who has issued the certificates: the name in DER, in hexadecimal digits. Empty in an imported list, which holds for any issuer.
     issuer: String,
     /// Decimal.
     serials: BTreeSet<String>,
@@ -114,7 +114,8 @@ pub(super) async fn is_revoked(cx: Cx<'_>, chain: &[Facts]) -> Result<bool, Fail
         };
         let listed = |revoked: &Revoked| {
             chain.iter().find(|one| {
-                revoked.serials.contains(&one.serial) && revoked.issuer == hex(&one.issuer)
+                revoked.serials.contains(&one.serial)
+                    && (revoked.issuer.is_empty() || revoked.issuer == hex(&one.issuer))
             })
         };
         // Either may be the newer one: this node may have been unable to fetch what the leader has stored.
@@ -229,4 +230,24 @@ pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
     need(cx, &name).await?;
     cx.store.remove::<List>(&name.to_lowercase());
     Ok(())
+}
+
+/// Stores a CRL of which only the decimal serial numbers are known, so they count for any issuer. `url` may be empty, and is not fetched.
+pub fn import_crl(
+    cx: Cx<'_>,
+    name: &str,
+    url: String,
+    serials: BTreeSet<String>,
+) -> Result<(), Failure> {
+    let is_decimal = |serial: &String| serial.bytes().all(|byte| byte.is_ascii_digit());
+    crate::require(
+        serials.iter().all(is_decimal),
+        "a serial number is negative or malformed",
+    )?;
+    let revoked = Revoked {
+        issuer: String::new(),
+        serials,
+    };
+    cx.store
+        .put(&crate::import::checked_name(name)?, &List { url, revoked })
 }

@@ -21,6 +21,8 @@ mod role;
 #[cfg(test)]
 mod tests;
 
+pub use self::crl::import_crl;
+
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("cert", "Authenticates clients with a TLS client certificate", [

@@ -21,6 +21,8 @@ mod role;
 #[cfg(test)]
 mod tests;
 
+pub use self::role::import_role;
+
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("gcp", "Authenticates Google Cloud service accounts and instances with a signed JWT", [

@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Kept, Seconds, TokenSettings, made, with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, TokenSettings, made,
+    with_token_settings,
 };
 
 use super::login::Workload;
@@ -327,4 +328,21 @@ pub(super) async fn edit_labels(cx: Cx<'_>, edit: Edit) -> Result<Answer, Failur
     });
     edit.apply(labels)?;
     role.save(cx, &edit.name)
+}
+
+/// Creates a role with this ID, which names entity aliases; with a new one if it is empty.
+pub async fn import_role(
+    cx: Cx<'_>,
+    name: &str,
+    fields: &Fields,
+    role_id: String,
+) -> Result<Answer, Failure> {
+    let request = crate::import::change::<Role>(name, fields)?;
+    let name = request.name.clone();
+    let response = change(cx, request).await?;
+    if !role_id.is_empty() {
+        let role: Role = cx.store.need(&name).await?;
+        cx.store.put(&name, &Role { role_id, ..role })?;
+    }
+    Ok(response)
 }

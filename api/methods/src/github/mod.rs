@@ -10,9 +10,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
-    Alias, Answer, Change, Cx, Data, Endpoints, Failure, Grant, Kept, Name, Seconds, Secret,
-    TokenSettings, addresses, delete, list, names, read, table::is_name, with_token_settings,
-    write,
+    Alias, Answer, Change, Cx, Data, Endpoints, Failure, Fields, Grant, Kept, Name, Seconds,
+    Secret, TokenSettings, addresses, delete, list, names, read, table::is_name,
+    with_token_settings, write,
 };
 
 use self::api::{Account, Api, Team};
@@ -88,16 +88,7 @@ async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> 
         )
     };
     let before = which(&old);
-    let mut new = change.onto(Some(old))?;
-    cloud::older_names!(cx, change, new: max_ttl token_max_ttl, ttl token_ttl);
-    if !new.base_url.is_empty() && !new.base_url.ends_with('/') {
-        new.base_url.push('/');
-    }
-    new.settle_at(cx.store.feature_level())?;
-    require(
-        is_name(&new.organization),
-        "organization is a required parameter",
-    )?;
+    let mut new = changed(cx, &change, old)?;
     if new.organization_id == 0 || (before != which(&new) && !change.names("organization_id")) {
         let api = Api {
             base: &new.base_url,
@@ -119,6 +110,27 @@ async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> 
         new.organization_id = found.map_err(unknown)?.id;
     }
     cx.store.put("", &new)
+}
+
+fn changed(cx: Cx<'_>, change: &Change<Settings>, old: Settings) -> Result<Settings, Failure> {
+    let mut new = change.onto(Some(old))?;
+    cloud::older_names!(cx, change, new: max_ttl token_max_ttl, ttl token_ttl);
+    if !new.base_url.is_empty() && !new.base_url.ends_with('/') {
+        new.base_url.push('/');
+    }
+    new.settle_at(cx.store.feature_level())?;
+    require(
+        is_name(&new.organization),
+        "organization is a required parameter",
+    )?;
+    Ok(new)
+}
+
+/// Stores the configuration without looking up the organization. Without `organization_id`, the first login sets it.
+pub fn import_config(cx: Cx<'_>, fields: &Fields) -> Result<(), Failure> {
+    let change = crate::import::parse::<Change<Settings>>(fields)?;
+    cx.store
+        .put("", &changed(cx, &change, Settings::default())?)
 }
 
 const TEAM: bool = true;
@@ -187,7 +199,7 @@ struct Login {
 async fn login(cx: Cx<'_>, Login { token }: Login) -> Result<Grant, Failure> {
     require(!token.reveal().is_empty(), "missing token")?;
     let settings = cx.store.get::<Settings>("").await?;
-    let settings = settings.ok_or_else(|| Failure::bad("configuration has not been set"))?;
+    let mut settings = settings.ok_or_else(|| Failure::bad("configuration has not been set"))?;
     if !addresses::admit(&settings.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
@@ -198,6 +210,15 @@ async fn login(cx: Cx<'_>, Login { token }: Login) -> Result<Grant, Failure> {
     let user: Account = api.get("user").await?;
     require(!user.login.is_empty(), "GitHub's response has no user name")?;
     let organizations = api.all::<Account>("user/orgs").await?;
+    // Only an imported configuration can lack the ID.
+    if settings.organization_id == 0
+        && let Some(named) = organizations
+            .iter()
+            .find(|one| one.login.eq_ignore_ascii_case(&settings.organization))
+    {
+        settings.organization_id = named.id;
+        cx.store.put("", &settings)?;
+    }
     let organization = organizations
         .iter()
         .find(|one| one.id == settings.organization_id);

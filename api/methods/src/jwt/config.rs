@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Cx, Failure, Feature, Kept, Secret, fields, remote::Trust};
+use strongroom_kit::{Answer, Cx, Failure, Feature, Fields, Kept, Secret, fields, remote::Trust};
 
 use super::{
     keys::{self, Source},
@@ -294,16 +294,7 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
 }
 
 pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Failure> {
-    new.default_role = new.default_role.to_lowercase();
-    for pem in &mut new.jwt_validation_pubkeys {
-        *pem = pem.trim().to_owned();
-    }
-    let mut answer = Answer::default();
-    if let Some((base, _)) = new.oidc_discovery_url.split_once(WELL_KNOWN) {
-        answer = answer.warn(format!("'oidc_discovery_url' was shortened to {base:?}"));
-        new.oidc_discovery_url = base.to_owned();
-    }
-    new.check()?;
+    let mut answer = settle(&mut new)?;
     answer
         .warnings
         .extend(providers::check(cx, &new.provider_config).await?);
@@ -319,9 +310,37 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
         }
         answer = answer.warn(why);
     }
+    save(cx, &new).await?;
+    Ok(answer)
+}
+
+/// Normalizes and checks `new`. Returns the warnings.
+fn settle(new: &mut Settings) -> Result<Answer, Failure> {
+    new.default_role = new.default_role.to_lowercase();
+    for pem in &mut new.jwt_validation_pubkeys {
+        *pem = pem.trim().to_owned();
+    }
+    let mut answer = Answer::default();
+    if let Some((base, _)) = new.oidc_discovery_url.split_once(WELL_KNOWN) {
+        answer = answer.warn(format!("'oidc_discovery_url' was shortened to {base:?}"));
+        new.oidc_discovery_url = base.to_owned();
+    }
+    new.check()?;
+    Ok(answer)
+}
+
+async fn save(cx: Cx<'_>, new: &Settings) -> Result<(), Failure> {
     if cx.store.get::<StateKey>("").await?.is_none() {
         cx.store.put("", &StateKey::new()?)?;
     }
-    cx.store.put("", &new)?;
-    Ok(answer)
+    cx.store.put("", new)
+}
+
+/// Stores the configuration without fetching keys or loading a provider's credentials.
+pub async fn import_config(cx: Cx<'_>, fields: &Fields) -> Result<(), Failure> {
+    let mut new: Settings = crate::import::parse(fields)?;
+    settle(&mut new)?;
+    providers::check_values(cx, &new.provider_config)?;
+    new.fit(cx.store.feature_level());
+    save(cx, &new).await
 }

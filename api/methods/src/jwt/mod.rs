@@ -25,6 +25,8 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub use self::config::import_config;
+
 #[rustfmt::skip]
 const CALLBACK: &[Unsupported] = &[
     Unsupported::ignored("confirmation",      "callback_mode direct is not implemented"),

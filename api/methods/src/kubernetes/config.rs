@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Kept, Secret, remote::Trust};
+use strongroom_kit::{Answer, Cx, Data, Failure, Feature, Fields, Kept, Secret, remote::Trust};
 use zeroize::Zeroizing;
 
 use crate::jose::{compact, key_of_pem};
@@ -94,6 +94,19 @@ pub(super) async fn show(cx: Cx<'_>, (): ()) -> Result<Data<Shown>, Failure> {
 }
 
 pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Failure> {
+    settle(cx, &mut new)?;
+    let trust = new.trust().await.map_err(Failure::BadRequest)?;
+    let mut answer = Answer::default();
+    if let Err(why) = trust.check() {
+        // Vault takes it, and every login fails then.
+        answer = answer.warn(format!("kubernetes_ca_cert cannot be used: {why}"));
+    }
+    cx.store.put("", &new)?;
+    Ok(answer)
+}
+
+/// Normalizes and checks `new`.
+fn settle(cx: Cx<'_>, new: &mut Settings) -> Result<(), Failure> {
     new.kubernetes_host = new.kubernetes_host.trim().to_owned();
     new.token_reviewer_jwt = compact(new.token_reviewer_jwt.reveal()).into_owned().into();
     if new.kubernetes_host.is_empty() {
@@ -122,14 +135,14 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
     if new.pem_keys.iter().any(|pem| key_of_pem(pem).is_none()) {
         return Err(Failure::bad("data does not contain any valid public keys"));
     }
-    let trust = new.trust().await.map_err(Failure::BadRequest)?;
-    let mut answer = Answer::default();
-    if let Err(why) = trust.check() {
-        // Vault takes it, and every login fails then.
-        answer = answer.warn(format!("kubernetes_ca_cert cannot be used: {why}"));
-    }
-    cx.store.put("", &new)?;
-    Ok(answer)
+    Ok(())
+}
+
+/// Stores the configuration without reading the pod's CA certificate.
+pub fn import_config(cx: Cx<'_>, fields: &Fields) -> Result<(), Failure> {
+    let mut new: Settings = crate::import::parse(fields)?;
+    settle(cx, &mut new)?;
+    cx.store.put("", &new)
 }
 
 impl Settings {

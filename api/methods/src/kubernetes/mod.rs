@@ -18,6 +18,8 @@ mod selector;
 mod tests;
 mod yaml;
 
+pub use self::config::import_config;
+
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("kubernetes", "Authenticates Kubernetes pods with their service account token", [

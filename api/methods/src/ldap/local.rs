@@ -116,3 +116,24 @@ pub(super) async fn remove<T: Kept>(cx: Cx<'_>, Name { name }: Name) -> Result<(
     cx.store.remove::<T>(&place(cx, &name).await?);
     Ok(())
 }
+
+/// Stores a group's mapping under exactly this name: one that `case_sensitive_names` hides stays hidden.
+pub fn import_group(cx: Cx<'_>, name: &str, mut policies: Vec<String>) -> Result<(), Failure> {
+    require(is_storable(name), "its name is not valid in Strongroom")?;
+    normalize_policies(&mut policies);
+    cx.store.put(name, &Group { policies })
+}
+
+/// Stores a user's mapping under exactly this name.
+pub fn import_user(
+    cx: Cx<'_>,
+    name: &str,
+    mut groups: Vec<String>,
+    mut policies: Vec<String>,
+) -> Result<(), Failure> {
+    require(is_storable(name), "its name is not valid in Strongroom")?;
+    normalize_policies(&mut policies);
+    groups.retain(|group| !group.is_empty());
+    let groups = groups.join(",");
+    cx.store.put(name, &User { groups, policies })
+}

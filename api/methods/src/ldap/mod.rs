@@ -30,6 +30,8 @@ mod rotation;
 #[cfg(test)]
 mod tests;
 
+pub use self::local::{import_group, import_user};
+
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("ldap", "Authenticates users with a username and password in an LDAP directory", [

@@ -7,15 +7,15 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Alias, Change, Cx, Data, Endpoints, Failure, Grant, Kept, Name, Seconds, Secret, TokenSettings,
-    addresses, delete, encoding,
+    Alias, Change, Cx, Data, Endpoints, Failure, Fields, Grant, Kept, Name, Seconds, Secret,
+    TokenSettings, addresses, delete, encoding,
     fields::Texts,
     list, names, read,
     settings::{UNSUPPORTED, normalize_policies},
     with_token_settings, write,
 };
 
-use self::password::{Turn, is_bcrypt};
+use self::password::{Turn, is_any_bcrypt, is_bcrypt};
 use crate::{
     lockout::{self, Attempt},
     policies_as_text,
@@ -102,6 +102,18 @@ async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
     let old = find(cx, &change.name).await?;
     let is_new = old.is_none();
     let User { mut hash, settings } = old.unwrap_or_default();
+    let mut settings = changed(cx, &change, settings)?;
+    let (password, ready) = (settings.password.take(), settings.password_hash.take());
+    match new_hash(password.unwrap_or_default(), ready.unwrap_or_default()).await? {
+        Some(new) => hash = new,
+        None if is_new => return Err(no_password()),
+        None => {}
+    }
+    cx.store.put(&change.name.to_lowercase(), &User { hash, settings })
+}
+
+#[rustfmt::skip]
+fn changed(cx: Cx<'_>, change: &Change<Settings>, settings: Settings) -> Result<Settings, Failure> {
     let mut settings = change.onto(Some(settings))?;
     settings.policies.iter_mut().for_each(normalize_policies);
     if let Some(blocks) = &mut settings.bound_cidrs {
@@ -112,13 +124,7 @@ async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
     change.renamed(("policies", &mut settings.policies), ("token_policies", &mut settings.token_policies));
     change.renamed(("ttl", &mut settings.ttl), ("token_ttl", &mut settings.token_ttl));
     settings.settle_at(cx.store.feature_level())?;
-    let (password, ready) = (settings.password.take(), settings.password_hash.take());
-    match new_hash(password.unwrap_or_default(), ready.unwrap_or_default()).await? {
-        Some(new) => hash = new,
-        None if is_new => return Err(no_password()),
-        None => {}
-    }
-    cx.store.put(&change.name.to_lowercase(), &User { hash, settings })
+    Ok(settings)
 }
 
 fn no_password() -> Failure {
@@ -219,7 +225,7 @@ async fn login(
         return Err(Failure::Denied);
     }
     attempt.succeeded(cx);
-    if is_bcrypt(user.hash.reveal()) {
+    if is_any_bcrypt(user.hash.reveal()) {
         user.hash = Turn::wait().await?.hash(password).await?;
         cx.store.put(&name, &user)?;
     }
@@ -256,4 +262,15 @@ async fn renew(cx: Cx<'_>, Renewal { name, policies }: Renewal) -> Result<TokenS
         return Err(Failure::bad("policies have changed, not renewing"));
     }
     Ok(settings.token_settings())
+}
+
+/// Creates a user with a bcrypt hash of any cost. `fields` have no password.
+pub fn import_user(cx: Cx<'_>, name: &str, fields: &Fields, hash: Secret) -> Result<(), Failure> {
+    crate::require(
+        is_any_bcrypt(hash.reveal()),
+        "the password hash is not a valid bcrypt hash",
+    )?;
+    let change = crate::import::change::<Settings>(name, fields)?;
+    let settings = changed(cx, &change, Settings::default())?;
+    cx.store.put(&change.name, &User { hash, settings })
 }

@@ -89,7 +89,7 @@ fn hash(password: &str) -> password_hash::Result<String> {
 }
 
 fn matches(password: &str, hash: &str) -> bool {
-    if is_bcrypt(hash) {
+    if is_any_bcrypt(hash) {
         return bcrypt::verify(password, hash).unwrap_or(false);
     }
     let hash = PasswordHash::new(hash);
@@ -103,6 +103,11 @@ fn matches(password: &str, hash: &str) -> bool {
 /// Whether it is such a hash as Vault takes in place of a password, and one that can be checked in a second.
 pub(super) fn is_bcrypt(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok_and(|parts| (4..=14).contains(&parts.get_cost()))
+}
+
+/// Of any cost, as an imported hash may be.
+pub(super) fn is_any_bcrypt(hash: &str) -> bool {
+    HashParts::from_str(hash).is_ok()
 }
 
 #[cfg(test)]

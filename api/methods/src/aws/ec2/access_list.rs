@@ -168,3 +168,34 @@ pub(in crate::aws) async fn show(
         role: entry.role,
     }))
 }
+
+/// An imported entry of the identity access list.
+pub struct ImportedInstance {
+    /// The role of its first login.
+    pub role: String,
+    /// Empty if it may not log in again.
+    pub nonce: Secret,
+    /// As in its latest identity document.
+    pub pending_time: String,
+    /// Milliseconds since the Unix epoch, as are the other times.
+    pub created_ms: u64,
+    /// Its latest login or renewal.
+    pub updated_ms: u64,
+    /// When the entry may be tidied.
+    pub expires_ms: u64,
+}
+
+/// Adds an instance to the identity access list.
+pub fn import_instance(cx: Cx<'_>, id: &str, new: ImportedInstance) -> Result<(), Failure> {
+    crate::import::checked_name(id)?;
+    let entry = KnownInstance {
+        role: new.role,
+        first_nonce: new.nonce.clone(),
+        nonce: new.nonce,
+        pending_time: new.pending_time,
+        created_ms: new.created_ms,
+        updated_ms: new.updated_ms,
+        expires_ms: new.expires_ms,
+    };
+    cx.store.put(id, &entry)
+}

@@ -104,3 +104,21 @@ pub(in crate::aws) async fn remove(cx: Cx<'_>, path: TagPath) -> Result<(), Fail
 pub(in crate::aws) async fn list(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
     Keys::of(cx.store.labels_page::<DeniedTag>(&cx.page()?).await?)
 }
+
+/// Adds a role tag to the deny list. Times are milliseconds since the Unix epoch.
+pub fn import_denied_tag(
+    cx: Cx<'_>,
+    value: String,
+    created_ms: u64,
+    expires_ms: u64,
+) -> Result<(), Failure> {
+    let name = entry_name(&value);
+    cx.store.put(
+        &name,
+        &DeniedTag {
+            value,
+            created_ms,
+            expires_ms,
+        },
+    )
+}

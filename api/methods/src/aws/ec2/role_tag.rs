@@ -4,7 +4,10 @@
 //! void once its role is deleted. Base64 is URL-safe, because a tag is a part of the deny list's paths.
 
 use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
-use base64::{Engine as _, prelude::BASE64_URL_SAFE};
+use base64::{
+    Engine as _,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
@@ -34,6 +37,38 @@ impl RoleTagKey {
         let message = format!("{}:{text}", role.role_id);
         BASE64_URL_SAFE.encode(hmac::sign(&key, message.as_bytes()))
     }
+}
+
+/// Has signed the tags that a role had before it was imported. Stored under the role's ID.
+#[derive(Serialize, Deserialize)]
+struct ImportedTagKey {
+    key: Secret,
+}
+
+impl Kept for ImportedTagKey {
+    const FOLDER: &str = "imported-role-tag-key";
+    const WRAPPED: bool = true;
+}
+
+pub(in crate::aws) fn import_key(cx: Cx<'_>, role: &Role, key: Secret) -> Result<(), Failure> {
+    require(!key.reveal().is_empty(), "the role has no HMAC key")?;
+    cx.store.put(&role.role_id, &ImportedTagKey { key })
+}
+
+/// Whether the role's imported key has signed `text`.
+async fn is_imported(
+    cx: Cx<'_>,
+    role: &Role,
+    text: &str,
+    signature: &str,
+) -> Result<bool, Failure> {
+    let imported: Option<ImportedTagKey> = cx.store.get(&role.role_id).await?;
+    Ok(imported.is_some_and(|imported| {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, imported.key.reveal().as_bytes());
+        // Compared as text: another spelling of the signature would not be on the deny list.
+        let expected = BASE64_STANDARD.encode(hmac::sign(&key, text.as_bytes()));
+        verify_slices_are_equal(expected.as_bytes(), signature.as_bytes()).is_ok()
+    }))
 }
 
 /// What a tag says. Empty and 0 restrict nothing.
@@ -73,6 +108,7 @@ impl RoleTag {
         let is_authentic = key.is_some_and(|key| {
             verify_slices_are_equal(key.sign(role, signed).as_bytes(), hmac.as_bytes()).is_ok()
         });
+        let is_authentic = is_authentic || is_imported(cx, role, signed, hmac).await?;
         let tag = is_authentic.then(|| Self::parse(value)).flatten();
         tag.ok_or_else(|| {
             Failure::bad(

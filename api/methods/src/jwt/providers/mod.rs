@@ -74,12 +74,23 @@ pub(super) async fn check(
     cx: Cx<'_>,
     config: &Map<String, Value>,
 ) -> Result<Option<String>, Failure> {
+    let (options, _) = Options::parse(config)?;
+    if options.provider == "gsuite" {
+        gsuite::check(cx, &options).await.map_err(invalid)?;
+    }
+    check_values(cx, config)
+}
+
+/// As [`check`], without loading credentials.
+pub(super) fn check_values(
+    cx: Cx<'_>,
+    config: &Map<String, Value>,
+) -> Result<Option<String>, Failure> {
     let (options, unknown) = Options::parse(config)?;
     let has_provider = config.contains_key("provider");
     match options.provider.as_str() {
         "" if !has_provider => {}
-        "azure" | "ibmisam" | "secureauth" => {}
-        "gsuite" => gsuite::check(cx, &options).await.map_err(invalid)?,
+        "azure" | "gsuite" | "ibmisam" | "secureauth" => {}
         other => {
             return Err(invalid(format!(
                 "provider {other:?} not found in custom providers"
