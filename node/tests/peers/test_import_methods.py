@@ -44,9 +44,33 @@ def settings(ca, crl, closed):
         "approle/role/local": {"local_secret_ids": True},
         "userpass/users/Alice": {**TOKEN, "password": "secret"},
         "userpass/users/old": {**OLD, **CIDRS, "password": "secret"},
-        "jwt/config": {"jwt_validation_pubkeys": [ca], "jwt_supported_algs": ["ES256"], "bound_issuer": "i", "default_role": "all", "namespace_in_state": False},
-        "jwt/role/all": {**TOKEN, **claims, **leeways, "role_type": "jwt", "bound_audiences": ["v"], "bound_subject": "s", "bound_claims": {"c": ["x*"]}, "bound_claims_type": "glob"},
-        "jwt/role/old": {**OLD, **CIDRS, "num_uses": 3, "period": 60, "user_claim": "sub", "allowed_redirect_uris": ["http://localhost/"], "oidc_scopes": ["a"], "max_age": 30},
+        "jwt/config": {
+            "jwt_validation_pubkeys": [ca],
+            "jwt_supported_algs": ["ES256"],
+            "bound_issuer": "i",
+            "default_role": "all",
+            "namespace_in_state": False,
+        },
+        "jwt/role/all": {
+            **TOKEN,
+            **claims,
+            **leeways,
+            "role_type": "jwt",
+            "bound_audiences": ["v"],
+            "bound_subject": "s",
+            "bound_claims": {"c": ["x*"]},
+            "bound_claims_type": "glob",
+        },
+        "jwt/role/old": {
+            **OLD,
+            **CIDRS,
+            "num_uses": 3,
+            "period": 60,
+            "user_claim": "sub",
+            "allowed_redirect_uris": ["http://localhost/"],
+            "oidc_scopes": ["a"],
+            "max_age": 30,
+        },
         "cert/config": {"disable_binding": True, "enable_identity_alias_metadata": True, "ocsp_cache_size": 50},
         "cert/certs/all": {
             **TOKEN,
@@ -61,12 +85,28 @@ def settings(ca, crl, closed):
         },
         "cert/certs/old": {**OLD, **CIDRS, "period": 60, "certificate": ca},
         "cert/crls/list": {"crl": crl},
-        "kubernetes/config": {"kubernetes_host": f"https://{closed}", "kubernetes_ca_cert": ca, "token_reviewer_jwt": "e30.e30.e30", "pem_keys": [ca], "issuer": "i", "disable_iss_validation": False, "disable_local_ca_jwt": True},
-        "kubernetes/role/all": {**TOKEN, **accounts, "audience": "v", "alias_name_source": "serviceaccount_name", "bound_service_account_namespace_selector": '{"matchLabels":{"a":"b"}}'},
+        "kubernetes/config": {
+            "kubernetes_host": f"https://{closed}",
+            "kubernetes_ca_cert": ca,
+            "token_reviewer_jwt": "e30.e30.e30",
+            "pem_keys": [ca],
+            "issuer": "i",
+            "disable_iss_validation": False,
+            "disable_local_ca_jwt": True,
+        },
+        "kubernetes/role/all": {
+            **TOKEN,
+            **accounts,
+            "audience": "v",
+            "alias_name_source": "serviceaccount_name",
+            "bound_service_account_namespace_selector": '{"matchLabels":{"a":"b"}}',
+        },
         "kubernetes/role/old": {**OLD, **CIDRS, **accounts, "num_uses": 3, "period": 60},
         "ldap/config": {
             **TOKEN,
-            **dict.fromkeys(("anonymous_group_search", "case_sensitive_names", "discoverdn", "insecure_tls", "starttls", "use_token_groups", "username_as_alias"), True),
+            **dict.fromkeys(
+                ("anonymous_group_search", "case_sensitive_names", "discoverdn", "insecure_tls", "starttls", "use_token_groups", "username_as_alias"), True
+            ),
             **dict.fromkeys(("binddn", "groupdn", "userdn"), "dc=test"),
             "url": f"ldap://{closed}",
             "bindpass": "secret",
@@ -91,23 +131,60 @@ def settings(ca, crl, closed):
 def cloud_settings(closed):
     """What only Vault has built in."""
     url = f"http://{closed}"
-    instance = {f"bound_{name}": ["x"] for name in ("account_id", "ami_id", "ec2_instance_id", "iam_instance_profile_arn", "iam_role_arn", "region", "subnet_id", "vpc_id")}
+    instance = {
+        f"bound_{name}": ["x"]
+        for name in ("account_id", "ami_id", "ec2_instance_id", "iam_instance_profile_arn", "iam_role_arn", "region", "subnet_id", "vpc_id")
+    }
     key = '{"type":"service_account","client_email":"a@b.test","client_id":"1","private_key_id":"2","private_key":"3","project_id":"p"}'
     return {
         "github/config": {**TOKEN, "organization": "org", "organization_id": 5, "base_url": f"{url}/"},
         "github/map/teams/Dev": {"value": "app,b"},
         "github/map/users/bob": {"value": "app"},
-        "aws/config/client": {"access_key": "a", "secret_key": "s", "endpoint": url, "iam_endpoint": url, "sts_endpoint": url, "sts_region": "eu-west-1", "iam_server_id_header_value": "h", "allowed_sts_header_values": ["X-A"], "max_retries": 0},
+        "aws/config/client": {
+            "access_key": "a",
+            "secret_key": "s",
+            "endpoint": url,
+            "iam_endpoint": url,
+            "sts_endpoint": url,
+            "sts_region": "eu-west-1",
+            "iam_server_id_header_value": "h",
+            "allowed_sts_header_values": ["X-A"],
+            "max_retries": 0,
+        },
         "aws/config/identity": {"iam_alias": "full_arn", "ec2_alias": "image_id", "iam_metadata": ["client_arn"], "ec2_metadata": []},
         "aws/config/sts/123456789012": {"sts_role": "arn:aws:iam::123456789012:role/r", "external_id": "e"},
         "aws/config/tidy/identity-accesslist": {"safety_buffer": 60, "disable_periodic_tidy": True},
         "aws/config/tidy/roletag-denylist": {"safety_buffer": 70},
         "aws/role/iam": {**TOKEN, "bound_iam_principal_arn": ["arn:aws:iam::123456789012:role/r"], "resolve_aws_unique_ids": False},
         "aws/role/ec2": {**OLD, **instance, "auth_type": "ec2", "role_tag": "tag", "allow_instance_migration": True},
-        "gcp/config": {"credentials": key, "iam_alias": "unique_id", "gce_alias": "instance_id", "iam_metadata": ["role"], "custom_endpoint": dict.fromkeys(("api", "iam", "crm", "compute"), url)},
-        "gcp/role/iam": {**TOKEN, "type": "iam", "bound_service_accounts": ["a@b.test"], "bound_projects": ["p"], "max_jwt_exp": 60, "allow_gce_inference": False, "add_group_aliases": True},
+        "gcp/config": {
+            "credentials": key,
+            "iam_alias": "unique_id",
+            "gce_alias": "instance_id",
+            "iam_metadata": ["role"],
+            "custom_endpoint": dict.fromkeys(("api", "iam", "crm", "compute"), url),
+        },
+        "gcp/role/iam": {
+            **TOKEN,
+            "type": "iam",
+            "bound_service_accounts": ["a@b.test"],
+            "bound_projects": ["p"],
+            "max_jwt_exp": 60,
+            "allow_gce_inference": False,
+            "add_group_aliases": True,
+        },
         "gcp/role/gce": {**OLD, "type": "gce", "bound_projects": ["p"], "bound_zones": ["z"], "bound_instance_groups": ["g"], "bound_labels": ["a:b"]},
-        "azure/config": {"tenant_id": "t", "resource": url, "client_id": "c", "client_secret": "s", "environment": "AzureChinaCloud", "max_retries": 1, "retry_delay": 2, "max_retry_delay": 3, "root_password_ttl": 3600},
+        "azure/config": {
+            "tenant_id": "t",
+            "resource": url,
+            "client_id": "c",
+            "client_secret": "s",
+            "environment": "AzureChinaCloud",
+            "max_retries": 1,
+            "retry_delay": 2,
+            "max_retry_delay": 3,
+            "root_password_ttl": 3600,
+        },
         "azure/role/all": {**TOKEN, **{f"bound_{name}": ["x"] for name in ("group_ids", "locations", "resource_groups", "scale_sets", "subscription_ids")}},
         "azure/role/old": {**OLD, "num_uses": 3, "period": 60, "bound_service_principal_ids": ["x"]},
     }

@@ -50,6 +50,7 @@ pub async fn role(
     role.has_imported_accessors = has_secret_ids;
     let folder = RoleFolder(role.folder.clone());
     let settings = role.settings.changed(&change)?;
+    role.role_id = settings.role_id.clone().unwrap_or_default();
     save(cx, role, settings).await?;
     Ok(folder)
 }

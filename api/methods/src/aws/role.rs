@@ -361,7 +361,7 @@ pub async fn import_role(
     imported: ImportedRole,
 ) -> Result<(), Failure> {
     crate::import::checked_name(&imported.role_id).map_err(|_| Failure::bad("invalid role_id"))?;
-    let mut by_name = Map::clone(fields);
+    let mut by_name = Map::<String, Value>::clone(fields);
     by_name.insert("resolve_aws_unique_ids".to_owned(), false.into());
     let request = crate::import::change::<Role>(name, &Fields::from(by_name))?;
     let name = request.name.clone();

@@ -234,6 +234,22 @@ fn list(ca: &Issuer, serials: &[u64]) -> String {
 }
 
 #[tokio::test]
+async fn an_imported_crl_holds_for_any_issuer() {
+    let ca = root("ca");
+    let mount = mount(&ca, vec![signed(&client("web"), &ca)]).await;
+    for (serial, is_admitted) in [("1", true), ("4711", false)] {
+        let import = async |cx: strongroom_kit::Cx<'_>| {
+            super::import_crl(cx, "old", String::new(), [serial.to_owned()].into())
+        };
+        mount
+            .within(&strongroom_kit::Fields::default(), import)
+            .await
+            .unwrap();
+        assert_eq!(log_in(&mount, "").await.is_ok(), is_admitted);
+    }
+}
+
+#[tokio::test]
 async fn revoked_certificates_are_out() {
     let (ca, other) = (root("ca"), root("other"));
     let mount = mount(&ca, vec![signed(&client("web"), &ca)]).await;

@@ -24,8 +24,6 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
                 .map(drop)
         })?;
     }
-    // Old versions created it, and it hashes nothing here.
-    job.source.unneeded(&["salt"]);
     // A missing mapping may have had a policy that denies.
     if !has_mappings {
         disable(job, "config");
