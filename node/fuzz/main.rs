@@ -45,6 +45,7 @@ static PARSERS: LazyLock<Vec<Parser>> = LazyLock::new(|| {
         "frames" => &[raft::FRAMES],
         "segments" => &[raft::SEGMENTS],
         "snapshots" => &[snapshot::fuzz::PARSERS],
+        "imports" => &[strongroom_import::snapshot::fuzz::PARSERS],
         name => panic!("there is no target {name}"),
     };
     parts.concat()

@@ -36,6 +36,7 @@ pub fn convert(source: &Source, options: Options, sink: &mut dyn Sink) -> Result
     tokens::convert(&context, &namespaces)?;
     let mut report = account(&context, &namespaces);
     report.findings = context.into_findings();
+    report.findings.extend_from_slice(&source.findings);
     report.findings.sort_unstable();
     Ok(report)
 }
@@ -50,6 +51,8 @@ fn account(context: &Context<'_>, namespaces: &[SourceNamespace]) -> Report {
         owners.extend(mounts.map(|it| (it.folder.as_str(), it.target.path.as_str())));
     }
     let mut report = Report::default();
+    report.total.reported = context.source.unreadable;
+    report.mounts.insert("sys/".to_owned(), report.total);
     for record in context.source.records("") {
         let ends = record.path.rmatch_indices('/').map(|(at, _)| at + 1);
         let mut splits = ends.filter_map(|end| record.path.split_at_checked(end));

@@ -5,6 +5,8 @@ use std::sync::Arc;
 /// Looks up one variable.
 type Lookup = dyn Fn(&str) -> Option<String> + Send + Sync;
 
+const PREFIXES: [&str; 3] = ["STRONGROOM", "VAULT", "BAO"];
+
 /// The environment; a function, so that tests need not change the process's own.
 #[derive(Clone)]
 pub(crate) struct Environment(Arc<Lookup>);
@@ -30,6 +32,17 @@ impl Environment {
         Self(Arc::new(move |name| variables.get(name).cloned()))
     }
 
+    /// This environment without the variables that [`Self::find`] finds for `suffixes`.
+    pub(crate) fn without(&self, suffixes: &'static [&'static str]) -> Self {
+        let all = self.clone();
+        Self(Arc::new(move |name| match name.split_once('_') {
+            Some((prefix, suffix)) if PREFIXES.contains(&prefix) && suffixes.contains(&suffix) => {
+                None
+            }
+            Some(_) | None => all.get(name),
+        }))
+    }
+
     /// A variable by its whole name; the empty one counts as unset.
     pub(crate) fn get(&self, name: &str) -> Option<String> {
         (self.0)(name).filter(|value| !value.is_empty())
@@ -37,7 +50,7 @@ impl Environment {
 
     /// `STRONGROOM_<suffix>`, `VAULT_<suffix>` or `BAO_<suffix>`, in this order, with the name it was found under.
     pub(crate) fn find(&self, suffix: &str) -> Option<(String, String)> {
-        ["STRONGROOM", "VAULT", "BAO"].iter().find_map(|prefix| {
+        PREFIXES.iter().find_map(|prefix| {
             let name = format!("{prefix}_{suffix}");
             self.get(&name).map(|value| (name, value))
         })

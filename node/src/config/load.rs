@@ -112,7 +112,16 @@ fn add_files(
     }
 }
 
-fn failed(mut report: Report) -> ConfigError {
+/// The entries of a file or directory, unchecked.
+pub(super) fn entries_of(path: &Path, report: &mut Report) -> Vec<Entry> {
+    let mut merged = Vec::new();
+    for (order, path) in expand(&[path.to_owned()], report).iter().enumerate() {
+        merge(&mut merged, read(order, path, report).unwrap_or_default());
+    }
+    merged
+}
+
+pub(super) fn failed(mut report: Report) -> ConfigError {
     report.sort();
     ConfigError {
         problems: report.problems,

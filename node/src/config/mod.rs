@@ -33,6 +33,7 @@ mod seals;
 mod section;
 mod setting;
 mod sockaddr;
+mod source_seal;
 mod static_seal;
 mod storage;
 mod syntax;
@@ -66,6 +67,7 @@ pub(crate) use self::{
     load::{Loaded, load, load_development},
     report::{ConfigError, Finding},
     seals::{NamedSeal, Seals},
+    source_seal::source_seal,
     telemetry::Telemetry,
     transit_seal::TransitSeal,
     unix_listener::{SocketFile, UnixListener},

@@ -51,6 +51,12 @@ impl StaticKey {
         &self.id
     }
 
+    /// The key itself, to open a snapshot that OpenBao has sealed with it.
+    #[must_use]
+    pub fn reveal(&self) -> &[u8] {
+        self.key.as_slice()
+    }
+
     /// Whether both are the same key, whatever they are called.
     #[must_use]
     pub fn is_same_key(&self, other: &Self) -> bool {

@@ -13,7 +13,7 @@ use serde::Serialize;
 use strongroom_kit::Text;
 
 pub(crate) use self::folder::Folder;
-use crate::Error;
+use crate::{Error, Finding};
 
 /// Which server wrote the snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -72,6 +72,10 @@ pub struct Source {
     pub product: Product,
     /// The newest version that has run on its data, such as `2.0.1`.
     pub version: String,
+    /// What opening it has found.
+    pub(crate) findings: Vec<Finding>,
+    /// The number of further records, which its keys do not open. `findings` explains them.
+    pub(crate) unreadable: u64,
     /// Sorted by path.
     records: Vec<Record>,
     values: Box<dyn Values>,
@@ -91,6 +95,8 @@ impl Source {
         Self {
             product,
             version,
+            findings: Vec::new(),
+            unreadable: 0,
             records,
             values,
             done: Cell::new(0),

@@ -50,6 +50,11 @@ impl TransitKey {
         Self(Arc::clone(settings), renewal)
     }
 
+    /// For a few requests, which leave the token as it is.
+    pub(crate) fn without_renewal(settings: &Arc<TransitSeal>) -> Self {
+        Self(Arc::clone(settings), None)
+    }
+
     async fn ask(&self, operation: &str, field: &str, text: &str) -> Result<Value, HsmError> {
         let TransitSeal {
             mount_path,

@@ -112,12 +112,35 @@ impl Aws<'_> {
     pub(super) async fn decrypt(&self, encrypted: &Encrypted) -> Result<Text, String> {
         let arn = Arn::of_key(&encrypted.key).ok_or(INVALID_RECORD)?;
         let region = self.region().await?;
-        let mut body = fields(&arn.in_region(&region)?);
+        let fields = fields(&arn.in_region(&region)?);
+        self.decrypt_with(&region, fields, &encrypted.ciphertext)
+            .await
+    }
+
+    /// Vault and OpenBao use no encryption context, and record the key's ARN.
+    pub(super) async fn decrypt_imported(
+        &self,
+        key_id: &str,
+        wrapped: &[u8],
+    ) -> Result<Text, String> {
+        let arn = Arn::of_key(key_id).ok_or(INVALID_RECORD)?;
+        let region = self.region().await?;
+        let fields = json!({ "KeyId": arn.in_region(&region)? });
+        self.decrypt_with(&region, fields, &BASE64.encode(wrapped))
+            .await
+    }
+
+    async fn decrypt_with(
+        &self,
+        region: &str,
+        mut body: Value,
+        ciphertext: &str,
+    ) -> Result<Text, String> {
         if let Some(fields) = body.as_object_mut() {
-            fields.insert("CiphertextBlob".to_owned(), json!(encrypted.ciphertext));
+            fields.insert("CiphertextBlob".to_owned(), json!(ciphertext));
         }
         let body = body.to_string().into_bytes().into();
-        let response: DecryptResponse = parse(&self.call(&region, "Decrypt", body).await?)?;
+        let response: DecryptResponse = parse(&self.call(region, "Decrypt", body).await?)?;
         encoding::base64(response.plaintext.reveal()).map_err(|_| MALFORMED.to_owned())
     }
 

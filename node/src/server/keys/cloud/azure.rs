@@ -61,6 +61,22 @@ impl Azure<'_> {
             .await
     }
 
+    /// Vault and OpenBao record only the key's version, and store the wrapped key as base64 text or as bytes.
+    pub(super) async fn decrypt_imported(
+        &self,
+        version: &str,
+        wrapped: &[u8],
+    ) -> Result<Text, String> {
+        if !is_segment(version) {
+            return Err(INVALID_RECORD.to_owned());
+        }
+        let text = str::from_utf8(wrapped).ok();
+        let decoded = text.and_then(|text| encoding::base64_url(text).ok());
+        let wrapped = decoded.as_deref().map_or(wrapped, Vec::as_slice);
+        let path = format!("{}/{version}/unwrapkey", self.key.name);
+        self.operate(&path, wrapped).await
+    }
+
     async fn operate(&self, path: &str, value: &[u8]) -> Result<Text, String> {
         let value = Zeroizing::new(BASE64_URL.encode(value));
         let body = with_secret(&json!({ "alg": "RSA-OAEP-256" }), "value", &value);

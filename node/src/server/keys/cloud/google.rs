@@ -49,7 +49,13 @@ struct DecryptResponse {
 impl Google<'_> {
     pub(super) async fn encrypt(&self, plaintext: &[u8]) -> Result<Encrypted, String> {
         for _ in 0..ATTEMPTS {
-            let response = self.call(&self.key.path, "encrypt", "plaintext", plaintext);
+            let response = self.call(
+                &self.key.path,
+                "encrypt",
+                "plaintext",
+                plaintext,
+                ASSOCIATED_DATA,
+            );
             let response: EncryptResponse = parse(&response.await?)?;
             let is_verified = response.verified_plaintext_crc32c
                 && response.verified_additional_authenticated_data_crc32c;
@@ -72,8 +78,22 @@ impl Google<'_> {
     pub(super) async fn decrypt(&self, encrypted: &Encrypted) -> Result<Text, String> {
         let (path, _) = split_version(&encrypted.key).ok_or(INVALID_RECORD)?;
         let ciphertext = encoding::base64(&encrypted.ciphertext).map_err(|_| MALFORMED)?;
+        self.decrypt_with(&path, &ciphertext, ASSOCIATED_DATA).await
+    }
+
+    /// Vault and OpenBao use the configured key, without associated data.
+    pub(super) async fn decrypt_imported(&self, wrapped: &[u8]) -> Result<Text, String> {
+        self.decrypt_with(&self.key.path, wrapped, &[]).await
+    }
+
+    async fn decrypt_with(
+        &self,
+        path: &str,
+        ciphertext: &[u8],
+        associated: &[u8],
+    ) -> Result<Text, String> {
         for _ in 0..ATTEMPTS {
-            let response = self.call(&path, "decrypt", "ciphertext", &ciphertext);
+            let response = self.call(path, "decrypt", "ciphertext", ciphertext, associated);
             let response: DecryptResponse = parse(&response.await?)?;
             if let Some(plaintext) =
                 checked(response.plaintext.reveal(), &response.plaintext_crc32c)
@@ -91,6 +111,7 @@ impl Google<'_> {
         operation: &str,
         field: &str,
         data: &[u8],
+        associated: &[u8],
     ) -> Result<Response, String> {
         let endpoint = self.seal.endpoint.as_deref().unwrap_or(ENDPOINT);
         let url = format!(
@@ -99,8 +120,8 @@ impl Google<'_> {
         );
         let fields = json!({
             format!("{field}Crc32c"): crc32c(data).to_string(),
-            "additionalAuthenticatedData": BASE64.encode(ASSOCIATED_DATA),
-            "additionalAuthenticatedDataCrc32c": crc32c(ASSOCIATED_DATA).to_string(),
+            "additionalAuthenticatedData": BASE64.encode(associated),
+            "additionalAuthenticatedDataCrc32c": crc32c(associated).to_string(),
         });
         let body = with_secret(&fields, field, &Zeroizing::new(BASE64.encode(data)));
         let token = || async {

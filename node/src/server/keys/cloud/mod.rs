@@ -49,6 +49,24 @@ impl KeyService {
         Self(Arc::clone(settings))
     }
 
+    /// Decrypts a data key that the same seal of Vault or OpenBao has wrapped. `key_id` is the one that it recorded.
+    pub(crate) async fn decrypt_imported(
+        &self,
+        key_id: &str,
+        wrapped: &[u8],
+    ) -> Result<SecretBytes, HsmError> {
+        let seal = &*self.0;
+        let operation = Box::pin(async {
+            match &seal.key {
+                CloudKey::Aws(key) => Aws { seal, key }.decrypt_imported(key_id, wrapped).await,
+                CloudKey::Google(key) => Google { seal, key }.decrypt_imported(wrapped).await,
+                CloudKey::Azure(key) => Azure { seal, key }.decrypt_imported(key_id, wrapped).await,
+            }
+        });
+        let plaintext = self.bounded("decrypt", &self.name(), operation).await?;
+        Ok(plaintext.into())
+    }
+
     async fn bounded<T>(
         &self,
         verb: &str,
