@@ -35,7 +35,7 @@ impl Environment {
     /// This environment without the variables that [`Self::find`] finds for `suffixes`.
     pub(crate) fn without(&self, suffixes: &'static [&'static str]) -> Self {
         let all = self.clone();
-        Self(Arc::new(move |name| match name.split_once('_') {
+        Self(Arc::new(move |name: &str| match name.split_once('_') {
             Some((prefix, suffix)) if PREFIXES.contains(&prefix) && suffixes.contains(&suffix) => {
                 None
             }

@@ -39,8 +39,8 @@ fn unreadable(error: &io::Error) -> String {
 
 /// The next line that is not blank.
 fn line(input: &mut dyn Read) -> io::Result<Option<Bytes>> {
-    let mut line = Zeroizing::new(Vec::with_capacity(MAX_INPUT));
-    let mut byte = [0];
+    let mut line: Bytes = Zeroizing::new(Vec::with_capacity(MAX_INPUT));
+    let mut byte = [0_u8];
     for _ in 0..MAX_INPUT {
         let is_end = input.read(&mut byte)? == 0;
         let is_blank = line.trim_ascii().is_empty();
@@ -57,7 +57,7 @@ fn collect(
     mut next: impl FnMut(u8) -> io::Result<Option<Bytes>>,
 ) -> Result<SecretBytes, String> {
     let len = KEY + usize::from(threshold > 1);
-    let mut shares = Vec::new();
+    let mut shares: Vec<Bytes> = Vec::new();
     for number in 1..=threshold {
         let Some(text) = next(number).map_err(|error| unreadable(&error))? else {
             return Err(format!(
