@@ -193,6 +193,7 @@ def test_an_awskms_seal_opens(tmp_path):
         headers = {
             "Authorization": "AWS4-HMAC-SHA256 Credential=a/20200101/eu-west-1/kms/aws4_request, SignedHeaders=host, Signature=0",
             "X-Amz-Target": "TrentService.CreateKey",
+            "Content-Type": "application/x-amz-json-1.1",
         }
         key = requests.post(url, json={}, headers=headers, timeout=90).json()["KeyMetadata"]["KeyId"]
         seal = stanza("awskms", region="eu-west-1", access_key="a", secret_key="b", kms_key_id=key, endpoint=url)
