@@ -19,3 +19,6 @@ pub fn engine(mount: &Mount) -> Option<&'static Endpoints> {
 pub fn facts(mount: &Mount) -> strongroom_kit::Mount<'_> {
     mount.facts()
 }
+
+mod token_roles;
+pub use self::token_roles::token_role;

@@ -22,6 +22,7 @@ pub use self::node::Node;
 pub(crate) use self::{
     system::{At, Made, Sys},
     table::Table,
+    token::TokenRole,
 };
 use crate::message::error::ApiError;
 

@@ -105,7 +105,7 @@ fn is_name(name: &str) -> bool {
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct Renewal {
     name: String,
-    /// A hash of the user's DN, groups and policies.
+    /// A hash of the user's DN, groups and policies. For an imported token, whose DN is not known, `policies:` and its policies.
     standing: String,
 }
 
@@ -132,10 +132,11 @@ pub(super) async fn renew(
     let groups = directory.groups(&user).await.map_err(away)?;
     let own_name = directory.name_of(&user);
     let now = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
-    let is_unchanged = require(
-        now.internal.get("standing") == Some(&standing),
-        "groups or policies have changed, not renewing",
-    );
+    let is_same = match standing.strip_prefix("policies:") {
+        Some(policies) => policies == policies_as_text(&now.token.policies),
+        None => now.internal.get("standing") == Some(&standing),
+    };
+    let is_unchanged = require(is_same, "groups or policies have changed, not renewing");
     Ok(Renewed {
         settings: is_unchanged.map(|()| now.token),
         group_aliases: Some(now.group_aliases),

@@ -1,25 +1,188 @@
 //! Imported tokens, cubbyholes and leases.
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::Failure;
+use serde_json::{Map, Value};
+use strongroom_kit::{Failure, Secret};
 
 use crate::{
-    state::mounts::MountTable,
+    state::{
+        leases::{self, LeaseEntry},
+        mounts::{Mount, MountRows, MountTable},
+        rights,
+        token::{self, TokenEntry},
+    },
     storage::{Batch, Storage},
 };
 
+/// A token with more ancestors is refused.
+pub const MAX_TOKEN_ANCESTORS: usize = rights::DEEPEST;
+
 /// A token, or something that belongs to one.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Credential {}
+pub enum Credential {
+    /// A service token.
+    Token(Box<ImportedToken>),
+    /// A secret in a cubbyhole, or a wrapped response.
+    Cubbyhole(CubbyholeSecret),
+    /// The lease of a secret.
+    Lease(Box<ImportedLease>),
+}
+
+/// A service token.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ImportedToken {
+    /// The token itself.
+    pub token: Secret,
+    /// The parent token itself; `None` for an orphan.
+    pub parent: Option<Secret>,
+    /// Whether it is the parent of another.
+    pub has_children: bool,
+    /// Its properties, except `parent`.
+    pub entry: TokenEntry,
+}
+
+/// A secret in a cubbyhole.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CubbyholeSecret {
+    /// The UUID of the cubbyhole mount.
+    pub mount: String,
+    /// The accessor of the token that owns it.
+    pub accessor: String,
+    /// Its path in the token's cubbyhole.
+    pub path: String,
+    /// A JSON object.
+    pub value: Secret,
+}
+
+/// The lease of a secret. Times are milliseconds since the Unix epoch, and TTLs are seconds.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ImportedLease {
+    /// Its ID, with the namespace's path in front and without the namespace's ID at the end.
+    pub id: String,
+    /// The UUID of the mount that issued it.
+    pub mount: String,
+    /// See [`strongroom_kit::Lease::system`].
+    pub system: String,
+    /// The token that it is revoked with.
+    pub token: Option<Secret>,
+    /// When it was issued.
+    pub issued_ms: u64,
+    /// When it expires.
+    pub expires_ms: u64,
+    /// When it was last renewed; 0: never.
+    pub renewed_ms: u64,
+    /// If set, the lease has ended by this time, and only its secret remains to be revoked.
+    pub ended_ms: Option<u64>,
+    /// See [`strongroom_kit::Lease::ttl`].
+    pub ttl: u64,
+    /// See [`strongroom_kit::Lease::max_ttl`].
+    pub max_ttl: u64,
+    /// Whether it can be renewed.
+    pub renewable: bool,
+    /// What the engine needs to renew and revoke it.
+    pub internal: Map<String, Value>,
+}
 
 impl Credential {
     /// Adds the writes that store it to `batch`, without conditions. It reads nothing: items may come in any order.
     pub(crate) fn write(
         self,
-        _storage: &Storage,
-        _mounts: &MountTable,
-        _batch: &mut Batch,
+        storage: &Storage,
+        mounts: &MountTable,
+        batch: &mut Batch,
     ) -> Result<(), Failure> {
-        match self {}
+        match self {
+            Self::Token(token) => token.write(storage, batch),
+            Self::Cubbyhole(secret) => secret.write(storage, mounts, batch),
+            Self::Lease(lease) => lease.write(storage, mounts, batch),
+        }
+    }
+}
+
+fn mount<'t>(mounts: &'t MountTable, uuid: &str) -> Result<&'t Mount, Failure> {
+    let mount = mounts.with_uuid(uuid).map(|mount| &**mount);
+    mount.ok_or_else(|| Failure::BadRequest(format!("no mount has the UUID {uuid:?}")))
+}
+
+/// The stored name of `token`; empty without one.
+fn stored_id(storage: &Storage, token: Option<&Secret>) -> String {
+    let id = token.map(|token| token::id(storage.barrier(), token.reveal()));
+    id.unwrap_or_default()
+}
+
+impl ImportedToken {
+    fn write(self, storage: &Storage, batch: &mut Batch) -> Result<(), Failure> {
+        let mut entry = self.entry;
+        if entry.is_batch || entry.accessor.is_empty() || self.token.reveal().is_empty() {
+            return Err(Failure::bad(
+                "an imported token must be a service token with an ID and an accessor",
+            ));
+        }
+        entry.version = token::ENTRY_VERSION;
+        entry.parent = stored_id(storage, self.parent.as_ref());
+        let id = stored_id(storage, Some(&self.token));
+        if self.has_children {
+            token::put_family(&id, batch);
+        }
+        token::put(storage.barrier(), &id, &entry, batch)
+    }
+}
+
+impl CubbyholeSecret {
+    fn write(
+        self,
+        storage: &Storage,
+        mounts: &MountTable,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        let mount = mount(mounts, &self.mount)?;
+        if mount.kind != "cubbyhole" {
+            return Err(Failure::bad("a cubbyhole secret names another mount"));
+        }
+        let rows = MountRows::new(storage, mount);
+        let owner = token::owner(storage.barrier(), &self.accessor);
+        let path = rows.at(&format!("{owner}/{}", self.path));
+        let value = self.value.reveal().as_bytes().to_vec();
+        batch.put(path, value, rows.layer(true));
+        Ok(())
+    }
+}
+
+impl ImportedLease {
+    /// Whether a lease can be stored under its ID.
+    #[must_use]
+    pub fn has_valid_id(&self) -> bool {
+        leases::is_engines(&self.id)
+    }
+
+    fn write(
+        self,
+        storage: &Storage,
+        mounts: &MountTable,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        if !self.has_valid_id() || !self.id.starts_with(&mount(mounts, &self.mount)?.path) {
+            return Err(Failure::bad(
+                "the ID of an imported lease is not valid for its mount",
+            ));
+        }
+        let entry = LeaseEntry {
+            version: leases::ENTRY_VERSION,
+            mount: self.mount,
+            system: self.system,
+            token: stored_id(storage, self.token.as_ref()),
+            issued_ms: self.issued_ms,
+            expires_ms: self.expires_ms,
+            renewed_ms: self.renewed_ms,
+            ttl: self.ttl,
+            max_ttl: self.max_ttl,
+            renewable: self.renewable,
+            announced: false,
+            internal: self.internal,
+        };
+        match self.ended_ms {
+            Some(ended_ms) => leases::queue_revocation(&self.id, &entry, ended_ms, batch).map(drop),
+            None => leases::put(&self.id, None, &entry, batch),
+        }
     }
 }

@@ -38,9 +38,11 @@ const BY_TOKEN: &str = "sys/token/lease";
 pub(crate) const DEBTS: &str = "sys/debt";
 /// The same names: now. Others wait until their turn comes again.
 const DUE: &str = "sys/debt-due";
-const ENTRY_VERSION: u32 = 1;
+pub(super) const ENTRY_VERSION: u32 = 1;
 /// Characters of a lease's name, as in Vault. That of a token's lease is longer.
 const NAME_LEN: usize = 24;
+/// The same of an imported lease that Vault issued before version 1.0: a UUID.
+const UUID_NAME_LEN: usize = 36;
 /// What stands in front of a name in a bucket of time: a lease ends then, or a debt is due again.
 const ENDS: char = 'l';
 const AGAIN: char = 'd';
@@ -50,21 +52,21 @@ const UNREADABLE_RETRY_MS: u64 = 600_000;
 /// A lease as it is stored.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct LeaseEntry {
-    version: u32,
+    pub(super) version: u32,
     /// UUID of the mount that gave it out, whatever its path is now.
     pub(crate) mount: String,
     /// See [`Lease::system`].
-    system: String,
+    pub(super) system: String,
     /// Id of the token that it ends with; empty: none.
-    token: String,
+    pub(super) token: String,
     /// Milliseconds since the Unix epoch.
     pub(crate) issued_ms: u64,
     pub(crate) expires_ms: u64,
     /// 0: never.
     pub(crate) renewed_ms: u64,
     /// Seconds; see [`Lease`].
-    ttl: u64,
-    max_ttl: u64,
+    pub(super) ttl: u64,
+    pub(super) max_ttl: u64,
     pub(crate) renewable: bool,
     /// Only announced: what it is about may not be there yet, and nobody has it.
     pub(crate) announced: bool,
@@ -105,7 +107,7 @@ fn name(id: &str) -> &str {
 
 /// Whether it is the id of a lease that an engine gave out, and not of a token's.
 pub(crate) fn is_engines(id: &str) -> bool {
-    name(id).len() == NAME_LEN
+    matches!(name(id).len(), NAME_LEN | UUID_NAME_LEN)
 }
 
 /// A new id for what the request to `path` gives out.
@@ -218,9 +220,18 @@ fn delete(found: &Found, batch: &mut Batch) {
 /// Ends a lease: what is left of it is the debt that is returned. Applied only if nobody else has changed it.
 pub(crate) fn end(found: &Found, now_ms: u64, batch: &mut Batch) -> Result<Debt, ApiError> {
     delete(found, batch);
-    let Found { id, entry, .. } = found;
+    queue_revocation(&found.id, &found.entry, now_ms, batch)
+}
+
+/// Writes the debt of a lease that has ended.
+pub(super) fn queue_revocation(
+    id: &str,
+    entry: &LeaseEntry,
+    now_ms: u64,
+    batch: &mut Batch,
+) -> Result<Debt, ApiError> {
     let debt = Debt {
-        id: id.clone(),
+        id: id.to_owned(),
         mount: entry.mount.clone(),
         system: entry.system.clone(),
         since_ms: now_ms,
@@ -248,7 +259,7 @@ pub(crate) async fn is_time(
     batch: &mut Batch,
     expired: &mut Vec<String>,
 ) -> Result<bool, ApiError> {
-    let is = |kind: char| name.len() == NAME_LEN + 1 && name.starts_with(kind);
+    let is = |kind: char| name.strip_prefix(kind).is_some_and(is_engines);
     if !is(ENDS) && !is(AGAIN) {
         return Ok(false);
     }

@@ -71,6 +71,9 @@ pub struct TokenEntry {
     /// What the auth method wants to know when it is renewed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub internal: BTreeMap<String, String>,
+    /// Of an imported token: the group aliases of its login, which a renewal applies again.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub group_aliases: Vec<String>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]

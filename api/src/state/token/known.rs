@@ -14,7 +14,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
 
-use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, read};
+use super::{BATCH_PREFIX, ENTRY_VERSION, TokenEntry, long_form::inner_id, read};
 use crate::{
     message::error::ApiError,
     state::rights::Standing,
@@ -69,7 +69,9 @@ impl Tokens {
     /// What is remembered of `token`, without reading what is stored: it may have changed since. Enough to tell a known client from
     /// an unauthenticated one, and never to let it do anything.
     pub(crate) fn recall(&self, storage: &Storage, token: &str) -> Option<Remembered> {
-        self.remembered(&storage.barrier().hmac("token", token.as_bytes()))
+        let recall = |id: &str| self.remembered(&storage.barrier().hmac("token", id.as_bytes()));
+        let imported = inner_id(token).and_then(|id| recall(id.as_str()));
+        imported.or_else(|| recall(token))
     }
 
     /// As [`Tokens::lookup`], quicker for a `token` that was recalled or looked up as `known` before.
@@ -89,6 +91,20 @@ impl Tokens {
 
     /// The stored entry of `token`, `None` if there is no such token. It may be out of time. Linearize first.
     pub(crate) async fn lookup(
+        &self,
+        storage: &Storage,
+        token: &str,
+    ) -> Result<Option<Remembered>, ApiError> {
+        // A chosen ID may only look like the long form.
+        if let Some(id) = inner_id(token)
+            && let Some(found) = Box::pin(self.lookup_id(storage, &id)).await?
+        {
+            return Ok(Some(found));
+        }
+        self.lookup_id(storage, token).await
+    }
+
+    async fn lookup_id(
         &self,
         storage: &Storage,
         token: &str,

@@ -13,6 +13,7 @@
 mod entry;
 pub(crate) mod issue;
 mod known;
+mod long_form;
 pub(crate) mod uses;
 
 use std::time::Instant;
@@ -46,7 +47,7 @@ pub const ROOT_POLICY: &str = "root";
 pub(crate) const DEFAULT_POLICY: &str = "default";
 /// The policy of tokens that answers are wrapped in.
 pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
-const ENTRY_VERSION: u32 = 1;
+pub(super) const ENTRY_VERSION: u32 = 1;
 /// The path of root tokens from `init` and `generate-root`. They have no lease, so that no revocation by prefix locks operators out.
 const ROOT_TOKEN_PATH: &str = "auth/token/root";
 pub(super) const ORDINARY: &str = "sys/token/id";
@@ -192,10 +193,15 @@ pub(crate) async fn found_family(
     let family = format!("{FAMILIES}/{parent}");
     let key = storage.stored_key(&family)?;
     if storage.mod_index(&key).await?.is_none() {
-        batch.check(&family, Expect::Absent);
-        batch.put(family, Vec::new(), Layer::Barrier);
+        batch.check(family, Expect::Absent);
+        put_family(parent, batch);
     }
     Ok(())
+}
+
+/// Records that the token `parent` has children.
+pub(super) fn put_family(parent: &str, batch: &mut Batch) {
+    batch.put(format!("{FAMILIES}/{parent}"), Vec::new(), Layer::Barrier);
 }
 
 /// Takes a token out of the storage: it is worth nothing from then on, nor is any below it. Returns whether there may be any: then what is

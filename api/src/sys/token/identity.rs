@@ -63,6 +63,8 @@ impl Core {
             Some(renewed) => (Some(renewed.settings), renewed.group_aliases),
             None => (None, None),
         };
+        let groups =
+            groups.or_else(|| Some(entry.group_aliases.clone()).filter(|it| !it.is_empty()));
         self.refresh_groups(&mounts, mount, entry, groups).await?;
         let settings = settings.transpose()?;
         let settings = settings.unwrap_or_else(|| TokenSettings {

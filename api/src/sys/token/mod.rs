@@ -6,4 +6,4 @@ mod identity;
 mod orphan;
 mod roles;
 
-pub(crate) use self::endpoints::TABLE;
+pub(crate) use self::{endpoints::TABLE, roles::TokenRole};

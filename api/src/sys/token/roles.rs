@@ -22,7 +22,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
 /// A token role.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
-pub(super) struct TokenRole {
+pub(crate) struct TokenRole {
     /// The policies that tokens may have. If both this and `allowed_policies_glob` are empty, tokens inherit the calling token's
     /// policies by default.
     pub(super) allowed_policies: Vec<String>,

@@ -1,0 +1,50 @@
+//! Vault's server-side-consistent form of a service token, which the holders of imported tokens present.
+//!
+//! It is `hvs.` and the base64url of the protobuf message `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it
+//! only protects the index and the epoch, which mean nothing here, and Vault too accepts the ID without it.
+
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
+use zeroize::Zeroizing;
+
+use super::{PREFIX, TOKEN_LEN};
+
+/// Characters. Vault's have at most 120.
+const MAX_LEN: usize = 200;
+const MAC_LEN: u8 = 32;
+
+/// The token ID inside `token`; `None` if that is not in the long form.
+pub(super) fn inner_id(token: &str) -> Option<Zeroizing<String>> {
+    if token.len() <= TOKEN_LEN || token.len() > MAX_LEN {
+        return None;
+    }
+    let message = Zeroizing::new(BASE64_URL.decode(token.strip_prefix(PREFIX)?).ok()?);
+    let signed = message.strip_prefix(&[0x08, 1, 0x12, MAC_LEN])?;
+    let [0x1a, len, inner @ ..] = signed.get(usize::from(MAC_LEN)..)? else {
+        return None;
+    };
+    let [0x0a, id_len, rest @ ..] = inner else {
+        return None;
+    };
+    let id = std::str::from_utf8(rest.get(..usize::from(*id_len))?).ok()?;
+    (inner.len() == usize::from(*len) && id.starts_with(PREFIX))
+        .then(|| Zeroizing::new(id.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// From a development server of Vault 2.0.1.
+    const LONG: &str = "hvs.CAESINZ2R7gkcQgIQUp5eVTrP3W3w1A_wZ8H7FGyY2awq4WjGh4KHGh2cy5laGMyYXRWWVBYcXFCYUNDdGJobllXWmw";
+
+    #[test]
+    fn only_a_whole_long_form_has_an_inner_id() {
+        let id = inner_id(LONG).unwrap();
+        assert_eq!(id.as_str(), "hvs.ehc2atVYPXqqBaCCtbhnYWZl");
+        assert_eq!(inner_id(&id), None);
+        assert_eq!(inner_id(&format!("{LONG}A")), None);
+        for end in 0..LONG.len() {
+            assert_eq!(inner_id(&LONG[..end]), None, "{end}");
+        }
+    }
+}

@@ -1,0 +1,169 @@
+use serde_json::{Value, json};
+use strongroom_api::{
+    import::{Credential, ImportedLease, ImportedToken, MAX_TOKEN_ANCESTORS},
+    mounts::Mount,
+    namespaces::Namespace,
+};
+
+use crate::{
+    Effect, Finding, Item, Product,
+    job::{Context, SourceMount, SourceNamespace},
+    source::Fate,
+    testing::{NOW_MS, source},
+};
+
+const FUTURE: &str = "2030-01-01T00:00:00Z";
+const PAST: &str = "2020-01-01T00:00:00Z";
+
+type Records = Vec<(String, String)>;
+
+#[derive(Default)]
+struct Converted {
+    tokens: Vec<ImportedToken>,
+    leases: Vec<ImportedLease>,
+    not_imported: Vec<Finding>,
+}
+
+fn convert(records: Records) -> Converted {
+    let source = source(Product::Vault, records);
+    let mounts = [
+        ("auth/token/", "token", "sys/token/"),
+        ("auth/ldap/", "ldap", "auth/ldap/"),
+        ("mq/", "rabbitmq", "logical/mq/"),
+    ];
+    let mounts = mounts.map(|(path, kind, folder)| SourceMount {
+        target: Mount::new(path, kind, ""),
+        folder: folder.to_owned(),
+        backend_aware_uuid: String::new(),
+    });
+    let namespace = SourceNamespace {
+        id: "root".to_owned(),
+        path: String::new(),
+        folder: String::new(),
+        target: Namespace::default(),
+        mounts: mounts.into(),
+        left_out: Vec::new(),
+    };
+    let mut items = Vec::<Item>::new();
+    let context = Context::new(&source, &mut items, NOW_MS).unwrap();
+    super::convert(&context, &[namespace]).unwrap();
+    let mut converted = Converted {
+        not_imported: context.into_findings(),
+        ..Converted::default()
+    };
+    converted
+        .not_imported
+        .retain(|it| it.effect != Effect::Changed);
+    assert!(source.records("").iter().all(|it| it.fate() != Fate::Open));
+    for item in items {
+        let Item::Credential(credential) = item else {
+            continue;
+        };
+        match *credential {
+            Credential::Token(token) => converted.tokens.push(*token),
+            Credential::Lease(lease) => converted.leases.push(*lease),
+            Credential::Cubbyhole(_) => {}
+        }
+    }
+    converted
+}
+
+/// The token `hvs.NAME` with `fields`, and its lease.
+fn token(name: &str, expires: &str, fields: &Value) -> Records {
+    let mut entry = json!({
+        "id": format!("hvs.{name}"), "accessor": name, "policies": ["app", "default"], "path": "auth/token/create", "ttl": 1_000_000_000,
+    });
+    for (field, value) in fields.as_object().unwrap() {
+        entry[field] = value.clone();
+    }
+    let auth = json!({"renewable": true, "internal_data": {"password": "hunter2"}});
+    let lease = json!({"expire_time": expires, "auth": auth});
+    let path = entry["path"].as_str().unwrap();
+    vec![
+        (format!("sys/token/id/h{name}"), entry.to_string()),
+        (format!("sys/expire/id/{path}/h{name}"), lease.to_string()),
+    ]
+}
+
+/// The lease whose name repeats `letter`.
+fn lease(letter: &str, token: &str, expires: &str) -> Records {
+    let secret = json!({"renewable": true, "internal_data": {"username": "u"}});
+    let lease = json!({"client_token": token, "expire_time": expires, "secret": secret});
+    let path = format!("sys/expire/id/mq/creds/r/{}", letter.repeat(24));
+    vec![(path, lease.to_string())]
+}
+
+#[test]
+fn a_token_that_is_not_imported_takes_its_descendants_with_it() {
+    let records = [
+        token("a", FUTURE, &json!({"inline_policy": "path"})),
+        token("b", FUTURE, &json!({"parent": "hvs.a"})),
+        token("c", FUTURE, &json!({"path": "auth/okta/login/me"})),
+        token("d", PAST, &json!({})),
+        token("e", FUTURE, &json!({"parent": "hvs.d"})),
+        token("f", FUTURE, &json!({"num_uses": -1})),
+        token("g", FUTURE, &json!({"parent": "hvs.g"})),
+        token("h", FUTURE, &json!({}))[..1].to_vec(),
+    ];
+    let converted = convert(records.concat());
+    assert!(converted.tokens.is_empty());
+    let subjects = converted.not_imported.iter().map(|it| it.subject.as_str());
+    let expected = ["a", "b", "c"].map(|it| format!("token with accessor {it}"));
+    assert_eq!(subjects.collect::<Vec<_>>(), expected);
+    assert!(!format!("{:?}", converted.not_imported).contains("hvs."));
+}
+
+#[test]
+fn a_chain_is_imported_as_deep_as_it_can_be_used() {
+    let links = (1..=MAX_TOKEN_ANCESTORS + 2).flat_map(|at| {
+        let fields = json!({"parent": format!("hvs.{}", at - 1)});
+        token(&at.to_string(), FUTURE, &fields)
+    });
+    let converted = convert(links.chain(token("0", FUTURE, &json!({}))).collect());
+    assert_eq!(converted.tokens.len(), MAX_TOKEN_ANCESTORS + 1);
+    assert_eq!(converted.not_imported.len(), 2);
+    let parents = converted.tokens.iter().filter(|it| it.has_children);
+    assert_eq!(parents.count(), MAX_TOKEN_ANCESTORS);
+}
+
+#[test]
+fn legacy_fields_count_and_passwords_are_dropped() {
+    let fields = json!({
+        "path": "auth/ldap/login/me", "meta": {"username": "me"}, "DisplayName": "old", "NumUses": 2, "num_uses": 5, "CreationTime": 7,
+        "ExplicitMaxTTL": 9_000_000_000_u64,
+    });
+    let converted = convert(token("a", FUTURE, &fields));
+    let entry = &converted.tokens[0].entry;
+    assert_eq!(entry.display_name, "old");
+    let numbers = (entry.num_uses, entry.issued_ms, entry.explicit_max_ttl);
+    assert_eq!(numbers, (2, 7000, 9));
+    let internal = json!({"name": "me", "standing": "policies:app"});
+    assert_eq!(json!(entry.internal), internal);
+}
+
+#[test]
+fn leases_end_with_their_tokens() {
+    let index = format!("mq/creds/r/{}", "d".repeat(24));
+    let records = [
+        token("t", FUTURE, &json!({})),
+        lease("a", "hvs.t", FUTURE),
+        lease("b", "hvs.t", PAST),
+        lease("c", "hvs.gone", FUTURE),
+        lease("d", "hvb.child", FUTURE),
+        lease("e", "hvb.orphan", FUTURE),
+        vec![("sys/expire/token/ht/x".to_owned(), index)],
+    ];
+    let converted = convert(records.concat());
+    let found = converted.leases.iter().map(|lease| {
+        let token = lease.token.as_ref().map_or("", |token| token.reveal());
+        (token, lease.ended_ms.is_some())
+    });
+    let expected = [
+        ("hvs.t", false),
+        ("", true),
+        ("", true),
+        ("hvs.t", false),
+        ("", false),
+    ];
+    assert_eq!(found.collect::<Vec<_>>(), expected);
+}
