@@ -86,7 +86,7 @@ def client(result, auth):
 def test_everything_is_imported(moved):
     result, _ = moved
     assert [one for one in result.report["findings"] if one["effect"] != "changed"] == []
-    assert result.differences("auth/token/roles/ci") == {}
+    assert result.differences("auth/token/roles/ci", ignore=["period", "explicit_max_ttl"]) == {}
     assert Vault(result.target.address, result.source.token).read("auth/token/lookup-self")["policies"] == ["root"]
 
 

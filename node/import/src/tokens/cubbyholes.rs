@@ -13,6 +13,7 @@ use strongroom_api::{
 use super::{
     Store,
     entry::{Header, or},
+    is_storable,
     tree::{Status, Tree},
 };
 use crate::{
@@ -135,7 +136,7 @@ fn send(
     let is_object = Object::parse(value).is_ok();
     let reason = match std::str::from_utf8(value).ok().filter(|_| is_object) {
         None => "the secret is not a JSON object",
-        Some(_) if path.split('/').any(str::is_empty) => {
+        Some(_) if !is_storable(path) => {
             "its path is not valid in Strongroom; write it under another path"
         }
         Some(value) => {

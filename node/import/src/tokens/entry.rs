@@ -6,7 +6,7 @@ use ipnet::IpNet;
 use strongroom_api::token::{ROOT_POLICY, TokenEntry};
 use strongroom_kit::{Secret, addresses};
 
-use super::{LEASES, Store, TOKENS, cubbyholes, renewal};
+use super::{LEASES, Store, TOKENS, cubbyholes, is_storable, renewal};
 use crate::{error::Problem, job::SourceNamespace, source::object::Object};
 
 const WRAPPING_POLICY: &str = "response-wrapping";
@@ -150,6 +150,9 @@ fn complete(
         if entry.renewable && mount.target.kind != "token" {
             change = renewal::prepare(&mount.target.kind, auth, &mut entry)?;
         }
+    }
+    if !is_storable(entry.path.trim_end_matches('/')) {
+        return Err(Problem::new("its creation path is not valid in Strongroom"));
     }
     Ok(Some(Valid { entry, change }))
 }

@@ -7,7 +7,7 @@ use strongroom_api::import::{Credential, ImportedLease};
 use strongroom_kit::Secret;
 
 use super::{
-    Changes, LEASES, LEASES_BY_TOKEN, Store,
+    Changes, LEASES, LEASES_BY_TOKEN, Store, is_storable,
     tree::{Status, Tree},
 };
 use crate::{
@@ -88,8 +88,7 @@ impl Leases<'_, '_, '_> {
         let mount = self.store.mount(&id);
         let mount = mount.ok_or_else(|| Problem::new("its secrets engine is not imported"))?;
         if mount.target.kind == "ssh" {
-            let reason = "one-time passwords have no leases in Strongroom, and are not revoked with their token";
-            self.changes.add(&mount.target.path, "leases", reason);
+            // OTPs are not imported, which their mount reports.
             return Ok(Fate::Unneeded);
         }
         let mut secret = stored.object("secret")?;
@@ -108,7 +107,7 @@ impl Leases<'_, '_, '_> {
             renewable: secret.take("renewable")?,
             internal,
         };
-        if !lease.has_valid_id() || lease.expires_ms == 0 {
+        if !lease.has_valid_id() || !is_storable(&lease.id) || lease.expires_ms == 0 {
             return Err(Problem::new("its ID or its expiry time is not supported"));
         }
         let now_ms = self.store.context.now_ms;

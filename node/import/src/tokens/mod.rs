@@ -31,6 +31,8 @@ const TOKENS: &str = "sys/token/id/";
 const LEASES: &str = "sys/expire/id/";
 /// `<token's record name>/<hash>` holds the ID of a lease that is revoked with the token.
 const LEASES_BY_TOKEN: &str = "sys/expire/token/";
+/// Bytes. The server stores paths of up to 4096.
+const MAX_PATH: usize = 3900;
 
 /// The source, as every step here needs it.
 struct Store<'j, 'a> {
@@ -105,6 +107,12 @@ pub(crate) fn convert(context: &Context<'_>, namespaces: &[SourceNamespace]) -> 
         "batch tokens are not in a snapshot and stop working; their clients must log in again",
     );
     Ok(())
+}
+
+/// Whether the server can store something under `path`, with a prefix and a name of its own. Otherwise it would refuse the whole import.
+fn is_storable(path: &str) -> bool {
+    let is_name = |segment: &str| !matches!(segment, "" | "..");
+    path.len() <= MAX_PATH && path.split('/').all(is_name) && !path.chars().any(char::is_control)
 }
 
 fn token_mount(namespace: &SourceNamespace) -> String {
