@@ -1,116 +1,302 @@
-//! Settings and roles of auth methods. What a server never shows (passwords, secret ids, keys) is reported.
+//! Settings and roles of auth methods. What a server never shows (passwords, secret IDs, keys) is reported.
+//!
+//! A role is copied whole or not at all. Settings and mappings apply to logins with any role, so if one fails, the auth method is held back.
 
-use serde_json::json;
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
     Error, Migration,
     mounts::Mount,
-    server::{Object, field},
+    policies::attached,
+    server::{Object, field, walk},
+    settings::{all_kept, is_unset},
 };
 
-/// By type: paths of settings, and folders of roles.
+/// Type, paths of settings, folders of mappings, and folders of roles.
+type Method = (&'static str, Paths, Paths, Paths);
+type Paths = &'static [&'static str];
+
 #[rustfmt::skip]
-const METHODS: [(&str, &[&str], &[&str]); 12] = [
-    ("approle",    &[],                                   &["role/"]),
-    ("aws",        &["config/client", "config/identity"], &["config/sts/", "role/"]),
-    ("azure",      &["config"],                           &["role/"]),
-    ("cert",       &["config"],                           &["certs/"]),
-    ("gcp",        &["config"],                           &["role/"]),
-    ("github",     &["config"],                           &["map/teams/", "map/users/"]),
-    ("jwt",        &["config"],                           &["role/"]),
-    ("kubernetes", &["config"],                           &["role/"]),
-    ("ldap",       &["config"],                           &["groups/", "users/"]),
-    ("oidc",       &["config"],                           &["role/"]),
-    ("token",      &[],                                   &["roles/"]),
-    ("userpass",   &[],                                   &["users/"]),
+const METHODS: [Method; 12] = [
+    ("approle",    &[],                                   &[],                           &["role/"]),
+    ("aws",        &["config/client", "config/identity"], &["config/sts/"],              &["role/"]),
+    ("azure",      &["config"],                           &[],                           &["role/"]),
+    ("cert",       &["config"],                           &[],                           &["certs/"]),
+    ("gcp",        &["config"],                           &[],                           &["role/"]),
+    ("github",     &["config"],                           &["map/teams/", "map/users/"], &[]),
+    ("jwt",        &["config"],                           &[],                           &["role/"]),
+    ("kubernetes", &["config"],                           &[],                           &["role/"]),
+    ("ldap",       &["config"],                           &["groups/", "users/"],        &[]),
+    ("oidc",       &["config"],                           &[],                           &["role/"]),
+    ("token",      &[],                                   &[],                           &["roles/"]),
+    ("userpass",   &[],                                   &[],                           &["users/"]),
 ];
 
 /// Fields that are shown and not set, or are about the server itself.
-const DERIVED: [&str; 4] = ["name", "ocsp_cache_size", "role_id", "status"];
+const DERIVED: [&str; 6] = [
+    "local_secret_ids",
+    "name",
+    "ocsp_cache_size",
+    "role_id",
+    "status",
+    "token_reviewer_jwt_set",
+];
 /// A setting, and the secret that belongs to it.
-const HIDDEN: [(&str, &str); 3] = [
+const HIDDEN: [(&str, &str); 7] = [
     ("access_key", "secret_key"),
     ("binddn", "bindpass"),
+    ("client_email", "credentials"),
+    ("client_id", "client_secret"),
+    ("client_tls_cert", "client_tls_key"),
     ("oidc_client_id", "oidc_client_secret"),
+    ("token_reviewer_jwt_set", "token_reviewer_jwt"),
 ];
+/// Parts of the `credentials` of `gcp`, which are shown and not set.
+const CREDENTIALS: [&str; 4] = ["client_email", "client_id", "private_key_id", "project_id"];
+/// Settings that Strongroom does not have and that restrict no login. They are left out and reported.
+const DISPENSABLE: [&str; 12] = [
+    "disable_automated_rotation",
+    "google_certs_endpoint",
+    "identity_token_audience",
+    "identity_token_ttl",
+    "oidc_disable_confirmation",
+    "poll_interval",
+    "role_arn",
+    "rotation_period",
+    "rotation_policy",
+    "rotation_schedule",
+    "rotation_window",
+    "service_account_email",
+];
+
+fn method(kind: &str) -> Option<Method> {
+    METHODS.into_iter().find(|(name, ..)| *name == kind)
+}
+
+pub(super) fn is_supported(kind: &str) -> bool {
+    method(kind).is_some()
+}
 
 impl Migration {
     pub(super) fn auth_method(&mut self, mount: &Mount) -> Result<(), Error> {
-        let Mount {
-            path: base, kind, ..
-        } = mount;
-        let Some((_, settings, folders)) = METHODS.iter().find(|(name, ..)| name == kind) else {
-            self.note(
-                base,
-                "enabled but empty: roles of this method are not copied",
-            );
+        let (base, kind) = (mount.path.as_str(), mount.kind.as_str());
+        let Some((_, settings, mappings, roles)) = method(kind) else {
+            self.hold(base, "roles of this auth method are not copied");
             return Ok(());
         };
-        for path in *settings {
-            let path = format!("{base}{path}");
-            self.step(&path, |this| this.auth_settings(&path))?;
+        if kind == "cert" {
+            match self.check_revocations(base) {
+                Err(Error::Refused(why)) => self.hold(base, &why),
+                other => other?,
+            }
         }
-        if kind == "cert"
-            && self
-                .attempt(base, |this| this.check_revocations(base))?
-                .is_none()
-        {
+        // The gate does not cover token roles, so they are withdrawn one by one.
+        if self.gate.holds(base) && !mount.is_token_store() {
             return Ok(());
         }
-        for folder in *folders {
-            self.each(&format!("{base}{folder}"), |this, path| {
-                let role = writable(&this.source.need(path)?);
-                match kind.as_str() {
-                    "approle" => this.app_role(path, role),
-                    "userpass" => this.user(path, role),
-                    "aws" if role.get("auth_type").is_some_and(|kind| kind == "ec2") => {
-                        this.note(path, "certificates, the identity access list and role tags are not copied: see docs/auth/aws.md");
-                        this.put_whole(path, role)
-                    }
-                    _ => this.put_whole(path, role),
-                }
+        for path in settings {
+            let path = format!("{base}{path}");
+            let is_copied = self.step(&path, |this| this.auth_settings(mount, &path))?;
+            // Without a configuration, these two accept no login. One with a client secret has to be written by an operator.
+            let needs_config = matches!(kind, "jwt" | "oidc");
+            if !is_copied && (!needs_config || self.target.read(&path)?.is_some()) {
+                self.hold(base, &format!("{path} was not fully migrated"));
+            }
+        }
+        for folder in mappings {
+            let folder = format!("{base}{folder}");
+            self.prune(base, &folder)?;
+            let is_copied = self.each(&folder, |this, path| {
+                let mapping = this.writable(path)?;
+                this.policies.check(&mapping)?;
+                this.put(path, mapping)
             })?;
+            if !is_copied {
+                self.hold(base, &format!("{folder} was not fully migrated"));
+            }
+        }
+        for folder in roles {
+            let folder = format!("{base}{folder}");
+            self.prune(base, &folder)?;
+            self.each(&folder, |this, path| this.role(mount, path))?;
+        }
+        if kind == "aws" {
+            self.report_aws(base)?;
+        }
+        self.read_role_ids(mount)
+    }
+
+    /// Removes the roles or mappings that the source does not have.
+    fn prune(&mut self, base: &str, folder: &str) -> Result<(), Error> {
+        if !self.is_resumed {
+            return Ok(());
+        }
+        let source = walk(folder, |folder| self.source.list(folder))?;
+        let target = walk(folder, |folder| self.target.list(folder))?;
+        if !source.refused.is_empty() || !target.refused.is_empty() {
+            self.hold(base, &format!("{folder} could not be listed"));
+            return Ok(());
+        }
+        let kept: BTreeSet<String> = source
+            .paths
+            .iter()
+            .map(|path| path.to_lowercase())
+            .collect();
+        for path in target.paths {
+            if !kept.contains(&path.to_lowercase()) {
+                self.delete(&path)?;
+                self.report.removed.push(path);
+            }
         }
         Ok(())
     }
 
-    fn auth_settings(&mut self, path: &str) -> Result<(), Error> {
-        let Some(settings) = self.source.read(path)? else {
+    /// The source's item, as it can be written to the target.
+    fn writable(&mut self, path: &str) -> Result<Object, Error> {
+        let shown = self.source.need(path)?;
+        Ok(self.adapted(path, &shown))
+    }
+
+    fn adapted(&mut self, path: &str, shown: &Object) -> Object {
+        let mut fields = shown.clone();
+        let is_older = |name: &str| name != "type" && shown.contains_key(&format!("token_{name}"));
+        fields.retain(|name, _| !DERIVED.contains(&name.as_str()) && !is_older(name));
+        for name in DISPENSABLE {
+            if fields.remove(name).is_some_and(|value| !is_unset(&value)) {
+                self.note(path, &format!("{name} is not supported, and is left out"));
+            }
+        }
+        self.detach_foreign(path, &mut fields);
+        fields
+    }
+
+    fn auth_settings(&mut self, mount: &Mount, path: &str) -> Result<(), Error> {
+        let Some(shown) = self.source.read(path)? else {
             return Ok(());
         };
+        let is_set = |name: &str| shown.get(name).is_some_and(|value| !is_unset(value));
+        let mut wanted = self.adapted(path, &shown);
+        if mount.kind == "gcp" {
+            wanted.retain(|name, _| !CREDENTIALS.contains(&name.as_str()));
+        }
+        wanted.remove("client_tls_cert");
         for (name, secret) in HIDDEN {
-            if !field::<String>(&settings, name)?.is_empty() {
+            if is_set(name) && (mount.kind != "gcp" || secret == "credentials") {
                 self.note(path, &format!("{secret} cannot be read: set it again"));
             }
         }
-        self.put(path, writable(&settings))
+        // Without `bindpass`, searches run as the user, who may not see a group that denies access. A `binddn` on the target shows that
+        // an operator has set both.
+        if is_set("binddn") && (is_set("groupdn") || is_set("use_token_groups")) {
+            let there = self.target.read(path)?.unwrap_or_default();
+            if field::<String>(&there, "binddn")?.is_empty() {
+                wanted.remove("binddn");
+                let why = format!("write binddn and bindpass to {path}, then run -resume");
+                self.hold(&mount.path, &why);
+            }
+        }
+        self.policies.check(&wanted)?;
+        self.put(path, wanted)
     }
 
-    /// Roles without the lists would let revoked certificates in.
+    /// Roles without the CRLs would admit revoked certificates.
     fn check_revocations(&mut self, base: &str) -> Result<(), Error> {
         let folder = format!("{base}crls/");
-        match self
-            .source
-            .list(&folder)?
-            .difference(&self.target.list(&folder)?)
-            .next()
-        {
-            Some(name) => Err(Error::Refused(format!(
-                "CRLs cannot be read: write {folder}{name} again, then -resume copies the roles"
-            ))),
-            None => Ok(()),
+        for name in self.source.list(&folder)? {
+            let path = format!("{folder}{name}");
+            let revoked: Object = field(&self.source.need(&path)?, "serials")?;
+            let is_current = match self.target.read(&path)? {
+                Some(there) => {
+                    let there: Object = field(&there, "serials")?;
+                    revoked.keys().all(|serial| there.contains_key(serial))
+                }
+                None => false,
+            };
+            if !is_current {
+                return Err(Error::Refused(format!(
+                    "CRLs cannot be read: write {path} again, then -resume copies the roles"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn role(&mut self, mount: &Mount, path: &str) -> Result<(), Error> {
+        let outcome = self.copy_role(mount, path);
+        if let Err(Error::Refused(why)) = &outcome {
+            if mount.kind == "approle" && self.is_replacement(path)? {
+                return Err(Error::Refused(format!(
+                    "{why}; the target's role of this name has another role ID, and is left as it is"
+                )));
+            }
+            if self.withdraw(path)? && self.is_resumed {
+                self.report.removed.push(path.to_owned());
+            }
+        }
+        outcome
+    }
+
+    /// Whether the target has an AppRole role here that the source's clients cannot log in to, such as one that an operator has created.
+    fn is_replacement(&mut self, path: &str) -> Result<bool, Error> {
+        let path = format!("{path}/role-id");
+        match (self.source.read(&path), self.target.read(&path)) {
+            (Err(Error::Away(why)), _) | (_, Err(Error::Away(why))) => Err(Error::Away(why)),
+            (Ok(Some(old)), Ok(Some(new))) => Ok(old != new),
+            _ => Ok(false),
         }
     }
 
-    fn app_role(&mut self, path: &str, mut role: Object) -> Result<(), Error> {
-        // It is about replication between clusters, and cannot be written twice.
-        role.remove("local_secret_ids");
-        self.put_whole(path, role)?;
+    fn copy_role(&mut self, mount: &Mount, path: &str) -> Result<(), Error> {
+        let role = self.writable(path)?;
+        self.policies.check(&role)?;
+        match mount.kind.as_str() {
+            "approle" => self.app_role(path, role),
+            "userpass" => self.user(path, role),
+            "token" if self.gate.holds(&mount.path) => Err(Error::Refused(format!(
+                "it is held back: see {}",
+                mount.path
+            ))),
+            "aws" if role.get("auth_type").is_some_and(|kind| kind == "ec2") => {
+                let folder = format!("{}identity-accesslist/", mount.path);
+                if !self.source.list(&folder)?.is_empty() {
+                    return Err(Error::Refused(format!(
+                        "the nonces in {folder} cannot be copied, so an instance's identity document could be used again"
+                    )));
+                }
+                if role.get("role_tag").is_some_and(|tag| !is_unset(tag)) {
+                    self.note(
+                        path,
+                        "the key of its role tags cannot be read: create new tags",
+                    );
+                }
+                self.put(path, role)
+            }
+            _ => self.put(path, role),
+        }
+    }
+
+    fn app_role(&mut self, path: &str, role: Object) -> Result<(), Error> {
         let id_path = format!("{path}/role-id");
         let id = self.source.need(&id_path)?;
-        self.put(&id_path, id)?;
-        if !self.source.list(&format!("{path}/secret-id"))?.is_empty() {
+        let before = self.target.read(path)?;
+        if let Some(before) = &before
+            && self.is_replacement(path)?
+        {
+            // Reads omit an empty `alias_metadata`.
+            all_kept(&role, |name, _| {
+                name == "alias_metadata" || before.contains_key(name)
+            })?;
+        }
+        let outcome = self.put(path, role).and_then(|()| self.put(&id_path, id));
+        if before.is_none() && matches!(outcome, Err(Error::Refused(_))) {
+            self.withdraw(path)?;
+        }
+        outcome?;
+        let listed = self.names(&format!("{path}/secret-id"))?;
+        if listed.is_some_and(|accessors| !accessors.is_empty()) {
             self.note(path, "secret IDs cannot be read: generate new ones, or register the existing ones with custom-secret-id");
         }
         Ok(())
@@ -120,17 +306,70 @@ impl Migration {
         self.note(path, "the password cannot be read: set a new one");
         if self.target.read(path)?.is_none() {
             // One that nobody knows.
-            self.target
-                .write(path, json!({"password": Uuid::new_v4().to_string()}))?;
+            self.write(path, json!({"password": Uuid::new_v4().to_string()}))?;
         }
-        self.put_whole(path, settings)
+        self.put(path, settings)
     }
-}
 
-/// Without what is derived, and without older names of `token_*` fields.
-fn writable(shown: &Object) -> Object {
-    let mut fields = shown.clone();
-    let is_older = |name: &str| name != "type" && shown.contains_key(&format!("token_{name}"));
-    fields.retain(|name, _| !DERIVED.contains(&name.as_str()) && !is_older(name));
-    fields
+    fn report_aws(&mut self, base: &str) -> Result<(), Error> {
+        let certificates = self.names(&format!("{base}config/certificates"))?;
+        for name in certificates.unwrap_or_default() {
+            let path = format!("{base}config/certificate/{name}");
+            self.note(&path, "register the certificate again");
+        }
+        for list in ["identity-accesslist", "roletag-denylist"] {
+            let path = format!("{base}config/tidy/{list}");
+            let settings = self.attempt(&path, |this| this.source.read(&path))?;
+            if let Some(settings) = settings.flatten() {
+                self.step(&path, |this| this.put(&path, settings))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Learns the target's IDs of `aws` and `gcp` roles. By default, they are the alias names of those logins.
+    pub(super) fn read_role_ids(&mut self, mount: &Mount) -> Result<(), Error> {
+        if !mount.is_auth() || !matches!(mount.kind.as_str(), "aws" | "gcp") {
+            return Ok(());
+        }
+        let folder = format!("{}role/", mount.path);
+        for name in self.names(&folder)?.unwrap_or_default() {
+            let path = format!("{folder}{name}");
+            let Some(there) = self.target.read(&path)? else {
+                continue;
+            };
+            let role = self.attempt(&path, |this| this.source.need(&path))?;
+            let old = role.as_ref().and_then(|role| role.get("role_id"));
+            match old.and_then(Value::as_str) {
+                Some(old) => {
+                    self.role_ids
+                        .insert(old.to_owned(), field(&there, "role_id")?);
+                }
+                None => self.hold(&mount.path, &format!("the ID of {path} could not be read")),
+            }
+        }
+        Ok(())
+    }
+
+    /// The policies that a login can get from the source's auth method with this accessor.
+    pub(super) fn policies_of_roles(&mut self, accessor: &str) -> Result<BTreeSet<String>, Error> {
+        let mut policies = BTreeSet::new();
+        let Some(mount) = self.auth.get(accessor).cloned() else {
+            return Ok(policies);
+        };
+        let Some((_, settings, mappings, roles)) = method(&mount.kind) else {
+            return Ok(policies);
+        };
+        let at = |path: &str| format!("{}{path}", mount.path);
+        let mut paths: Vec<String> = settings.iter().copied().map(at).collect();
+        for folder in mappings.iter().chain(roles) {
+            paths.extend(walk(&at(folder), |folder| self.source.list(folder))?.paths);
+        }
+        for path in paths {
+            // What cannot be read is not copied either.
+            let item = self.attempt(&path, |this| this.source.read(&path))?;
+            policies.extend(attached(&item.flatten().unwrap_or_default()));
+        }
+        Ok(policies)
+    }
 }

@@ -1,6 +1,8 @@
-//! Entities, groups and their aliases. They keep their names and get new ids.
+//! Entities, groups and their aliases. They keep their names and get new IDs.
+//!
+//! They are read and written by ID, because not every name can be part of a URL.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     Error, Migration,
@@ -8,90 +10,373 @@ use super::{
     settings::{body, is_same},
 };
 
-pub(super) const ENTITIES: &str = "identity/entity/name/";
-pub(super) const GROUPS: &str = "identity/group/name/";
+pub(super) const ENTITY: &str = "identity/entity";
+pub(super) const GROUP: &str = "identity/group";
+
+pub(super) struct Alias {
+    id: String,
+    pub(super) name: String,
+    pub(super) accessor: String,
+    custom_metadata: Object,
+    /// Whether a login has given it metadata, which cannot be written.
+    pub(super) has_metadata: bool,
+}
+
+/// An entity or a group.
+pub(super) struct Record {
+    /// [`ENTITY`] or [`GROUP`].
+    pub(super) kind: &'static str,
+    pub(super) id: String,
+    pub(super) name: String,
+    /// What is copied as it is.
+    pub(super) settings: Object,
+    pub(super) is_external: bool,
+    pub(super) is_disabled: bool,
+    pub(super) aliases: Vec<Alias>,
+    pub(super) member_entities: BTreeSet<String>,
+    pub(super) member_groups: BTreeSet<String>,
+    /// The groups that it is a member of.
+    pub(super) parents: BTreeSet<String>,
+}
+
+impl Record {
+    fn of(kind: &'static str, shown: &Object) -> Result<Self, Error> {
+        let mut listed: Vec<Object> = field(shown, "aliases")?;
+        listed.push(field(shown, "alias")?);
+        let mut aliases = Vec::new();
+        for alias in listed.iter().filter(|alias| !alias.is_empty()) {
+            aliases.push(Alias {
+                id: field(alias, "id")?,
+                name: field(alias, "name")?,
+                accessor: field(alias, "mount_accessor")?,
+                custom_metadata: field(alias, "custom_metadata")?,
+                has_metadata: !field::<Object>(alias, "metadata")?.is_empty(),
+            });
+        }
+        let parents = if kind == ENTITY {
+            "group_ids"
+        } else {
+            "parent_group_ids"
+        };
+        Ok(Self {
+            kind,
+            id: field(shown, "id")?,
+            name: field(shown, "name")?,
+            settings: pick(shown, &["metadata", "name", "policies", "type"]),
+            is_external: field::<String>(shown, "type")? == "external",
+            is_disabled: field(shown, "disabled")?,
+            aliases,
+            member_entities: field(shown, "member_entity_ids")?,
+            member_groups: field(shown, "member_group_ids")?,
+            parents: field(shown, parents)?,
+        })
+    }
+
+    /// How the report names it.
+    pub(super) fn label(&self) -> String {
+        format!("{}/name/{}", self.kind, self.name)
+    }
+
+    /// What identifies it on both servers.
+    fn key(&self) -> String {
+        self.label().to_lowercase()
+    }
+
+    fn at(&self, id: &str) -> String {
+        format!("{}/id/{id}", self.kind)
+    }
+}
+
+/// The identity stores of both servers.
+#[derive(Default)]
+pub(super) struct Directory {
+    /// By ID.
+    pub(super) source: BTreeMap<String, Record>,
+    /// By [`Record::key`], as they were before this run wrote any.
+    target: BTreeMap<String, Record>,
+    /// Source IDs of entities and groups that lack a restriction on the target, with the reason.
+    pub(super) unrestricted: BTreeMap<String, String>,
+    /// Source IDs of the groups that an MFA enforcement names.
+    pub(super) mfa_groups: BTreeSet<String>,
+}
+
+impl Directory {
+    /// What the target had of a source's record before this run.
+    pub(super) fn earlier(&self, record: &Record) -> Option<&Record> {
+        self.target.get(&record.key())
+    }
+}
 
 impl Migration {
-    pub(super) fn identity(&mut self) -> Result<(), Error> {
-        // The target's, by the source's.
-        let mut ids = BTreeMap::<String, String>::new();
-        self.each(ENTITIES, |this, path| {
-            let old = this.source.need(path)?;
-            this.put(path, pick(&old, &["disabled", "metadata", "policies"]))?;
-            let new = this.target.need(path)?;
-            ids.insert(field(&old, "id")?, field(&new, "id")?);
-            let there: Vec<Object> = field(&new, "aliases")?;
-            for alias in field::<Vec<Object>>(&old, "aliases")? {
-                this.attempt(path, |this| {
-                    this.alias("identity/entity-alias", &alias, &new, &there)
-                })?;
+    /// Copies all but `disabled`, which is set when all restrictions are known.
+    pub(super) fn identity(&mut self) -> Result<Directory, Error> {
+        let mut directory = Directory::default();
+        if !self.read_directory(&mut directory)? {
+            self.hold_all("entities or groups could not be read");
+        } else if self.is_resumed {
+            self.prune_identity(&mut directory)?;
+        }
+        let (mut failed, mut keys) = (BTreeSet::new(), BTreeSet::new());
+        for record in directory.source.values() {
+            let is_unique = keys.insert(record.key());
+            let is_copied = self.step(&record.label(), |this| {
+                if !is_unique {
+                    return Err(Error::Refused(
+                        "another one has the same name, apart from letter case".to_owned(),
+                    ));
+                }
+                this.record(record, directory.earlier(record))
+            })?;
+            if !is_copied {
+                failed.insert(record.id.clone());
             }
-            Ok(())
-        })?;
-        let mut internal = Vec::new();
-        self.each(GROUPS, |this, path| {
-            let old = this.source.need(path)?;
-            this.put(path, pick(&old, &["metadata", "policies", "type"]))?;
-            let new = this.target.need(path)?;
-            ids.insert(field(&old, "id")?, field(&new, "id")?);
-            let alias: Object = field(&old, "alias")?;
-            // Who is in an external group is said at each login.
-            if field::<String>(&old, "type")? != "external" {
-                internal.push((path.to_owned(), old));
-            } else if !alias.is_empty() {
-                this.alias(
-                    "identity/group-alias",
-                    &alias,
-                    &new,
-                    &[field(&new, "alias")?],
-                )?;
+        }
+        for group in directory.source.values() {
+            // The members of an external group are set at login.
+            if group.kind == GROUP
+                && !group.is_external
+                && self
+                    .attempt(&group.label(), |this| this.members(group, &directory))?
+                    .is_none()
+            {
+                failed.insert(group.id.clone());
             }
-            Ok(())
-        })?;
-        for (path, group) in internal {
-            self.attempt(&path, |this| this.members(&path, &group, &ids))?;
+        }
+        for record in failed.iter().filter_map(|id| directory.source.get(id)) {
+            let why = format!("{} was not fully migrated", record.label());
+            // A login without its alias gets a new entity, and joins no group.
+            for alias in &record.aliases {
+                self.hold_accessor(&alias.accessor, &why);
+            }
+            // Its former members and policies could grant what the source has revoked.
+            if let Some(earlier) = directory.earlier(record)
+                && record.kind == GROUP
+            {
+                self.delete(&earlier.at(&earlier.id))?;
+                self.ids.remove(&record.id);
+            }
+            directory.unrestricted.insert(record.id.clone(), why);
+        }
+        Ok(directory)
+    }
+
+    /// Whether all of the source's records could be read.
+    fn read_directory(&mut self, directory: &mut Directory) -> Result<bool, Error> {
+        let mut is_complete = true;
+        for kind in [ENTITY, GROUP] {
+            let folder = format!("{kind}/id/");
+            let ids = self.names(&folder)?;
+            is_complete &= ids.is_some();
+            for id in ids.unwrap_or_default() {
+                let path = format!("{folder}{id}");
+                match self.attempt(&path, |this| Record::of(kind, &this.source.need(&path)?))? {
+                    Some(record) => {
+                        directory.source.insert(id, record);
+                    }
+                    None => is_complete = false,
+                }
+            }
+            for id in self.target.list(&folder)? {
+                let record = Record::of(kind, &self.target.need(&format!("{folder}{id}"))?)?;
+                directory.target.insert(record.key(), record);
+            }
+        }
+        Ok(is_complete)
+    }
+
+    /// Removes the aliases and memberships through which migrated logins would get what the source no longer grants.
+    fn prune_identity(&mut self, directory: &mut Directory) -> Result<(), Error> {
+        let originals: BTreeMap<String, &Record> = directory
+            .source
+            .values()
+            .map(|record| (record.key(), record))
+            .collect();
+        let migrated: BTreeSet<String> = originals
+            .keys()
+            .filter_map(|key| Some(directory.target.get(key)?.id.clone()))
+            .collect();
+        let accessors: BTreeSet<String> = self
+            .auth
+            .keys()
+            .filter_map(|accessor| self.ids.get(accessor).cloned())
+            .collect();
+        let mut deleted = Vec::new();
+        for (key, record) in &mut directory.target {
+            let original = originals.get(key);
+            let wanted = original.map(|original| original.aliases.as_slice());
+            let (kept, stale): (Vec<Alias>, Vec<Alias>) = std::mem::take(&mut record.aliases)
+                .into_iter()
+                .partition(|alias| {
+                    let mut wanted = wanted.unwrap_or_default().iter();
+                    !accessors.contains(&alias.accessor)
+                        || wanted.any(|old| self.is_copy(old, alias))
+                });
+            record.aliases = kept;
+            // An external group keeps its members when it loses its alias, and a group's type cannot be changed.
+            if (record.is_external && !stale.is_empty())
+                || original.is_some_and(|original| original.is_external != record.is_external)
+            {
+                self.delete(&record.at(&record.id))?;
+                self.report.removed.push(record.label());
+                deleted.push(key.clone());
+                continue;
+            }
+            for alias in stale {
+                self.delete(&format!("{}-alias/id/{}", record.kind, alias.id))?;
+                let label = format!("the alias {} of {}", alias.name, record.label());
+                self.report.removed.push(label);
+            }
+            let has_migrated_members = !migrated.is_disjoint(&record.member_entities)
+                || !migrated.is_disjoint(&record.member_groups);
+            if original.is_none() && !record.is_external && has_migrated_members {
+                let mut members = Object::new();
+                let path = record.at(&record.id);
+                // Read again: a member group may have been deleted above.
+                let current = self.target.need(&path)?;
+                for name in ["member_entity_ids", "member_group_ids"] {
+                    let mut ids: Vec<String> = field(&current, name)?;
+                    ids.retain(|id| !migrated.contains(id));
+                    members.insert(name.to_owned(), ids.into());
+                }
+                self.put(&path, members)?;
+                let label = format!("the migrated members of {}", record.label());
+                self.report.removed.push(label);
+            }
+        }
+        for key in deleted {
+            directory.target.remove(&key);
         }
         Ok(())
     }
 
-    /// Gives `owner` the alias, unless it is among those `there`.
-    fn alias(
-        &mut self,
-        endpoint: &str,
-        alias: &Object,
-        owner: &Object,
-        there: &[Object],
-    ) -> Result<(), Error> {
-        let accessor = self
-            .accessors
-            .get(&field::<String>(alias, "mount_accessor")?);
-        let accessor = accessor.ok_or_else(|| {
-            Error::Refused("an alias belongs to an auth method that was not migrated".to_owned())
-        })?;
-        let mut wanted = pick(alias, &["custom_metadata", "name"]);
-        wanted.insert("mount_accessor".to_owned(), accessor.as_str().into());
-        wanted.insert("canonical_id".to_owned(), field(owner, "id")?);
-        if there.iter().any(|other| is_same(&wanted, other)) {
-            return Ok(());
+    fn record(&mut self, record: &Record, earlier: Option<&Record>) -> Result<(), Error> {
+        let mut wanted = record.settings.clone();
+        self.detach_foreign(&record.label(), &mut wanted);
+        let id: String = match earlier {
+            Some(earlier) => earlier.id.clone(),
+            None => {
+                let mut sent = body(&wanted, &Object::new());
+                if record.is_disabled {
+                    sent.insert("disabled".to_owned(), true.into());
+                }
+                field(&self.write(record.kind, sent)?, "id")?
+            }
+        };
+        if id.is_empty() {
+            return Err(Error::Refused(
+                "the target has another one of this name".to_owned(),
+            ));
         }
-        self.target.write(endpoint, body(&wanted, &Object::new()))
+        self.ids.insert(record.id.clone(), id.clone());
+        if !earlier.is_some_and(|earlier| is_same(&wanted, &earlier.settings)) {
+            self.put(&record.at(&id), wanted)?;
+        }
+        let there = earlier.map(|earlier| earlier.aliases.as_slice());
+        for alias in &record.aliases {
+            if self.auth.contains_key(&alias.accessor) {
+                self.alias(record.kind, alias, &id, there.unwrap_or_default())?;
+            } else {
+                self.note(
+                    &record.label(),
+                    "an alias belongs to an auth method that was not migrated",
+                );
+            }
+        }
+        Ok(())
     }
 
-    fn members(
+    /// An alias's name on the target. It differs if it is the ID of a role, which the target generates.
+    fn alias_name<'a>(&'a self, alias: &'a Alias) -> &'a str {
+        self.role_ids.get(&alias.name).unwrap_or(&alias.name)
+    }
+
+    fn is_copy(&self, old: &Alias, new: &Alias) -> bool {
+        self.ids.get(&old.accessor) == Some(&new.accessor)
+            && (new.name == old.name || new.name == self.alias_name(old))
+    }
+
+    /// Gives the alias to the target's record with the ID `owner`, which has those `there`.
+    fn alias(
         &mut self,
-        path: &str,
-        group: &Object,
-        ids: &BTreeMap<String, String>,
+        kind: &str,
+        alias: &Alias,
+        owner: &str,
+        there: &[Alias],
     ) -> Result<(), Error> {
-        let mut wanted = Object::new();
-        for name in ["member_entity_ids", "member_group_ids"] {
-            let old: Vec<String> = field(group, name)?;
-            let new: Vec<_> = old.iter().filter_map(|id| ids.get(id).cloned()).collect();
-            if new.len() < old.len() {
-                self.note(path, "some of its members were not migrated");
+        let name = self.alias_name(alias).to_owned();
+        let accessor = self.ids.get(&alias.accessor).cloned().unwrap_or_default();
+        let copy = there.iter().find(|other| other.accessor == accessor);
+        let is_current = copy
+            .is_some_and(|copy| copy.name == name && copy.custom_metadata == alias.custom_metadata);
+        let mut sent = Object::new();
+        sent.insert("name".to_owned(), name.into());
+        sent.insert("mount_accessor".to_owned(), accessor.into());
+        sent.insert("canonical_id".to_owned(), owner.into());
+        if kind == ENTITY {
+            let metadata = alias.custom_metadata.clone();
+            sent.insert("custom_metadata".to_owned(), metadata.into());
+        }
+        let id: String = match copy {
+            Some(copy) => {
+                if !is_current {
+                    self.write(&format!("{kind}-alias/id/{}", copy.id), sent)?;
+                }
+                copy.id.clone()
             }
+            None => field(&self.write(&format!("{kind}-alias"), sent)?, "id")?,
+        };
+        if id.is_empty() {
+            return Err(Error::Refused(
+                "the target has its alias already, for another owner".to_owned(),
+            ));
+        }
+        self.ids.insert(alias.id.clone(), id);
+        Ok(())
+    }
+
+    /// Renames the aliases that are named after a role's ID, now that the roles have theirs.
+    pub(super) fn follow_role_ids(&mut self, directory: &Directory) -> Result<(), Error> {
+        for record in directory.source.values() {
+            for alias in &record.aliases {
+                let owner = self.ids.get(&record.id).cloned();
+                let is_renamed =
+                    self.role_ids.contains_key(&alias.name) && self.ids.contains_key(&alias.id);
+                let Some(owner) = owner.filter(|_| is_renamed) else {
+                    continue;
+                };
+                let renamed = self.attempt(&record.label(), |this| {
+                    let there = Record::of(record.kind, &this.target.need(&record.at(&owner))?)?;
+                    this.alias(record.kind, alias, &owner, &there.aliases)
+                })?;
+                if renamed.is_none() {
+                    let why = format!("{} was not fully migrated", record.label());
+                    self.hold_accessor(&alias.accessor, &why);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn members(&mut self, group: &Record, directory: &Directory) -> Result<(), Error> {
+        let Some(id) = self.ids.get(&group.id).cloned() else {
+            return Ok(());
+        };
+        let mut wanted = Object::new();
+        for (name, old) in [
+            ("member_entity_ids", &group.member_entities),
+            ("member_group_ids", &group.member_groups),
+        ] {
+            let is_lost =
+                |id: &String| directory.source.contains_key(id) && !self.ids.contains_key(id);
+            if old.iter().any(is_lost) {
+                self.note(&group.label(), "some of its members were not migrated");
+            }
+            let new: Vec<String> = old
+                .iter()
+                .filter_map(|id| self.ids.get(id).cloned())
+                .collect();
             wanted.insert(name.to_owned(), new.into());
         }
-        self.put(path, wanted)
+        self.put(&group.at(&id), wanted)
     }
 }

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{
     Error, Migration,
     mounts::Mount,
-    server::{Object, field, pick},
+    server::{Object, field, pick, walk},
     settings::{body, is_same},
 };
 
@@ -69,24 +69,54 @@ impl Secret<'_> {
 impl Migration {
     pub(super) fn secrets(&mut self, mount: &Mount) -> Result<(), Error> {
         if !mount.is_versioned() {
-            return self.each(&mount.path, |this, path| {
+            self.report_extra_secrets(&mount.path)?;
+            self.each(&mount.path, |this, path| {
                 let data = this.source.need(path)?;
                 if this.target.read(path)?.as_ref() == Some(&data) {
                     return Ok(());
                 }
                 this.target.write(path, data)
-            });
+            })?;
+            return Ok(());
         }
         let mount = &mount.path;
         let (config, folder) = (format!("{mount}config"), format!("{mount}metadata/"));
-        self.step(&config, |this| {
+        let is_configured = self.step(&config, |this| {
             let settings = this.source.need(&config)?;
             this.put(&config, settings)
         })?;
+        if !is_configured {
+            self.note(
+                mount,
+                "its secrets are not copied without its configuration",
+            );
+            return Ok(());
+        }
+        self.report_extra_secrets(&folder)?;
         self.each(&folder, |this, path| {
             let name = path.strip_prefix(&folder).unwrap_or(path);
             this.versioned(Secret { mount, name })
-        })
+        })?;
+        Ok(())
+    }
+
+    /// Secrets that only the target has are never deleted: it could hold the only copy.
+    fn report_extra_secrets(&mut self, folder: &str) -> Result<(), Error> {
+        if !self.is_resumed {
+            return Ok(());
+        }
+        let target = walk(folder, |folder| self.target.list(folder))?;
+        let source = walk(folder, |folder| self.source.list(folder))?;
+        for path in target.paths.difference(&source.paths) {
+            let mut unlisted = source.refused.iter();
+            if !unlisted.any(|(folder, _)| path.starts_with(folder.as_str())) {
+                self.note(
+                    path,
+                    "only the target has it: delete it if it was deleted on the source",
+                );
+            }
+        }
+        Ok(())
     }
 
     fn versioned(&mut self, secret: Secret<'_>) -> Result<(), Error> {

@@ -4,21 +4,35 @@
 //! - The source is only read, with a token and TLS settings of its own: neither server sees the other's token.
 //! - Nothing is kept on this machine. Each step compares both sides and writes what differs, so running it again resumes.
 //! - What does not move is in the report, by path and reason; no secret's value is.
+//! - No login on the target gets more than on the source. Logins are blocked while a run changes anything (`gate.rs`). Afterward, what a
+//!   missing restriction applied to is held back: a role is left out, an entity is disabled, or an auth method stays blocked.
 
 mod auth;
+mod gate;
 mod identity;
 mod kv;
+mod mfa;
 mod mounts;
+mod policies;
+mod restrictions;
+mod rules;
 mod server;
 mod settings;
+mod system;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use self::server::{Error, Server, Source};
+use self::{
+    gate::Gate,
+    mounts::Mount,
+    policies::Policies,
+    rules::Ids,
+    server::{Error, Server, Source, walk},
+};
 use super::{
     Context, Failure,
     api::Api,
@@ -29,24 +43,6 @@ use crate::{client::Proxies, config::Environment};
 
 /// Exit code: it ran to its end, and something has not moved.
 const INCOMPLETE: u8 = 3;
-
-/// Lists of what is not copied, and what follows from that.
-const LEFT_BEHIND: [(&str, &str); 8] = [
-    (
-        "identity/mfa/login-enforcement",
-        "logins require NO MFA until this is configured again",
-    ),
-    ("identity/oidc/client", "register the client again"),
-    ("identity/oidc/role", "create the role and its key again"),
-    (
-        "sys/namespaces",
-        "migrate it separately, with -from-namespace",
-    ),
-    ("sys/policies/egp", "Sentinel policies are not enforced"),
-    ("sys/policies/rgp", "Sentinel policies are not enforced"),
-    ("sys/quotas/lease-count", "set the quota again"),
-    ("sys/quotas/rate-limit", "set the quota again"),
-];
 
 /// `migrate`.
 #[derive(Args)]
@@ -66,7 +62,7 @@ pub(crate) struct Migrate {
     /// Namespace of the source to copy.
     #[arg(long, value_name = "NAMESPACE")]
     from_namespace: Option<String>,
-    /// Continue an earlier run. Items that exist on both servers are overwritten from the source.
+    /// Continue an earlier run. Items that exist on both servers are overwritten from the source, and roles and aliases that it no longer has are deleted.
     #[arg(long)]
     resume: bool,
 }
@@ -98,13 +94,18 @@ impl Run for Migrate {
         let mut migration = Migration {
             source: Source::new(source),
             target: Server::new("target", cx.api()?),
-            accessors: BTreeMap::new(),
+            is_resumed: self.resume,
+            auth: BTreeMap::new(),
+            ids: Ids::new(),
+            role_ids: Ids::new(),
+            policies: Policies::default(),
+            gate: Gate::default(),
             report: Report::default(),
         };
         let shared = migration
             .shared()
             .map_err(|error| Failure::Remote(format!("Error migrating: {error}")))?;
-        if let Some(path) = shared.filter(|_| !self.resume) {
+        if let Some(path) = shared {
             return Err(Failure::Local(format!(
                 "{path} exists on both servers. Nothing was changed. Use -resume to overwrite items that exist on both."
             )));
@@ -112,7 +113,7 @@ impl Run for Migrate {
         let outcome = migration.run(cx);
         migration.report.print(cx)?;
         outcome.map_err(|error| {
-            Failure::Remote(format!("Stopped: {error}\nRun it again with -resume."))
+            Failure::Remote(format!("Stopped: {error}\nLogins on the target can stay blocked until a run completes. Run it again with -resume."))
         })?;
         if migration.report.not_moved.is_empty() {
             Ok(())
@@ -125,33 +126,57 @@ impl Run for Migrate {
 struct Migration {
     source: Source,
     target: Server,
-    /// Of auth methods: the target's, by the source's.
-    accessors: BTreeMap<String, String>,
+    is_resumed: bool,
+    /// The source's auth methods that the target has too, by the source's accessor.
+    auth: BTreeMap<String, Mount>,
+    /// Of auth methods, entities, groups, aliases and MFA methods.
+    ids: Ids,
+    /// Of `aws` and `gcp` roles.
+    role_ids: Ids,
+    policies: Policies,
+    gate: Gate,
     report: Report,
 }
 
 impl Migration {
-    /// Something that both servers have, and a new one has not.
+    /// Something that both servers have and a new one does not, unless the run is resumed.
     fn shared(&mut self) -> Result<Option<String>, Error> {
         let there = mounts::all(|path| self.target.need(path))?;
-        for mount in mounts::all(|path| self.source.need(path))? {
+        let source = mounts::all(|path| self.source.need(path))?;
+        if self.is_resumed {
+            return Ok(None);
+        }
+        for mount in source {
             if !mount.is_token_store() && there.iter().any(|other| other.path == mount.path) {
                 return Ok(Some(mount.path));
             }
         }
         for folder in [
-            settings::ACL,
-            settings::PASSWORDS,
+            policies::ACL,
+            policies::PASSWORDS,
             "auth/token/roles/",
-            identity::ENTITIES,
-            identity::GROUPS,
+            "identity/entity/name/",
+            "identity/group/name/",
+            mfa::ENFORCEMENTS,
+            "sys/quotas/lease-count/",
+            "sys/quotas/rate-limit/",
         ] {
-            let mut there = self.target.list(folder)?;
-            there.retain(|name| {
-                folder != settings::ACL || !matches!(name.as_str(), "root" | "default")
-            });
-            if !there.is_empty()
-                && let Some(name) = self.source.list(folder)?.intersection(&there).next()
+            let there: BTreeSet<String> = self
+                .target
+                .list(folder)?
+                .iter()
+                .map(|name| name.to_lowercase())
+                .filter(|name| {
+                    folder != policies::ACL || !matches!(name.as_str(), "root" | "default")
+                })
+                .collect();
+            if there.is_empty() {
+                continue;
+            }
+            let names = self.source.list(folder)?;
+            if let Some(name) = names
+                .iter()
+                .find(|name| there.contains(&name.to_lowercase()))
             {
                 return Ok(Some(format!("{folder}{name}")));
             }
@@ -161,35 +186,36 @@ impl Migration {
 
     fn run(&mut self, cx: &mut Context<'_>) -> Result<(), Error> {
         cx.complain("Copying mounts, policies and identity");
-        let mounts = self.mounts()?;
-        // Before the roles: nobody logs in while what denies them something is missing.
-        self.policies()?;
-        self.identity()?;
-        for mount in mounts {
+        let (methods, engines): (Vec<Mount>, Vec<Mount>) =
+            self.mounts()?.into_iter().partition(Mount::is_auth);
+        for mount in &methods {
+            self.read_role_ids(mount)?;
+        }
+        let policies = self.policy_names()?;
+        // Before the policies, which refer to their IDs.
+        let mut directory = self.identity()?;
+        self.mfa_methods()?;
+        self.copy_policies(policies)?;
+        self.mfa_enforcements(&mut directory)?;
+        self.check_sentinel()?;
+        self.restrict(&directory)?;
+        for mount in &methods {
             cx.complain(&format!("Copying {}", mount.path));
-            match mount.kind.as_str() {
-                _ if mount.is_auth() => self.auth_method(&mount)?,
-                "kv" => self.secrets(&mount)?,
-                _ => self.note(
-                    &mount.path,
-                    "enabled but empty: keys, roles and settings of this engine are not copied",
-                ),
+            self.auth_method(mount)?;
+        }
+        self.follow_role_ids(&directory)?;
+        for mount in &engines {
+            cx.complain(&format!("Copying {}", mount.path));
+            if mount.kind == "kv" {
+                self.secrets(mount)?;
+            } else {
+                self.other_engine(mount)?;
             }
         }
-        for (folder, why) in LEFT_BEHIND {
-            let folder = format!("{folder}/");
-            for name in self.names(&folder)? {
-                self.note(&format!("{folder}{name}"), why);
-            }
-        }
-        let devices = self.attempt("sys/audit", |this| this.source.read("sys/audit"))?;
-        for name in devices.flatten().unwrap_or_default().keys() {
-            self.note(
-                &format!("sys/audit/{name}"),
-                "enable the audit device again",
-            );
-        }
-        Ok(())
+        self.report_settings()?;
+        // Last, because they apply to the migration's own requests.
+        self.quotas()?;
+        self.open_gate()
     }
 
     /// What is refused goes into the report and gives `None`; what is left as an error stops the run.
@@ -224,37 +250,34 @@ impl Migration {
         Ok(is_there)
     }
 
-    /// Names in a folder of the source.
-    fn names(&mut self, folder: &str) -> Result<Vec<String>, Error> {
-        let names = self.attempt(folder, |this| this.source.list(folder))?;
-        Ok(names.into_iter().flatten().collect())
+    /// Names in a folder of the source; `None` if it refuses to list them.
+    fn names(&mut self, folder: &str) -> Result<Option<BTreeSet<String>>, Error> {
+        self.attempt(folder, |this| this.source.list(folder))
     }
 
-    /// A step for each path in a folder of the source, at any depth.
+    /// A step for each path in a folder of the source, at any depth; whether all succeeded.
     fn each(
         &mut self,
         folder: &str,
         mut work: impl FnMut(&mut Self, &str) -> Result<(), Error>,
-    ) -> Result<(), Error> {
-        let mut folders = vec![folder.to_owned()];
-        while let Some(folder) = folders.pop() {
-            for name in self.names(&folder)? {
-                let path = format!("{folder}{name}");
-                if matches!(name.trim_end_matches('/'), "" | "." | "..") {
-                    self.note(&path, "this path cannot be addressed in a request");
-                } else if name.ends_with('/') {
-                    folders.push(path);
-                } else {
-                    self.step(&path, |this| work(this, &path))?;
-                }
-            }
+    ) -> Result<bool, Error> {
+        let listing = walk(folder, |folder| self.source.list(folder))?;
+        let mut is_complete = listing.refused.is_empty();
+        for (path, why) in listing.refused {
+            self.note(&path, &why);
         }
-        Ok(())
+        for path in listing.paths {
+            is_complete &= self.step(&path, |this| work(this, &path))?;
+        }
+        Ok(is_complete)
     }
 
     fn note(&mut self, path: &str, why: &str) {
+        let why = why.split_whitespace().collect::<Vec<_>>().join(" ");
         let reasons = self.report.not_moved.entry(path.to_owned()).or_default();
-        reasons.push(why.split_whitespace().collect::<Vec<_>>().join(" "));
+        if !reasons.contains(&why) {
+            reasons.push(why);
+        }
     }
 }
 
@@ -264,6 +287,8 @@ struct Report {
     unchanged: u64,
     /// Reasons by path.
     not_moved: BTreeMap<String, Vec<String>>,
+    /// What a resumed run has removed from the target.
+    removed: Vec<String>,
 }
 
 impl Report {
@@ -275,6 +300,7 @@ impl Report {
             copied,
             unchanged,
             not_moved,
+            removed,
         } = self;
         cx.print(&format!(
             "Copied: {copied}. Already present: {unchanged}. Not or partly migrated: {}.\n",
@@ -285,6 +311,12 @@ impl Report {
                 "  {}: {}\n",
                 path.escape_debug(),
                 reasons.join("; ")
+            ))?;
+        }
+        for item in removed {
+            cx.print(&format!(
+                "Removed from the target: {}\n",
+                item.escape_debug()
             ))?;
         }
         cx.print("Tokens, leases and cubbyholes are not migrated: clients must log in again.\n")

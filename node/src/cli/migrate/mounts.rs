@@ -6,7 +6,13 @@ use serde_json::{Value, json};
 use super::{
     Error, Migration,
     server::{Object, field, pick},
+    settings::{is_same, is_unset},
 };
+
+pub(super) const TOKEN_STORE: &str = "auth/token/";
+
+/// Engines in which a client could create a new key or CA under an old name. They are not enabled without their keys.
+const WITH_KEYS: [&str; 4] = ["pki", "ssh", "totp", "transit"];
 
 /// What is copied of a mount's tuning, besides the lockout of users.
 const TUNING: [&str; 9] = [
@@ -20,6 +26,15 @@ const TUNING: [&str; 9] = [
     "passthrough_request_headers",
     "token_type",
 ];
+/// Lists of the tuning that reads omit when they are empty.
+const LISTS: [&str; 4] = [
+    "allowed_response_headers",
+    "audit_non_hmac_request_keys",
+    "audit_non_hmac_response_keys",
+    "passthrough_request_headers",
+];
+/// Tuning that is copied with the mount, or is about the server itself.
+const NOT_TUNED: [&str; 3] = ["force_no_cache", "options", "seal_wrap"];
 const LOCKOUT: [&str; 4] = [
     "user_lockout_counter_reset_duration",
     "user_lockout_disable",
@@ -27,7 +42,7 @@ const LOCKOUT: [&str; 4] = [
     "user_lockout_threshold",
 ];
 
-#[derive(Default, Deserialize)]
+#[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Mount {
     /// As `kv/` or `auth/approle/`.
@@ -47,13 +62,20 @@ impl Mount {
     }
 
     pub(super) fn is_token_store(&self) -> bool {
-        self.path == "auth/token/"
+        self.path == TOKEN_STORE
     }
 
     pub(super) fn is_versioned(&self) -> bool {
         self.options
             .get("version")
             .is_some_and(|version| version == "2")
+    }
+
+    /// Whether `other`, on the other server, has the same path and type.
+    fn matches(&self, other: &Self) -> bool {
+        self.path == other.path
+            && self.kind == other.kind
+            && self.is_versioned() == other.is_versioned()
     }
 
     /// Where it is enabled.
@@ -90,29 +112,90 @@ pub(super) fn all(
 impl Migration {
     /// Gives the source's mounts that the target has now.
     pub(super) fn mounts(&mut self) -> Result<Vec<Mount>, Error> {
+        let source = all(|path| self.source.need(path))?;
         let there = all(|path| self.target.need(path))?;
+        let blocked = self.blocked()?;
+        for other in there.iter().filter(|other| other.is_auth()) {
+            if source.iter().any(|mount| mount.matches(other)) {
+                self.gate.cover(&other.path, &other.accessor);
+            } else if blocked.contains(&other.accessor) {
+                self.gate.cover(&other.path, &other.accessor);
+                self.hold(&other.path, "the source no longer has it: disable it");
+            } else if self.is_resumed {
+                self.note(
+                    &other.path,
+                    "only the target has it: disable it if it was disabled on the source",
+                );
+            }
+        }
         let mut moved = Vec::new();
-        for mount in all(|path| self.source.need(path))? {
+        for mount in &source {
             let other = there.iter().find(|other| other.path == mount.path);
-            if self.step(&mount.path, |this| this.mount(&mount, other))? {
-                moved.push(mount);
+            if self.step(&mount.path, |this| this.mount(mount, other))? {
+                moved.push(mount.clone());
             }
         }
         for new in all(|path| self.target.need(path))? {
-            if let Some(old) = moved
-                .iter()
-                .find(|old| old.is_auth() && old.path == new.path)
-            {
-                self.accessors.insert(old.accessor.clone(), new.accessor);
+            let Some(old) = source.iter().find(|old| old.is_auth() && old.matches(&new)) else {
+                continue;
+            };
+            self.gate.cover(&new.path, &new.accessor);
+            self.ids.insert(old.accessor.clone(), new.accessor);
+            self.auth.insert(old.accessor.clone(), old.clone());
+            if !moved.iter().any(|mount| mount.path == old.path) {
+                self.hold(&old.path, "its tuning was not fully migrated");
             }
+        }
+        // It limits the TTL of every token that another token creates.
+        if self.gate.holds(TOKEN_STORE) {
+            self.hold_all("the tuning of auth/token/ was not fully migrated");
         }
         Ok(moved)
     }
 
+    /// For a secrets engine whose contents are not copied.
+    pub(super) fn other_engine(&mut self, mount: &Mount) -> Result<(), Error> {
+        let base = &mount.path;
+        self.note(
+            base,
+            "enabled, but the keys, roles and settings of this engine are not copied",
+        );
+        if mount.kind != "transit" {
+            return Ok(());
+        }
+        // An operator or an earlier version has enabled it.
+        let (keys, config) = (format!("{base}keys/"), format!("{base}config/keys"));
+        let there = self.target.list(&keys)?;
+        let has_all = self
+            .names(&keys)?
+            .is_some_and(|keys| keys.is_subset(&there));
+        let shown = self.attempt(&config, |this| this.source.need(&config))?;
+        let is_disabled = shown.map_or(Ok(true), |shown| field(&shown, "disable_upsert"))?;
+        if is_disabled || !has_all {
+            let wanted = Object::from_iter([("disable_upsert".to_owned(), Value::Bool(true))]);
+            self.put(&config, wanted)?;
+            self.note(
+                base,
+                "disable_upsert is set, so that encryption creates no key",
+            );
+        }
+        Ok(())
+    }
+
     fn mount(&mut self, mount: &Mount, there: Option<&Mount>) -> Result<(), Error> {
         match there {
-            Some(there)
-                if there.kind == mount.kind && there.is_versioned() == mount.is_versioned() => {}
+            Some(there) if mount.matches(there) => {}
+            None if !mount.is_auth() && WITH_KEYS.contains(&mount.kind.as_str()) => {
+                let flag = if mount.seal_wrap {
+                    " with -seal-wrap"
+                } else {
+                    ""
+                };
+                return Err(Error::Refused(format!(
+                    "not enabled, because its keys are not copied and clients could create new ones under the old names: \
+                     enable it{flag} and restore or import them, then -resume copies its tuning"
+                )));
+            }
             Some(_) => {
                 return Err(Error::Refused(
                     "the target has a mount of a different type at this path".to_owned(),
@@ -127,7 +210,7 @@ impl Migration {
                     ..
                 } = mount;
                 let body = json!({"type": kind, "options": options, "local": local, "seal_wrap": seal_wrap});
-                self.target.write(&mount.entry(), body)?;
+                self.write(&mount.entry(), body)?;
             }
         }
         // Here lifetimes are those in force, which may come from the source's configuration file.
@@ -137,17 +220,33 @@ impl Migration {
         if field::<u64>(&tuning, "default_lease_ttl")? > field::<u64>(&tuning, "max_lease_ttl")? {
             tuning.remove("default_lease_ttl");
         }
+        for name in LISTS {
+            tuning.entry(name).or_insert(Value::Null);
+        }
+        for (name, value) in &tuning {
+            let name = name.as_str();
+            let is_known =
+                TUNING.contains(&name) || LOCKOUT.contains(&name) || NOT_TUNED.contains(&name);
+            if !is_known && !is_unset(value) {
+                self.note(&path, &format!("{name} is not copied"));
+            }
+        }
         self.put(&path, pick(&tuning, &TUNING))?;
         let lockout = pick(&tuning, &LOCKOUT);
-        if lockout.is_empty() || super::settings::is_same(&lockout, &self.target.need(&path)?) {
+        if lockout.is_empty() || is_same(&lockout, &self.target.need(&path)?) {
             return Ok(());
         }
-        let lockout: Object = lockout
-            .into_iter()
-            .map(|(name, value)| (name.replace("user_", ""), value))
+        let sent: Object = lockout
+            .iter()
+            .map(|(name, value)| (name.replace("user_", ""), value.clone()))
             .collect();
-        self.target
-            .write(&path, json!({"user_lockout_config": lockout}))
+        self.write(&path, json!({"user_lockout_config": sent}))?;
+        if is_same(&lockout, &self.target.need(&path)?) {
+            return Ok(());
+        }
+        Err(Error::Refused(
+            "the target does not support its user lockout settings".to_owned(),
+        ))
     }
 }
 

@@ -1,102 +1,44 @@
-//! Objects that are copied unchanged: policies, roles, settings.
+//! Writing an item and checking the result.
 //!
-//! Servers ignore fields that they do not know, and such a field may be a restriction. So what was written is read back, and a role that has
-//! lost something is removed again.
+//! Servers ignore fields that they do not know, and such a field may be a restriction. So what was written is read back.
+
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use strongroom_kit::hcl;
 
-use super::{
-    Error, Migration,
-    server::{Object, field, pick},
-};
-
-pub(super) const ACL: &str = "sys/policies/acl/";
-pub(super) const PASSWORDS: &str = "sys/policies/password/";
-
-/// Whether it is Vault 2.0's `default-ceiling`, which serves its agent registry. One that an operator has extended is copied.
-fn is_builtin_ceiling(path: &str, text: &str) -> bool {
-    let is_builtin = |path: &str| {
-        path.starts_with("agent-registry/")
-            || matches!(path, "policy/default" | "policy/default-ceiling")
-    };
-    path.strip_prefix(ACL) == Some("default-ceiling")
-        && hcl::parse(text).is_ok_and(|items| {
-            let rules = hcl::labelled(&items, "path");
-            rules.is_ok_and(|rules| rules.iter().all(|(rule, _)| is_builtin(&rule.name)))
-        })
-}
+use super::{Error, Migration, server::Object};
 
 impl Migration {
-    pub(super) fn policies(&mut self) -> Result<(), Error> {
-        self.each(PASSWORDS, |this, path| {
-            let policy = this.source.need(path)?;
-            this.put(path, pick(&policy, &["policy"]))
-        })?;
-        self.each(ACL, |this, path| {
-            if path.strip_prefix(ACL) == Some("root") {
-                return Ok(());
-            }
-            let mut policy = this.source.need(path)?;
-            if is_builtin_ceiling(path, &field::<String>(&policy, "policy")?) {
-                return Ok(());
-            }
-            policy.retain(|name, _| {
-                !matches!(
-                    name.as_str(),
-                    "name" | "modified" | "version" | "cas_required"
-                )
-            });
-            let mut text: String = field(&policy, "policy")?;
-            for (old, new) in &this.accessors {
-                text = text.replace(&format!(".aliases.{old}."), &format!(".aliases.{new}."));
-            }
-            // The policy `default` names the entity's own id, in paths that change with it.
-            let names_id = |line: &str| {
-                let is_id = line.contains("identity.groups.ids.")
-                    || line.replace(' ', "").contains(".id}}");
-                is_id && !line.contains("\"identity/entity/id/")
-            };
-            if text.lines().any(names_id) {
-                this.note(
-                    path,
-                    "its templates use entity, alias or group IDs, which differ on the target",
-                );
-            }
-            policy.insert("policy".to_owned(), text.into());
-            this.put_whole(path, policy)
-        })
-    }
-
     /// Makes these fields at `path` as they are `wanted`; fails if the target has not taken them all.
     pub(super) fn put(&mut self, path: &str, wanted: Object) -> Result<(), Error> {
         let there = self.target.read(path)?;
         if there.as_ref().is_some_and(|there| is_same(&wanted, there)) {
             return Ok(());
         }
-        self.target
-            .write(path, body(&wanted, &there.unwrap_or_default()))?;
+        self.write(path, body(&wanted, &there.unwrap_or_default()))?;
         let there = self.target.need(path)?;
         all_kept(&wanted, |name, value| {
             there.get(name).is_some_and(|other| agree(value, other))
-        })
+        })?;
+        let is_left = |name: &str| {
+            let list = there.get(name).and_then(Value::as_array);
+            list.is_some_and(|list| !list.is_empty())
+        };
+        let mut emptied = wanted.iter().filter(|(_, value)| is_unset(value));
+        match emptied.find(|(name, _)| is_left(name)) {
+            Some((name, _)) => Err(Error::Refused(format!("the target did not clear {name}"))),
+            None => Ok(()),
+        }
     }
 
-    /// The same for what gives rights: whole or not at all. One that an operator has made instead stays as it is.
-    pub(super) fn put_whole(&mut self, path: &str, wanted: Object) -> Result<(), Error> {
-        let Some(before) = self.target.read(path)? else {
-            let outcome = self.put(path, wanted);
-            if outcome.is_err() {
-                self.target.delete(path)?;
-            }
-            return outcome;
-        };
-        all_kept(&wanted, |name, _| before.contains_key(name)).map_err(|why| {
-            Error::Refused(format!(
-                "{why}, and already has an item of this name without those settings: check or delete it"
-            ))
-        })?;
-        self.put(path, wanted)
+    /// Deletes an item that could not be copied whole; whether the target had it.
+    pub(super) fn withdraw(&mut self, path: &str) -> Result<bool, Error> {
+        match self.target.read(path) {
+            Ok(Some(_)) => self.delete(path).map(|()| true),
+            // The target cannot have an item whose name it rejects.
+            Ok(None) | Err(Error::Refused(_)) => Ok(false),
+            Err(error @ Error::Away(_)) => Err(error),
+        }
     }
 }
 
@@ -111,6 +53,11 @@ pub(super) fn is_same(wanted: &Object, there: &Object) -> bool {
 pub(super) fn body(wanted: &Object, there: &Object) -> Object {
     let sent = |(name, value): (&String, &Value)| {
         let value = match (value, there.get(name)) {
+            // Of `gcp` roles: read as a map, and written as a list.
+            (Value::Object(labels), _) if name == "bound_labels" => labels
+                .iter()
+                .map(|(key, value)| format!("{key}:{}", value.as_str().unwrap_or_default()))
+                .collect(),
             (Value::Null, Some(Value::Array(_))) => json!([]),
             (Value::Null, Some(Value::Object(_))) => json!({}),
             (Value::Null, _) => return None,
@@ -121,7 +68,10 @@ pub(super) fn body(wanted: &Object, there: &Object) -> Object {
     wanted.iter().filter_map(sent).collect()
 }
 
-fn all_kept(wanted: &Object, is_kept: impl Fn(&str, &Value) -> bool) -> Result<(), Error> {
+pub(super) fn all_kept(
+    wanted: &Object,
+    is_kept: impl Fn(&str, &Value) -> bool,
+) -> Result<(), Error> {
     let lost = wanted
         .iter()
         .filter(|(name, value)| !is_unset(value) && !is_kept(name, value));
@@ -135,16 +85,20 @@ fn all_kept(wanted: &Object, is_kept: impl Fn(&str, &Value) -> bool) -> Result<(
     )))
 }
 
-/// Lists in settings have no order.
+/// Lists in settings have no order, and a rate of 10 is one of 10.0.
 fn agree(one: &Value, other: &Value) -> bool {
     if let (Value::Array(one), Value::Array(other)) = (one, other) {
-        return one.iter().all(|item| other.contains(item))
-            && other.iter().all(|item| one.contains(item));
+        // A group can have many thousands of members.
+        let set =
+            |items: &[Value]| -> BTreeSet<String> { items.iter().map(Value::to_string).collect() };
+        return set(one) == set(other);
     }
-    one == other || (is_unset(one) && is_unset(other))
+    one == other
+        || (is_unset(one) && is_unset(other))
+        || ((one.is_f64() || other.is_f64()) && one.as_f64() == other.as_f64())
 }
 
-fn is_unset(value: &Value) -> bool {
+pub(super) fn is_unset(value: &Value) -> bool {
     match value {
         Value::Null => true,
         Value::Bool(flag) => !flag,
@@ -152,23 +106,5 @@ fn is_unset(value: &Value) -> bool {
         Value::String(text) => text.is_empty(),
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.is_empty(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_vaults_own_ceiling_is_ignored() {
-        let own = r#"path "agent-registry/registration/entity_id/{{identity.entity.id}}" { capabilities = ["read"] }
-                     path "policy/default" { capabilities = ["read"] }"#;
-        let extended = format!("{own}\npath \"kv/*\" {{ capabilities = [\"deny\"] }}");
-        assert!(is_builtin_ceiling(&format!("{ACL}default-ceiling"), own));
-        assert!(!is_builtin_ceiling(
-            &format!("{ACL}default-ceiling"),
-            &extended
-        ));
-        assert!(!is_builtin_ceiling(&format!("{ACL}other"), own));
     }
 }

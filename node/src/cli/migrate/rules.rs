@@ -1,0 +1,224 @@
+//! The text of an ACL policy: which rules restrict access, and where they name IDs and accessors.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use strongroom_kit::hcl;
+use uuid::Uuid;
+
+/// The target's IDs and accessors, by the source's.
+pub(super) type Ids = BTreeMap<String, String>;
+
+/// A `path` block.
+pub(super) struct Rule {
+    pub(super) path: String,
+    capabilities: BTreeSet<String>,
+    /// It has `deny`, or constrains parameters or response wrapping.
+    pub(super) is_restriction: bool,
+}
+
+/// `None`: the text is not a policy.
+pub(super) fn parse(text: &str) -> Option<Vec<Rule>> {
+    let items = hcl::parse(text).ok()?;
+    let mut rules = Vec::new();
+    for (label, block) in hcl::labelled(&items, "path").ok()? {
+        let mut capabilities = BTreeSet::new();
+        let mut is_constrained = false;
+        for item in block {
+            match item.name.to_lowercase().as_str() {
+                "capabilities" => capabilities.extend(item.texts().ok()?),
+                "comment" | "subscribe_event_types" => {}
+                _ => is_constrained = true,
+            }
+        }
+        rules.push(Rule {
+            path: label.name.clone(),
+            is_restriction: is_constrained || capabilities.contains("deny"),
+            capabilities,
+        });
+    }
+    Some(rules)
+}
+
+impl Rule {
+    /// Whether a token with the `others` could do more without this rule. Only the most specific rule applies, so a grant can restrict too.
+    pub(super) fn restricts<'r>(&self, others: impl IntoIterator<Item = &'r Self>) -> bool {
+        self.is_restriction
+            || others.into_iter().any(|other| {
+                let stem = other.stem();
+                other.path != self.path
+                    && (stem.len() < other.bare().len() || self.path.contains("{{"))
+                    && self.bare().starts_with(stem)
+                    && !other.capabilities.contains("deny")
+                    && !other.capabilities.is_subset(&self.capabilities)
+            })
+    }
+
+    fn bare(&self) -> &str {
+        self.path.trim_start_matches('/')
+    }
+
+    /// The path up to its first wildcard or template.
+    fn stem(&self) -> &str {
+        self.bare()
+            .split(['*', '+', '{'])
+            .next()
+            .unwrap_or_default()
+    }
+
+    /// Whether it can cover endpoints that take IDs. Elsewhere an ID is part of a name, such as a secret's, and names do not change.
+    fn takes_ids(&self) -> bool {
+        let stem = self.stem();
+        ["identity/", "sys/locked-users/"]
+            .iter()
+            .any(|prefix| stem.starts_with(*prefix) || prefix.starts_with(stem))
+    }
+
+    /// Whether a template puts an ID into a name. The items of that name keep the source's ID, so the rule misses them on the target.
+    pub(super) fn names_by_id(&self) -> bool {
+        !self.bare().starts_with("identity/") && self.path.split("{{").skip(1).any(is_id_template)
+    }
+
+    /// Whether this rule, after [`translate`], can miss something that it covered on the source.
+    pub(super) fn is_displaced(&self, ids: &Ids) -> bool {
+        let path = self.bare();
+        let is_new = |word: &str| ids.values().any(|new| new == word);
+        // An ID that is written with escape sequences is not found in the text.
+        let quoted = format!("\"{}\"", self.path);
+        if self.names_by_id() || translate(&quoted, std::slice::from_ref(self), ids) != quoted {
+            return true;
+        }
+        // It covers names as well as IDs.
+        if self.stem().is_empty() && words(path).any(|(_, word)| is_new(word)) {
+            return true;
+        }
+        let is_own = path.starts_with("identity/");
+        let selector = if let Some(rest) = path.strip_prefix("sys/locked-users/") {
+            Some(rest)
+        } else if is_own || self.stem().is_empty() || path.contains("/identity/") {
+            path.split_once("/id/").map(|(_, rest)| rest)
+        } else {
+            None
+        };
+        let selector = selector.and_then(|rest| rest.split('/').next());
+        let selector = selector.unwrap_or_default().trim_end_matches('*');
+        // What remains is the prefix of an ID, an ID in metadata, or an ID of another namespace.
+        !(matches!(selector, "" | "+")
+            || is_new(selector)
+            || selector.strip_prefix("{{").is_some_and(is_id_template)
+            || (is_own && Uuid::try_parse(selector).is_ok()))
+    }
+}
+
+/// `rest` follows `{{`.
+fn is_id_template(rest: &str) -> bool {
+    let template = rest.split("}}").next().unwrap_or_default().trim();
+    template.ends_with(".id") && !template.contains("metadata.")
+}
+
+/// Runs of the characters that IDs and accessors consist of, with their offsets.
+fn words(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_');
+    let mut offset = 0;
+    text.split_inclusive(is_separator).map(move |piece| {
+        let start = offset;
+        offset += piece.len();
+        (start, piece.trim_end_matches(is_separator))
+    })
+}
+
+/// The policy with the target's IDs and accessors: in templates, and in the paths and parameters of endpoints that take them.
+pub(super) fn translate(text: &str, rules: &[Rule], ids: &Ids) -> String {
+    let found: Vec<_> = words(text)
+        .filter_map(|(start, word)| Some((start, word, ids.get(word)?)))
+        .collect();
+    if found.is_empty() {
+        return text.to_owned();
+    }
+    let mut blocks = BTreeMap::new();
+    for rule in rules {
+        let label = format!("\"{}\"", rule.path);
+        for (start, _) in text.match_indices(label.as_str()) {
+            // A parameter can have the same name or value as a path, but no block follows it.
+            let rest = text.get(start + label.len()..).unwrap_or_default();
+            let rest = rest.trim_start_matches([' ', '\t', '\r', '\n', '=', ':']);
+            let rest = rest.strip_prefix('[').unwrap_or(rest).trim_start();
+            if rest.is_empty() || rest.starts_with(['{', '#', '/']) {
+                blocks.insert(start, rule.takes_ids());
+            }
+        }
+    }
+    let (mut translated, mut done) = (String::new(), 0);
+    for (start, old, new) in found {
+        let before = text.get(..start).unwrap_or_default();
+        let is_template = before.ends_with("identity.groups.ids.")
+            || before.ends_with("identity.entity.aliases.");
+        let block = blocks.range(..start).next_back();
+        let takes_ids = block.is_some_and(|(_, takes_ids)| *takes_ids);
+        if is_template || (takes_ids && !before.ends_with("/name/")) {
+            translated.push_str(text.get(done..start).unwrap_or_default());
+            translated.push_str(new);
+            done = start + old.len();
+        }
+    }
+    translated.push_str(text.get(done..).unwrap_or_default());
+    translated
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ids() -> Ids {
+        Ids::from([("old-1".to_owned(), "new-1".to_owned())])
+    }
+
+    fn translated(text: &str) -> String {
+        translate(text, &parse(text).unwrap(), &ids())
+    }
+
+    fn rule(path: &str, capability: &str) -> Rule {
+        let text = format!(r#"path "{path}" {{ capabilities = ["{capability}"] }}"#);
+        parse(&translated(&text)).unwrap().remove(0)
+    }
+
+    #[test]
+    fn ids_are_replaced_and_names_are_kept() {
+        let policy = r#"
+            path "identity/group/id/ID" { capabilities = ["deny"] } # é
+            path "kv/old-1/{{identity.groups.ids.ID.name}}" { capabilities = ["deny"] }
+            path "identity/group/name/old-1" { capabilities = ["deny"] }
+            path "identity/group" { denied_parameters = { "id" = ["ID", "old-12"] } }"#;
+        let json = r#"{"path": {"kv/old-1": {"capabilities": ["deny"]}, "identity/entity/id/ID": {"capabilities": ["deny"]}}}"#;
+        for text in [policy, json] {
+            assert_eq!(
+                translated(&text.replace("ID", "old-1")),
+                text.replace("ID", "new-1")
+            );
+        }
+    }
+
+    #[test]
+    fn rules_that_cannot_follow_an_id_are_found() {
+        for (path, expected) in [
+            ("kv/{{ identity.entity.id }}/*", true),
+            ("identity/group/id/old*", true),
+            ("identity/group/id/{{identity.entity.metadata.id}}", true),
+            ("team/identity/group/id/old-1", true),
+            ("+/data/old-1", true),
+            ("identity/group/id/old-1", false),
+            ("identity/entity/id/{{identity.entity.id}}", false),
+            ("identity/group/id/*", false),
+            ("kv/id/old-1", false),
+            ("*", false),
+        ] {
+            assert_eq!(rule(path, "deny").is_displaced(&ids()), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn a_narrower_grant_restricts_a_wider_one() {
+        let narrow = rule("kv/a", "read");
+        assert!(narrow.restricts([&rule("kv/*", "update")]));
+        assert!(!narrow.restricts([&rule("kv/*", "read"), &rule("other/*", "update")]));
+    }
+}
