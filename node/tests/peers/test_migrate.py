@@ -1,4 +1,4 @@
-"""`strongroom migrate`, from a real OpenBao, with a token that can only read."""
+"""`strongroom migrate`, from a real OpenBao and a real Vault (STRONGROOM_TEST_VAULT), with a token that can only read."""
 
 import json
 import os
@@ -15,16 +15,26 @@ from servers import Refused, Vault, dev_server, stand_in, wait_for
 
 ODD = quote("a b/ü?#%/c")
 DOCS = Path(__file__).parents[3] / "docs/start/migrate.md"
+READ_ALL = re.search(r"<<'EOF'\n(.*?)EOF", DOCS.read_text(), re.S)[1]
+DENY = 'path "kv/hidden" { capabilities = ["deny"] }'
+# Both sources accept it, and Strongroom does not.
+UNSUPPORTED = DENY + '\npath "kv/other" { capabilities = ["read"]\nmfa_methods = ["a"] }'
+KEY = jwk.JWK.generate(kty="EC", crv="P-256")
+
+only_vault = pytest.mark.parametrize("source", ["VAULT"], indirect=True)
 
 
-@pytest.fixture
-def source():
-    with dev_server(os.environ["STRONGROOM_TEST_BAO"]) as bao:
+@pytest.fixture(params=["BAO", "VAULT"])
+def source(request):
+    variable = f"STRONGROOM_TEST_{request.param}"
+    if request.param == "VAULT" and not os.environ.get(variable):
+        pytest.skip(f"needs Vault's path in {variable}")
+    with dev_server(os.environ[variable]) as server:
         # The engine takes a moment before it answers.
-        wait_for(lambda: requests.get(f"{bao.address}/v1/secret/config", headers={"X-Vault-Token": bao.token}, timeout=60).ok)
-        bao.write("sys/policies/acl/migrate", policy=re.search(r"<<'EOF'\n(.*?)EOF", DOCS.read_text(), re.S)[1])
-        bao.reader = bao.write("auth/token/create", policies=["migrate"])["auth"]["client_token"]
-        yield bao
+        wait_for(lambda: requests.get(f"{server.address}/v1/secret/config", headers={"X-Vault-Token": server.token}, timeout=60).ok)
+        server.write("sys/policies/acl/migrate", policy=READ_ALL)
+        server.reader = server.write("auth/token/create", policies=["migrate"])["auth"]["client_token"]
+        yield server
 
 
 @pytest.fixture
@@ -39,6 +49,10 @@ def migrate(source, target, *args, codes=(3,)):
     assert done.returncode in codes, done.stdout + done.stderr
     assert "s3cret" not in done.stdout + done.stderr
     return {"code": done.returncode, **json.loads(done.stdout or "{}")}
+
+
+def forward(server, request):
+    return requests.request(request.command, server.address + request.path, data=request.body, headers=dict(request.headers), timeout=60)
 
 
 def versions(server, name, count):
@@ -93,7 +107,7 @@ def test_it_resumes_after_every_write(source, target):
 
     def lose_answers_to_writes(request):
         assert request.headers["X-Vault-Token"] == target.token
-        answer = requests.request(request.command, target.address + request.path, data=request.body, headers=dict(request.headers), timeout=60)
+        answer = forward(target, request)
         cut = request.command != "GET" and "/sys/policies/" not in request.path
         return (503, {}) if cut else (answer.status_code, answer.content)
 
@@ -103,6 +117,7 @@ def test_it_resumes_after_every_write(source, target):
     assert seen(target, "app") == seen(source, "app")
 
 
+@pytest.mark.parametrize("source", ["BAO"], indirect=True)
 def test_clients_log_in_as_before_and_the_rest_is_reported(source, target):
     for kind in ["approle", "userpass", "jwt", "kubernetes", "cert"]:
         source.write(f"sys/auth/{kind}", type=kind)
@@ -189,3 +204,356 @@ def test_methods_that_openbao_has_not_move_between_strongrooms(target):
         assert migrate(source, target)["not_moved"] == {"auth/ldap/config": ["bindpass cannot be read: set it again"]}
         for path in settings:
             assert {**target.read(f"auth/{path}"), "role_id": ""} == {**source.read(f"auth/{path}"), "role_id": ""}
+
+
+def enable_jwt(source, path="jwt"):
+    """Gives the accessor of a JWT auth method whose role `all` reads everything in `kv/`."""
+    source.write(f"sys/auth/{path}", type="jwt")
+    source.write(f"auth/{path}/config", jwt_validation_pubkeys=[KEY.export_to_pem().decode()])
+    source.write(f"auth/{path}/role/all", role_type="jwt", user_claim="sub", groups_claim="groups", bound_audiences="a", token_policies="wide")
+    return source.read("sys/auth")[f"{path}/"]["accessor"]
+
+
+@pytest.fixture
+def accessor(source):
+    source.write("sys/mounts/kv", type="kv")
+    for name in ["open", "hidden"]:
+        source.write(f"kv/{name}", password="s3cret")
+    policy(source, "wide", 'path "kv/*" { capabilities = ["read"] }\npath "identity/*" { capabilities = ["read"] }')
+    return enable_jwt(source)
+
+
+def policy(server, name, text):
+    server.write(f"sys/policies/acl/{name}", policy=text)
+
+
+def entity(server, name, *accessors, **fields):
+    created = server.write("identity/entity", name=name, **fields)["data"]["id"]
+    for accessor in accessors:
+        server.write("identity/entity-alias", name=name, mount_accessor=accessor, canonical_id=created)
+    return created
+
+
+def group(server, name, accessor=None, **fields):
+    created = server.write("identity/group", name=name, type="external" if accessor else "internal", **fields)["data"]["id"]
+    if accessor:
+        server.write("identity/group-alias", name=name, mount_accessor=accessor, canonical_id=created)
+    return created
+
+
+def reads(server, user, path, role="all", mount="jwt", groups=()):
+    """Whether a login of this user gets a token that reads `path`."""
+    token = jwt.JWT({"alg": "ES256"}, {"sub": user, "aud": "a", "groups": list(groups), "iat": int(time.time()), "exp": int(time.time()) + 900})
+    token.make_signed_token(KEY)
+    try:
+        auth = server.log_in(f"auth/{mount}/login", role=role, jwt=token.serialize())
+        return bool(auth["client_token"] and Vault(server.address, auth["client_token"]).read(path))
+    except Refused as refusal:
+        assert str(refusal).startswith(("400", "403")), refusal
+        return False
+
+
+def test_denials_follow_the_new_ids(source, target, accessor):
+    ada = entity(source, "ada", accessor)
+    team = group(source, "contractors", policies="limits", member_entity_ids=[ada])
+    alias = source.read(f"identity/entity/id/{ada}")["aliases"][0]["id"]
+    secrets = ["kv/group/contractors", f"kv/{ada}"]
+    for path in secrets:
+        source.write(path, password="s3cret")
+    denied = ["kv/group/{{identity.groups.ids.%s.name}}" % team, f"kv/{ada}", f"identity/group/id/{team}", f"identity/entity-alias/id/{alias}"]
+    policy(source, "limits", "\n".join('path "%s" { capabilities = ["deny"] }' % path for path in denied))
+
+    migrate(source, target, codes=[0, 3])
+    for server in [source, target]:
+        by_id = [
+            "identity/group/id/" + server.read("identity/group/name/contractors")["id"],
+            "identity/entity-alias/id/" + server.read("identity/entity/name/ada")["aliases"][0]["id"],
+        ]
+        assert [path for path in secrets + by_id if reads(server, "ada", path)] == []
+        assert reads(server, "ada", "kv/open")
+    assert migrate(source, target, "-resume", codes=[0])["copied"] == 0
+
+
+def test_a_denial_that_cannot_follow_an_id_disables_its_holder(source, target, accessor):
+    policy(source, "limits", 'path "kv/{{identity.entity.id}}" { capabilities = ["deny"] }')
+    ada = entity(source, "ada", accessor, policies="limits")
+    source.write(f"kv/{ada}", password="s3cret")
+    migrate(source, target)
+    assert not reads(source, "ada", f"kv/{ada}")
+    assert not reads(target, "ada", f"kv/{ada}")
+    assert reads(target, "bob", "kv/open")
+
+
+@only_vault
+def test_whatever_has_a_policy_that_did_not_move_is_held_back(source, target, accessor):
+    policy(source, "limits", UNSUPPORTED)
+    source.write("auth/jwt/role/limited", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="wide,limits")
+    source.write("auth/token/roles/limited", allowed_policies="wide,limits")
+    entity(source, "ada", accessor, policies="LIMITS")
+    inner = group(source, "inner", member_entity_ids=[entity(source, "bob", accessor)])
+    group(source, "outer", policies="limits", member_group_ids=[inner])
+    group(source, "outside", enable_jwt(source, "partners"), policies="limits")
+    logins = [("ada", {}), ("bob", {}), ("eve", {"role": "limited"}), ("joe", {"mount": "partners", "groups": ["outside"]})]
+
+    left = migrate(source, target)["not_moved"]
+    for server in [source, target]:
+        assert [user for user, how in logins if reads(server, user, "kv/hidden", **how)] == []
+    assert reads(target, "eve", "kv/hidden")
+    assert {"identity/entity/name/ada", "auth/jwt/role/limited", "auth/token/roles/limited", "auth/partners/"} <= set(left)
+
+    policy(source, "limits", DENY)
+    migrate(source, target, "-resume", codes=[0, 3])
+    for user, how in logins:
+        assert (reads(target, user, "kv/open", **how), reads(target, user, "kv/hidden", **how)) == (True, False), user
+
+
+@pytest.mark.parametrize("hidden", ["sys/policies/acl/limits", "identity/entity/*", "identity/group/*", "identity/mfa/*"])
+def test_a_token_that_cannot_read_a_restriction_opens_no_login(source, target, accessor, hidden):
+    policy(source, "limits", DENY)
+    group(source, "team", policies="limits", member_entity_ids=[entity(source, "ada", accessor)])
+    policy(source, "migrate", READ_ALL + 'path "%s" { capabilities = ["deny"] }' % hidden)
+    migrate(source, target)
+    assert not reads(target, "ada", "kv/open")
+
+    policy(source, "migrate", READ_ALL)
+    migrate(source, target, "-resume", codes=[0])
+    assert (reads(target, "ada", "kv/open"), reads(target, "ada", "kv/hidden")) == (True, False)
+
+
+def test_a_policy_that_only_the_target_has_is_not_attached(source, target, accessor):
+    policy(target, "admin", 'path "*" { capabilities = ["read"] }')
+    source.write("auth/jwt/role/stale", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="wide,admin")
+    entity(source, "ada", accessor, policies="admin")
+    migrate(source, target, codes=[0, 3])
+    for user, role in [("ada", "all"), ("bob", "stale")]:
+        assert (reads(target, user, "kv/open", role), reads(target, user, "sys/mounts", role)) == (True, False)
+
+
+def test_mfa_is_still_required(source, target, accessor):
+    method = source.write("identity/mfa/method/totp", issuer="bank")["data"]["method_id"]
+    team = group(source, "team", member_entity_ids=[entity(source, "ada", accessor)])
+    source.write("identity/mfa/login-enforcement/totp", mfa_method_ids=[method], identity_group_ids=[team])
+    duo = source.write("identity/mfa/method/duo", secret_key="s3cret", integration_key="a", api_hostname="127.0.0.1")["data"]["method_id"]
+    source.write("identity/mfa/login-enforcement/duo", mfa_method_ids=[duo], auth_method_accessors=[enable_jwt(source, "partners")])
+
+    left = migrate(source, target)["not_moved"]
+    assert not reads(target, "ada", "kv/open")
+    assert not reads(target, "bob", "kv/open", mount="partners")
+    assert reads(target, "bob", "kv/open")
+    assert {"identity/mfa/login-enforcement/totp", "identity/mfa/login-enforcement/duo", "auth/partners/"} <= set(left)
+    assert migrate(source, target, "-resume")["copied"] == 0
+
+
+def test_an_external_group_restricts_its_members_other_logins(source, target, accessor):
+    policy(source, "limits", DENY)
+    entity(source, "ada", accessor, enable_jwt(source, "other"))
+    group(source, "contractors", accessor, policies="limits")
+    assert reads(source, "ada", "kv/open", groups=["contractors"])
+    assert not reads(source, "ada", "kv/hidden", mount="other")
+    migrate(source, target, codes=[0, 3])
+    assert not reads(target, "ada", "kv/hidden", mount="other")
+
+    target.write("identity/entity/name/ada", disabled=False)
+    assert reads(target, "ada", "kv/open", groups=["contractors"])
+    migrate(source, target, "-resume", codes=[0])
+    assert (reads(target, "ada", "kv/open", mount="other"), reads(target, "ada", "kv/hidden", mount="other")) == (True, False)
+
+
+def test_a_resumed_run_revokes_what_the_source_has_revoked(source, target, accessor):
+    policy(source, "mounts", 'path "sys/mounts" { capabilities = ["read"] }')
+    source.write("auth/jwt/role/old", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="mounts")
+    entity(source, "ada", accessor, policies="mounts")
+    group(source, "team", policies="mounts", member_entity_ids=[entity(source, "bob", accessor)])
+    logins = [("ada", "all"), ("bob", "all"), ("eve", "old")]
+    migrate(source, target, codes=[0])
+    assert all(reads(target, user, "sys/mounts", role) for user, role in logins)
+
+    for path in ["auth/jwt/role/old", "identity/entity/name/ada", "identity/group/name/team", "kv/hidden"]:
+        source.ask("DELETE", path)
+    report = migrate(source, target, "-resume", codes=[0, 3])
+    assert [user for user, role in logins if reads(target, user, "sys/mounts", role)] == []
+    assert "auth/jwt/role/old" in report["removed"]
+    assert list(report["not_moved"]) == ["kv/hidden"]
+
+
+def test_no_write_of_a_resumed_run_allows_more_than_the_source(source, target, accessor):
+    source.write("auth/jwt/role/all", role_type="jwt", token_policies="late")
+    ada = entity(source, "ada", accessor)
+    migrate(source, target, codes=[0])
+    # The grant is copied before the denial.
+    policy(source, "late", 'path "kv/*" { capabilities = ["read"] }')
+    policy(source, "limits", DENY)
+    group(source, "team", policies="limits", member_entity_ids=[ada])
+    allowed = []
+
+    def log_in_after_each_write(request):
+        answer = forward(target, request)
+        if request.command != "GET":
+            allowed.append(reads(target, "ada", "kv/hidden"))
+        return answer.status_code, answer.content
+
+    with stand_in(log_in_after_each_write) as url:
+        migrate(source, Vault(url, target.token), "-resume", codes=[0])
+    assert len(allowed) > 3 and not any(allowed), allowed
+    assert reads(target, "ada", "kv/open")
+
+
+def test_quotas_tuning_and_lockouts_still_restrict(source, target):
+    source.write("sys/auth/userpass", type="userpass")
+    source.write("sys/auth/userpass/tune", user_lockout_config={"lockout_threshold": "1"})
+    source.write("sys/auth/token/tune", max_lease_ttl="2h", default_lease_ttl="1h")
+    source.write("sys/quotas/rate-limit/logins", path="auth/userpass/", rate=500, interval="2s")
+    source.write("auth/userpass/users/bob", password="s3cret")
+    source.log_in("auth/userpass/login/bob", password="s3cret")
+    for _ in range(2):
+        raises(Refused, source.log_in, "auth/userpass/login/bob", password="wrong")
+
+    migrate(source, target)
+    target.write("auth/userpass/users/bob/password", password="new")
+    raises(Refused, target.log_in, "auth/userpass/login/bob", password="new")
+    quota = target.read("sys/quotas/rate-limit/logins")
+    assert (quota["path"], quota["rate"], quota["interval"]) == ("auth/userpass/", 500, 2)
+    assert target.read("sys/auth/token/tune")["max_lease_ttl"] == 7200
+    assert migrate(source, target, "-resume")["copied"] == 0
+
+
+def root_ca(source):
+    source.write("sys/mounts/pki", type="pki")
+    return source.write("pki/root/generate/internal", common_name="CA", key_type="ec", ttl="9h")["data"]["certificate"]
+
+
+def test_an_outdated_crl_blocks_certificate_logins(source, target):
+    source.write("sys/auth/cert", type="cert")
+    source.write("auth/cert/certs/web", certificate=root_ca(source))
+    outdated = source.read("pki/cert/crl")["certificate"]
+    source.write("pki/roles/any", allow_any_name=True, key_type="ec", ttl="1h")
+    source.write("pki/revoke", serial_number=source.write("pki/issue/any", common_name="web")["data"]["serial_number"])
+    current = source.read("pki/cert/crl")["certificate"]
+    source.write("auth/cert/crls/all", crl=current)
+    migrate(source, target)
+    for crl, is_held in [(outdated, True), (current, False)]:
+        target.write("auth/cert/crls/all", crl=crl)
+        assert ("auth/cert/" in migrate(source, target, "-resume")["not_moved"]) == is_held
+    assert target.read("auth/cert/certs/web")["certificate"]
+
+
+def test_a_new_server_moves_without_a_report(source, target):
+    assert migrate(source, target, codes=[0])["not_moved"] == {}
+
+
+@only_vault
+def test_defaults_are_not_taken_for_restrictions(source, target):
+    ca = root_ca(source)
+    source.ask("DELETE", "sys/mounts/pki")
+    settings = {
+        "approle/role/a": {"alias_metadata": {"a": "b"}},
+        "aws/config/client": {"iam_server_id_header_value": "bank"},
+        "aws/role/a": {"bound_iam_principal_arn": "arn:aws:iam::1:role/a", "resolve_aws_unique_ids": False},
+        "aws/role/b": {"auth_type": "ec2", "bound_ami_id": "a"},
+        "azure/config": {"tenant_id": "t", "resource": "r"},
+        "azure/role/a": {"bound_group_ids": "g"},
+        "cert/certs/a": {"certificate": ca},
+        "gcp/role/a": {"type": "gce", "bound_projects": "p", "bound_labels": "a:b"},
+        "github/config": {"organization": "bank", "organization_id": 1},
+        "github/map/teams/a": {"value": "p"},
+        "kubernetes/config": {"kubernetes_host": "https://127.0.0.1", "kubernetes_ca_cert": ca, "token_reviewer_jwt": "s3cret"},
+        "kubernetes/role/a": {"bound_service_account_names": "a", "bound_service_account_namespaces": "b"},
+        "ldap/config": {"url": "ldap://127.0.0.1"},
+        "oidc/role/a": {"user_claim": "sub", "allowed_redirect_uris": "http://localhost/a"},
+    }
+    for kind in {path.split("/")[0] for path in settings}:
+        source.write(f"sys/auth/{kind}", type=kind)
+    for path, body in settings.items():
+        source.write(f"auth/{path}", **body)
+    assert migrate(source, target)["not_moved"] == {"auth/kubernetes/config": ["token_reviewer_jwt cannot be read: set it again"]}
+    assert target.read("auth/gcp/role/a")["bound_labels"] == {"a": "b"}
+    assert migrate(source, target, "-resume")["copied"] == 0
+
+
+@only_vault
+def test_an_alias_that_is_a_role_id_follows_the_role(source, target):
+    source.write("sys/auth/aws", type="aws")
+    source.write("auth/aws/role/a", bound_iam_principal_arn="arn:aws:iam::1:role/a", resolve_aws_unique_ids=False)
+    retired = entity(source, "retired", disabled=True)
+    accessor = source.read("sys/auth")["aws/"]["accessor"]
+    source.write("identity/entity-alias", name=source.read("auth/aws/role/a")["role_id"], mount_accessor=accessor, canonical_id=retired)
+    for flags in [[], ["-resume"]]:
+        migrate(source, target, *flags, codes=[0])
+        copy = target.read("identity/entity/name/retired")
+        assert (copy["disabled"], [alias["name"] for alias in copy["aliases"]]) == (True, [target.read("auth/aws/role/a")["role_id"]])
+
+
+@only_vault
+def test_ldap_waits_for_the_password_that_finds_groups(source, target):
+    source.write("sys/auth/ldap", type="ldap")
+    source.write("auth/ldap/config", url="ldap://127.0.0.1", binddn="cn=a", bindpass="s3cret", groupdn="ou=groups")
+    gate = "identity/mfa/login-enforcement/strongroom-migrate"
+    assert "auth/ldap/" in migrate(source, target)["not_moved"]
+    assert target.read(gate)["auth_method_accessors"] == [target.read("sys/auth")["ldap/"]["accessor"]]
+    target.write("auth/ldap/config", binddn="cn=a", bindpass="s3cret")
+    assert list(migrate(source, target, "-resume")["not_moved"]) == ["auth/ldap/config"]
+    raises(Refused, target.read, gate).match("404")
+
+
+def test_odd_names_and_large_items_move(source, target, accessor):
+    policy(source, "limits", DENY)
+    group(source, "/eng/platform", accessor, policies="limits")
+    members = [entity(source, name) for name in ["a//b", "..", "trailing/", *map(str, range(1001))]]
+    group(source, "everybody", member_entity_ids=members)
+    wide = {f"field{number}": "s3cret" for number in range(1100)}
+    source.write("kv/wide", **wide)
+    source.write("secret/data/wide", data=wide)
+
+    assert migrate(source, target, codes=[0, 3])["not_moved"] == {}
+    assert [reads(target, "ada", path, groups=["/eng/platform"]) for path in ["kv/open", "kv/hidden"]] == [True, False]
+    assert len(target.read("identity/group/name/everybody")["member_entity_ids"]) == len(members)
+    assert target.read("kv/wide") == target.read("secret/data/wide")["data"] == wide
+
+
+@pytest.mark.parametrize("side", ["source", "target"])
+def test_a_token_that_expires_stops_the_run(source, target, side):
+    for name in "abc":
+        versions(source, name, 1)
+    writer = target.write("auth/token/create")["auth"]["client_token"]
+    server, token = (source, source.reader) if side == "source" else (target, writer)
+
+    def revoke_at_the_first_secret(request):
+        if request.path.endswith("/secret/metadata/a"):
+            server.write("auth/token/revoke", token=token)
+        answer = forward(target, request)
+        return answer.status_code, answer.content
+
+    with stand_in(revoke_at_the_first_secret) as url:
+        assert migrate(source, Vault(url, writer), codes=[2])["not_moved"] == {}
+
+
+def test_settings_that_are_not_copied_are_reported(source, target):
+    settings = {
+        "identity/oidc/assignment/a": {},
+        "identity/oidc/config": {"issuer": "https://vault.example.com"},
+        "identity/oidc/key/a": {},
+        "identity/oidc/provider/a": {},
+        "identity/oidc/provider/default": {"allowed_client_ids": ["a"]},
+        "identity/oidc/scope/a": {},
+        "sys/config/cors": {"allowed_origins": "https://example.com"},
+        "sys/rotate/config": {"interval": "48h"},
+    }
+    for path, body in settings.items():
+        source.write(path, **body)
+    source.write("sys/config/auditing/request-headers/X-Team", hmac=True)
+    source.write("sys/quotas/config", enable_rate_limit_audit_logging=True)
+    assert set(migrate(source, target, codes=[0, 3])["not_moved"]) == {*settings, "sys/config/auditing/request-headers"}
+    assert target.read("sys/quotas/config")["enable_rate_limit_audit_logging"]
+
+
+def test_no_new_key_appears_under_an_old_name(source, target):
+    kinds = ["pki", "ssh", "totp", "transit"]
+    for kind in kinds:
+        source.write(f"sys/mounts/{kind}", type=kind)
+    source.write("transit/keys/orders")
+    assert list(migrate(source, target)["not_moved"]) == [f"{kind}/" for kind in kinds]
+    assert not {f"{kind}/" for kind in kinds} & set(target.read("sys/mounts"))
+
+    target.write("sys/mounts/transit", type="transit")
+    migrate(source, target, "-resume")
+    raises(Refused, target.write, "transit/encrypt/orders", plaintext="YQ==")

@@ -118,11 +118,21 @@ impl Migration {
         }
         let (mut failed, mut keys) = (BTreeSet::new(), BTreeSet::new());
         for record in directory.source.values() {
-            let is_unique = keys.insert(record.key());
+            // Older versions of Vault could store duplicates, which the target would merge.
+            let mut is_unique = keys.insert(record.key());
+            for alias in &record.aliases {
+                let Alias { accessor, name, .. } = alias;
+                is_unique &= keys.insert(format!("{accessor} of {}", record.id));
+                is_unique &= keys.insert(format!(
+                    "{accessor} {} {}",
+                    record.kind,
+                    name.to_lowercase()
+                ));
+            }
             let is_copied = self.step(&record.label(), |this| {
                 if !is_unique {
                     return Err(Error::Refused(
-                        "another one has the same name, apart from letter case".to_owned(),
+                        "its name or one of its aliases is a duplicate".to_owned(),
                     ));
                 }
                 this.record(record, directory.earlier(record))
@@ -151,9 +161,9 @@ impl Migration {
             // Its former members and policies could grant what the source has revoked.
             if let Some(earlier) = directory.earlier(record)
                 && record.kind == GROUP
+                && self.ids.remove(&record.id).is_some()
             {
                 self.delete(&earlier.at(&earlier.id))?;
-                self.ids.remove(&record.id);
             }
             directory.unrestricted.insert(record.id.clone(), why);
         }

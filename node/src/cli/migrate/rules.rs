@@ -44,13 +44,24 @@ impl Rule {
     pub(super) fn restricts<'r>(&self, others: impl IntoIterator<Item = &'r Self>) -> bool {
         self.is_restriction
             || others.into_iter().any(|other| {
-                let stem = other.stem();
-                other.path != self.path
-                    && (stem.len() < other.bare().len() || self.path.contains("{{"))
-                    && self.bare().starts_with(stem)
+                other.may_cover(self)
                     && !other.capabilities.contains("deny")
                     && !other.capabilities.is_subset(&self.capabilities)
             })
+    }
+
+    /// Whether it is wider than `narrow`, as far as the text before its first wildcard shows.
+    fn may_cover(&self, narrow: &Self) -> bool {
+        let Some((literal, _)) = self.bare().split_once(['*', '+']) else {
+            return false;
+        };
+        // A template can expand to what the other rule spells out.
+        let prefix = if narrow.path.contains("{{") {
+            literal
+        } else {
+            self.stem()
+        };
+        self.path != narrow.path && narrow.bare().starts_with(prefix)
     }
 
     fn bare(&self) -> &str {
@@ -219,6 +230,8 @@ mod tests {
     fn a_narrower_grant_restricts_a_wider_one() {
         let narrow = rule("kv/a", "read");
         assert!(narrow.restricts([&rule("kv/*", "update")]));
+        let folder = rule("kv/{{identity.entity.id}}", "list");
+        assert!(!folder.restricts([&rule("kv/{{identity.entity.id}}/*", "read")]));
         assert!(!narrow.restricts([&rule("kv/*", "read"), &rule("other/*", "update")]));
     }
 }

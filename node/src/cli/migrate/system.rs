@@ -55,7 +55,11 @@ impl Migration {
     /// A Sentinel policy can deny any request, and Strongroom enforces none.
     pub(super) fn check_sentinel(&mut self) -> Result<(), Error> {
         for folder in SENTINEL {
-            for name in self.names(folder)?.unwrap_or_default() {
+            let names = self.names(folder)?;
+            if names.is_none() {
+                self.hold_all("Sentinel policies could not be listed");
+            }
+            for name in names.unwrap_or_default() {
                 self.note(
                     &format!("{folder}{name}"),
                     "Sentinel policies are not enforced",
