@@ -89,8 +89,13 @@ prepare_peers() {
   ensure_packages openssl slapd
   need_pytest
   ensure_moto
+  # Without Vault, the migration tests that need it are skipped.
+  ensure_vault || true
 }
-run_peers() { python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=180 node/tests/peers; }
+run_peers() {
+  ensure_vault || true
+  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=180 node/tests/peers
+}
 
 prepare_clients() {
   ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
