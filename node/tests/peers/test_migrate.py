@@ -495,6 +495,7 @@ def test_ldap_waits_for_the_password_that_finds_groups(source, target):
     raises(Refused, target.read, gate).match("404")
 
 
+@only_vault
 def test_odd_names_and_large_items_move(source, target, accessor):
     policy(source, "limits", DENY)
     group(source, "/eng/platform", accessor, policies="limits")
