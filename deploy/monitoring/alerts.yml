@@ -141,6 +141,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot revoke expired or revoked leases"
           description: "Their credentials still work. `sys/leases?type=irrevocable` gives the cause."
+      - alert: StrongroomImportNotActivated
+        expr: strongroom_import_paused == 1
+        for: 1h
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} holds an import that is not activated"
+          description: "Leases are not revoked and credentials are not rotated. After the cut-over, run `strongroom operator import -activate`."
       - alert: StrongroomStorageDamaged
         expr: strongroom_storage_damaged == 1
         for: 5m

@@ -46,6 +46,15 @@ tests:
             exp_annotations:
               summary: "The disk of a is nearly full"
               description: "Below its reserve, the node rejects writes. Enlarge the disk or move other files off it. Never delete files in the data directory."
+  - name: an import is not activated on a, and is activated in time on b
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_import_paused{instance="a"}', values: "1x70" }
+      - { series: 'strongroom_import_paused{instance="b"}', values: "1x30 0x39" }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="StrongroomImportNotActivated", alertstate="firing"})
+        eval_time: 65m
+        exp_samples: [{ labels: '{instance="a"}', value: 1 }]
   - name: seals, keys, leases and audit fail on a, and are healthy on b
     interval: 1m
     input_series:

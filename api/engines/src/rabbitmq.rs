@@ -33,7 +33,7 @@ pub(super) fn endpoints() -> Endpoints {
         read  ("roles/{name}",      show::<Role>,             "Reads a role"),
         write ("roles/{name}",      set_role,                 "Creates or replaces a role, which sets the tags and permissions of generated users"),
         delete("roles/{name}",      remove::<Role>,           "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
-        read  ("creds/{name}",      give_out,                 "Generates dynamic credentials by creating a RabbitMQ user").makes(),
+        read  ("creds/{name}",      give_out,                 "Generates dynamic credentials by creating a RabbitMQ user").makes().changes_other_system(),
     ])
     .revokes_by(revoke)
     .renews_leases_by(lease_of)

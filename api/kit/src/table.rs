@@ -69,6 +69,8 @@ pub struct Row {
     pub has_effects: bool,
     /// See [`Endpoint::changes_mounts`].
     pub changes_mounts: bool,
+    /// See [`Endpoint::changes_other_system`].
+    pub changes_other_system: bool,
     /// See [`Endpoint::creates_unless`].
     pub checks_existence: bool,
     /// Whether its body is bytes of some other kind than JSON or a form.
@@ -172,6 +174,7 @@ macro_rules! operations {
                 changes_rights: false,
                 has_effects: false,
                 changes_mounts: false,
+                changes_other_system: false,
                 checks_existence: false,
                 takes_bytes: false,
                 answers_head: false,
@@ -253,6 +256,13 @@ impl<E: Sync + 'static> Endpoint<E> {
     #[must_use]
     pub fn changes_mounts(mut self) -> Self {
         self.row.changes_mounts = !self.row.only_reads;
+        self
+    }
+
+    /// Creates or rotates credentials in another system, so it is refused while an import is not activated.
+    #[must_use]
+    pub fn changes_other_system(mut self) -> Self {
+        self.row.changes_other_system = true;
         self
     }
 

@@ -60,6 +60,11 @@ const MAX_KEPT: usize = 16 << 10;
 /// Bytes of response data whose hashing would hold up other requests.
 const LARGE_RESPONSE: usize = 32 << 10;
 
+/// Each has a thread, and writes every record.
+const MAX_DEVICES: usize = 16;
+/// Each is looked for in every request.
+pub(crate) const MAX_HEADERS: usize = 64;
+
 /// All that is stored about auditing: one value, so that its log index tells whether what a node works with is current.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
@@ -72,6 +77,24 @@ pub struct Table {
 
 impl Kept for Table {
     const FOLDER: &str = "audit";
+}
+
+impl Table {
+    /// Checks that a device can be added at `path`, which has no slash at either end. The error is for the operator.
+    pub(crate) fn check_room(&self, path: &str) -> Result<(), String> {
+        if path.is_empty() {
+            return Err("missing path".to_owned());
+        }
+        let lies_in = |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+        let is_near = |known: &String| lies_in(known, path) || lies_in(path, known);
+        if self.devices.keys().any(is_near) {
+            return Err("path already in use".to_owned());
+        }
+        if self.devices.len() >= MAX_DEVICES {
+            return Err(format!("cannot enable more than {MAX_DEVICES} audit devices"));
+        }
+        Ok(())
+    }
 }
 
 /// A device as it is stored.

@@ -5,7 +5,7 @@ use strongroom_kit::{Operation, Request, Rights, Transaction, Who};
 use super::{
     Mode, Replay,
     authenticate::Authenticated,
-    boundary, context, replay,
+    boundary, context, import, replay,
     route::{Routed, Target},
     token_use,
 };
@@ -78,8 +78,10 @@ pub(super) async fn authorize<'a>(
     let refusal = match authenticated.caller() {
         Err(error) => Some(error.clone()),
         Ok(_) => boundary::refusal(routed.mounts, routed.namespace, api, caller)
-            .or_else(|| (!is_permitted(routed, allowed, exists)).then(ApiError::not_allowed)),
+            .or_else(|| (!is_permitted(routed, allowed, exists)).then(ApiError::not_allowed))
+            .or_else(|| import::while_paused(routed)),
     };
+    let refusal = import::while_loading(authenticated).or(refusal);
     let work = match (routed.mode, refusal) {
         // The request was authorized when it arrived, and may itself have revoked its token.
         (Mode::Replay(replay), _) if api.has_sent(replay.index) => Ok(Work::Replay(replay)),

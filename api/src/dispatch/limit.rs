@@ -34,7 +34,8 @@ pub(crate) async fn limit(
         Where::Here | Where::Anywhere => core.mounts().known(),
     };
     let quotas = &mounts.quotas.1;
-    if quotas.rates.is_empty() {
+    // An imported quota must not throttle its own import.
+    if quotas.rates.is_empty() || mounts.import.1.is_incomplete() {
         return Ok(());
     }
     let found = mounts.route(&api.path).filter(|(mount, _)| !mount.tainted);

@@ -22,6 +22,7 @@ mod commit;
 mod conditional;
 mod context;
 mod handle;
+mod import;
 mod limit;
 mod login;
 mod measure;

@@ -54,6 +54,9 @@ impl Converter {
         deadline: Instant,
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
+        if table.import.1.is_incomplete() {
+            return Ok(false);
+        }
         let default = SealWrapConfig::load(core.storage()).await?.default_mode;
         let mounts = || {
             let all = table.mounts.values();

@@ -16,7 +16,7 @@ use std::{
 
 use metrics::{counter, describe_counter};
 
-use super::{token_cleanup::Cleanup, workers::Workers};
+use super::{import_reminder::Reminder, token_cleanup::Cleanup, workers::Workers};
 use crate::{
     message::error::ApiError,
     ports::{BarrierError, Expect, RequestId},
@@ -53,6 +53,9 @@ pub struct Broom {
     recorded: bool,
     /// What goes on beside it.
     workers: Workers,
+    /// Log index of the import's state in the last round; 0: there was no import.
+    import_version: u64,
+    reminder: Reminder,
 }
 
 impl Broom {
@@ -61,6 +64,21 @@ impl Broom {
     /// # Errors
     /// The rest is done by the next round, whoever leads then.
     pub async fn sweep(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
+        let (version, import) = core.mounts().current(core.storage()).await?.import.clone();
+        self.reminder.follow(&import);
+        if std::mem::replace(&mut self.import_version, version) != version {
+            // Imported leases may lie in buckets that were swept before.
+            self.expiry = Expiry {
+                next: Some(0),
+                ..Expiry::default()
+            };
+            self.cleanup = Cleanup::default();
+        }
+        if import.is_incomplete() {
+            // Ends its tasks, such as the deletion of a namespace.
+            self.workers = Workers::default();
+            return Ok(());
+        }
         let mut recorded = Ok(());
         if !self.recorded {
             recorded = versions::record(core, now_ms, deadline()).await;

@@ -96,13 +96,15 @@ impl Workers {
         let now = Instant::now();
         let clock = Clock::new(now_ms, None);
         let table = core.mounts().current(core.storage()).await?;
+        let is_paused = table.import.1.is_paused();
         // Both in another order each time, so that it is not always the same who find no place.
         let mounts: HashMap<_, _> = table
             .periodic()
+            .filter(|_| !is_paused)
             .map(|mount| (mount.uuid.as_str(), mount))
             .collect();
         let (storage, mut queues) = (core.storage(), HashSet::new());
-        let is_scanned = self.due_poll.begin(storage.applied());
+        let is_scanned = !is_paused && self.due_poll.begin(storage.applied());
         if is_scanned {
             queues.extend(self.due_poll.read(due_queues(storage)).await?);
             self.due_poll.end(queues.is_empty());

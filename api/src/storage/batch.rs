@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use strongroom_kit::Text;
 use zeroize::Zeroizing;
 
 use super::{Layer, LayerSource, Renewed};
@@ -92,6 +93,14 @@ impl Batch {
         self.stored_checks.extend(more.checks);
         self.stored_puts.extend(more.puts);
         self.stored_deletes.extend(more.deletes);
+    }
+
+    /// Its writes and then its deletions (`None`), by logical path. Conditions and changes by stored key are dropped.
+    pub(crate) fn into_changes(self) -> Vec<(String, Option<(Text, Layer)>)> {
+        let puts = self.puts.into_iter();
+        let puts = puts.map(|(path, value, layer)| (path, Some((value, layer))));
+        let deletes = self.deletes.into_iter().map(|path| (path, None));
+        puts.chain(deletes).collect()
     }
 
     /// Whether it would change something.

@@ -64,6 +64,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::status::endpoints(),
         cluster::members::endpoints(),
         cluster::feature_level::endpoints(),
+        cluster::import::endpoints(),
         cluster::verify::endpoints(),
         cluster::nodes::endpoints(),
         seal::shares::generate_root::endpoints(),

@@ -19,6 +19,7 @@ mod format0;
 mod generate_root;
 mod here;
 mod identity_growth;
+mod import;
 mod invalid_token;
 mod large;
 mod layers;

@@ -399,6 +399,21 @@ impl Api {
         succeeded(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
+    /// `POST`s `body` as it is, without copying it, and returns the body of the response.
+    pub(crate) fn post_bytes(&mut self, path: &str, body: &Bytes) -> Result<Bytes, ApiError> {
+        let url = self.url(&encode(path));
+        let failed = |source| ApiError::Client {
+            method: Method::POST,
+            url: url.clone(),
+            source,
+        };
+        let headers = self.request_headers(&Method::POST).map_err(failed)?;
+        let sending = Box::pin(self.client.send(&Method::POST, &url, &headers, body));
+        let response = self.runtime.block_on(sending).map_err(failed)?;
+        let body = response.body().clone();
+        succeeded(Method::POST, url, response).map(|()| body)
+    }
+
     fn request_headers(&self, method: &Method) -> Result<HeaderMap, ClientError> {
         let mut headers = self.headers.clone();
         headers.insert("x-vault-request", HeaderValue::from_static("true"));

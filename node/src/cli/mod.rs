@@ -18,6 +18,7 @@ mod dev;
 mod diagnose;
 mod generate_root;
 mod hcl;
+mod import;
 mod init;
 mod kv;
 mod leases;
@@ -188,7 +189,8 @@ pub(crate) fn main() -> u8 {
     let code = run(
         &words,
         &environment,
-        &mut std::io::stdin().lock(),
+        // Not locked: `operator import` reads shares from it directly.
+        &mut std::io::stdin(),
         &mut std::io::stdout(),
         &mut std::io::stderr(),
         (is_terminal, can_ask),

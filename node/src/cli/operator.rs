@@ -9,6 +9,7 @@ use super::{
     convert::Convert,
     diagnose::Diagnose,
     generate_root::GenerateRoot,
+    import::Import,
     init::Init,
     options::{OnServer, Run, WithFormat},
     output::{Format, Ordered, columns, plain, table},
@@ -52,6 +53,16 @@ pub(crate) enum Operator {
   $ strongroom operator generate-root
   $ strongroom operator generate-root -decode=ENCODED-TOKEN -otp=OTP")]
     GenerateRoot(OnServer<WithFormat<GenerateRoot>>),
+    /// Import a Raft snapshot of Vault or OpenBao into an empty cluster.
+    ///
+    /// Requires a root token. The command prompts for the source's unseal key shares, or reads one from each line of standard input. The
+    /// cluster serves no clients until the import is loaded. It then serves them without revoking leases or rotating credentials in other
+    /// systems, until you activate the import. The exit code is 3 if something was not imported or is disabled.
+    #[command(after_help = "Examples:
+  $ strongroom operator import -dry-run vault.snap
+  $ strongroom operator import vault.snap
+  $ strongroom operator import -activate")]
+    Import(OnServer<WithFormat<Import>>),
     /// Initialize a cluster.
     ///
     /// Generates the cluster's keys, protects them with the seal, and prints the key shares and the initial root token. These cannot be
@@ -133,6 +144,7 @@ impl Run for Operator {
             Self::Convert(command) => command.run(cx),
             Self::Diagnose(command) => command.run(cx),
             Self::GenerateRoot(command) => command.run(cx),
+            Self::Import(command) => command.run(cx),
             Self::Init(command) => command.run(cx),
             Self::KeyStatus(command) => command.run(cx),
             Self::Members(command) => command.run(cx),

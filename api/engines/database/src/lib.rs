@@ -108,18 +108,18 @@ fn endpoints() -> Endpoints {
         delete("config/{name}",       connections::forget,  "Deletes a database connection; its users cannot be revoked until it is configured again"),
         write ("reset/{name}",        connections::reset,   "Closes the open connections to a database and reconnects").runs(Leader),
         write ("reload/{plugin_name}", connections::reload, "Resets every connection that uses the named plugin").runs(Leader),
-        write ("rotate-root/{name}",  connections::rotate,  "Rotates the password of the connection's own user; the new password cannot be read").runs(Leader),
+        write ("rotate-root/{name}",  connections::rotate,  "Rotates the password of the connection's own user; the new password cannot be read").runs(Leader).changes_other_system(),
         list  ("roles",               names::<Role>,        "Lists roles"),
         read  ("roles/{name}",        roles::show,          "Reads a role"),
         write ("roles/{name}",        roles::change,        "Creates or updates a role for dynamic credentials").creates_unless(exists::<Role>),
         delete("roles/{name}",        remove::<Role>,       "Deletes a role; its credentials remain valid until their leases expire or are revoked"),
-        read  ("creds/{name}",        roles::give_out,      "Generates dynamic credentials by creating a database user").makes(),
+        read  ("creds/{name}",        roles::give_out,      "Generates dynamic credentials by creating a database user").makes().changes_other_system(),
         list  ("static-roles",        names::<StaticRole>,  "Lists static roles").unsupported(SNAPSHOT_READ),
         read  ("static-roles/{name}", static_roles::show,   "Reads a static role").unsupported(SNAPSHOT_READ),
-        write ("static-roles/{name}", static_roles::change, "Creates or updates a static role; creating it rotates the user's password").creates_unless(exists::<StaticRole>).runs(Leader).unsupported(STATIC_ROLE_FIELDS),
+        write ("static-roles/{name}", static_roles::change, "Creates or updates a static role; creating it rotates the user's password").creates_unless(exists::<StaticRole>).runs(Leader).unsupported(STATIC_ROLE_FIELDS).changes_other_system(),
         delete("static-roles/{name}", static_roles::forget, "Deletes a static role; the database user and its password remain"),
         read  ("static-creds/{name}", static_roles::creds,  "Reads the current credentials of a static role").unsupported(SNAPSHOT_READ),
-        write ("rotate-role/{name}",  static_roles::rotate, "Rotates the password of a static role immediately").runs(Leader),
+        write ("rotate-role/{name}",  static_roles::rotate, "Rotates the password of a static role immediately").runs(Leader).changes_other_system(),
     ])
     .revokes_by(roles::revoke)
     .renews_leases_by(roles::renew)

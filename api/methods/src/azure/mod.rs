@@ -36,7 +36,7 @@ pub(crate) fn endpoints() -> Endpoints {
         read  ("role/{name}", cloud::read_role::<Role>, "Reads a role").gives::<Role>(),
         write ("role/{name}", role::change,          "Creates or updates a role").unsupported(strongroom_kit::settings::UNSUPPORTED).creates_unless(named::exists::<Role>),
         delete("role/{name}", named::remove::<Role>, "Deletes a role"),
-        write ("rotate-root", rotation::rotate,      "Replaces `client_secret` with a generated one, and removes the application's other secrets").runs(Where::Leader).once().since(Feature::VaultSettings),
+        write ("rotate-root", rotation::rotate,      "Replaces `client_secret` with a generated one, and removes the application's other secrets").runs(Where::Leader).once().since(Feature::VaultSettings).changes_other_system(),
     ])
     .regularly(rotation::DELAY, rotation::complete)
     .renews_by(cloud::renew::<Role>)

@@ -35,7 +35,7 @@ pub(crate) fn endpoints() -> Endpoints {
     Endpoints::new("ldap", "Authenticates users with a username and password in an LDAP directory", [
         read  ("config",         config::show,           "Reads the auth method's configuration").gives::<config::Settings>(),
         write ("config",         config::change,         "Configures the LDAP connection and the user and group searches").unsupported(UNSUPPORTED).unsupported(config::AUTOMATED_ROTATION).stores_pem(),
-        write ("config/rotate-root", rotation::rotate,   "Replaces the password of `binddn` with a generated one").runs(Where::Leader).once().since(Feature::VaultSettings),
+        write ("config/rotate-root", rotation::rotate,   "Replaces the password of `binddn` with a generated one").runs(Where::Leader).once().since(Feature::VaultSettings).changes_other_system(),
         list  ("groups",         local::names::<Group>,  "Lists the groups that have a policy mapping"),
         read  ("groups/{+name}", local::show::<Group>,   "Reads the policy mapping of a group"),
         write ("groups/{+name}", local::set_group,       "Maps a group to policies"),

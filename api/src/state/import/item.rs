@@ -19,6 +19,13 @@ pub enum Item {
     Credential(Box<Credential>),
     /// An audit device.
     AuditDevice(Box<AuditDevice>),
+    /// A request header that audit devices record.
+    AuditedHeader {
+        /// Its name.
+        name: String,
+        /// Whether its value is recorded as an HMAC.
+        hmac: bool,
+    },
 }
 
 /// A value of a mount. A later row for the same path replaces it.

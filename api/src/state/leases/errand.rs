@@ -36,6 +36,7 @@ pub(crate) async fn run(
     deadline: Instant,
 ) -> Result<(Option<Lease>, Batch), Failure> {
     mount.check_supported()?;
+    mounts.import.1.require_unpaused()?;
     let Some(table) = mount.engine() else {
         return Ok((None, Batch::default()));
     };

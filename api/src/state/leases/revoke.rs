@@ -107,6 +107,9 @@ pub(crate) async fn settle(
     deadline: Instant,
 ) -> Result<Settled, ApiError> {
     let storage = core.storage();
+    // Not a failed attempt, and no reason to forget the debt by force.
+    let mounts = core.mounts().current(storage).await?;
+    mounts.import.1.require_unpaused()?;
     for _ in 0..ATTEMPTS {
         let found = match read(storage, place).await {
             Err(error @ StorageError::Malformed(_)) => {

@@ -21,7 +21,7 @@ use crate::{
     audit,
     message::error::ApiError,
     ports::{Expect, RequestId, StoreError},
-    state::{namespaces::Namespace, quotas::Quotas, web::Web},
+    state::{import::Import, namespaces::Namespace, quotas::Quotas, web::Web},
     storage::{Batch, Layer, Storage, StorageError},
 };
 
@@ -57,6 +57,8 @@ pub struct MountTable {
     pub(crate) quotas: (u64, Arc<Quotas>),
     /// The same about browsers.
     pub(crate) web: (u64, Arc<Web>),
+    /// The same about an import.
+    pub(crate) import: (u64, Arc<Import>),
 }
 
 impl MountTable {
@@ -326,6 +328,7 @@ impl Mounts {
             table.audit = read_settings(storage, &cached.audit).await?;
             table.quotas = read_settings(storage, &cached.quotas).await?;
             table.web = read_settings(storage, &cached.web).await?;
+            table.import = read_settings(storage, &cached.import).await?;
             version = self.version(storage).await?;
             // Only what was read without a change in between is a table that existed.
             if version == table.version {

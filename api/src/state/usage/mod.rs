@@ -47,6 +47,7 @@ impl Usage {
     pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
         let storage = core.storage();
         let table = core.mounts().current(storage).await?;
+        table.import.1.require_complete()?;
         let mut scanner = Scanner::new(storage);
         let help = "Service tokens, by namespace";
         let mut tokens = Tally::new("vault.token.count", &["namespace"], help);
@@ -93,6 +94,7 @@ impl Census {
     /// Those of storage.
     pub async fn count(core: &Core, now_ms: u64, max_series: usize) -> Result<Self, ApiError> {
         let table = core.mounts().current(core.storage()).await?;
+        table.import.1.require_complete()?;
         let scanner = &mut Scanner::new(core.storage());
         let [by_auth, by_policy, by_ttl] = tokens::count(scanner, &table, now_ms).await?;
         let gauges = [

@@ -8,12 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{AtTop, Cx, Endpoint, Failure, delete, made, read, write};
 
-use crate::audit::{Device, Header, Table};
-
-/// Each has a thread, and writes every record.
-const MAX_DEVICES: usize = 16;
-/// Each is looked for in every request.
-const MAX_HEADERS: usize = 64;
+use crate::{audit::{Device, Header, MAX_HEADERS, Table}, state::import::Import};
 
 /// Rows of the table of `sys/`.
 #[rustfmt::skip]
@@ -90,26 +85,23 @@ struct New {
 
 async fn enable(cx: Cx<'_, impl Sync>, new: New) -> Result<(), Failure> {
     let path = new.path.trim_matches('/');
-    if path.is_empty() {
-        return Err(Failure::bad("missing path"));
-    }
     let mut table = table(cx).await?;
-    let lies_in = |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
-    let is_near = |known: &String| lies_in(known, path) || lies_in(path, known);
-    if table.devices.keys().any(is_near) {
-        return Err(Failure::bad("path already in use"));
-    }
-    if table.devices.len() >= MAX_DEVICES {
-        return Err(Failure::BadRequest(format!(
-            "cannot enable more than {MAX_DEVICES} audit devices"
-        )));
-    }
+    table.check_room(path).map_err(Failure::BadRequest)?;
+    let mut import: Import = cx.store.get("").await?.unwrap_or_default();
+    // So that the logs of the imported device with this path stay searchable.
+    let salt = match import.unused_salts.remove(path) {
+        Some(salt) => {
+            cx.store.put("", &import)?;
+            salt
+        }
+        None => made::base62(43)?.into(),
+    };
     let device = Device {
         kind: new.r#type,
         description: new.description,
         local: new.local,
         options: new.options,
-        salt: made::base62(43)?.into(),
+        salt,
     };
     if let Some(timeout) = device.options.get("write_timeout") {
         strongroom_kit::duration::require_level(

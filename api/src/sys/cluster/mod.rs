@@ -1,6 +1,7 @@
 //! Membership, autopilot, upgrades and snapshots.
 
 pub(super) mod feature_level;
+pub(super) mod import;
 pub(super) mod members;
 pub(super) mod nodes;
 pub(crate) mod snapshot;

@@ -385,7 +385,7 @@ fn drop_unstorable(cx: At<'_>, mount: &mut Mount) -> Vec<&'static str> {
 }
 
 /// Warns who has asked for seal wrap, and gets none.
-fn about_seal_wrap(sys: &Sys, is_wanted: bool) -> Answer {
+pub(crate) fn about_seal_wrap(sys: &Sys, is_wanted: bool) -> Answer {
     let seal = sys.node.seal_status().seal_type;
     if is_wanted && seal != "pkcs11" {
         return Answer::default().warn(format!(

@@ -1,0 +1,48 @@
+//! What an import that is not activated keeps from being executed.
+
+use super::{authenticate::Authenticated, route::Routed};
+use crate::message::error::ApiError;
+
+/// The first segments below `sys/` of what operators need while the data is incomplete. Health and seal status never come here.
+const OPERATOR_ENDPOINTS: [&str; 15] = [
+    "audit",
+    "audit-hash",
+    "generate-root",
+    "generate-root-token",
+    "ha-status",
+    "import",
+    "key-status",
+    "loggers",
+    "metrics",
+    "monitor",
+    "nodes",
+    "seal",
+    "seal-backend-status",
+    "step-down",
+    "storage",
+];
+
+/// Refuses a request while the data is incomplete. It comes before all other refusals: a client whose token is not loaded yet must not be
+/// told that it is invalid.
+pub(super) fn while_loading(authenticated: &Authenticated<'_>) -> Option<ApiError> {
+    let Routed { mounts, api, .. } = authenticated.routed;
+    let refusal = mounts.import.1.require_complete().err()?;
+    let inside = api.path.strip_prefix("sys/");
+    let first = inside.and_then(|inside| inside.split('/').next());
+    let is_for_operators = first.is_some_and(|first| OPERATOR_ENDPOINTS.contains(&first))
+        || api.path == "auth/token/lookup-self";
+    // Without a caller, the endpoint needs no token.
+    let is_operator = authenticated
+        .caller()
+        .is_ok_and(|caller| caller.is_none_or(|caller| caller.known.entry.is_root()));
+    (!(is_for_operators && is_operator)).then_some(refusal)
+}
+
+/// Refuses a request that would change another system during a rehearsal.
+pub(super) fn while_paused(routed: &Routed<'_>) -> Option<ApiError> {
+    let row = routed.target?.row?;
+    if !row.changes_other_system || routed.api.wants_help {
+        return None;
+    }
+    routed.mounts.import.1.require_unpaused().err()
+}

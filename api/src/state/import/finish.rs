@@ -1,0 +1,123 @@
+//! The last command of an import, which enables its audit devices and lets the cluster serve.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use serde::Deserialize;
+use strongroom_kit::Failure;
+use tokio::time::{Instant, timeout_at};
+
+use super::{
+    Import, Phase,
+    progress::{PendingDevice, Progress},
+    put_setting,
+};
+use crate::{
+    audit::{Device, Header, MAX_HEADERS, Table},
+    state::{mounts::MountTable, rights},
+    storage::{Batch, Storage},
+};
+
+/// For the tests of all devices together, so that the request ends before its deadline.
+const DEVICE_TESTS: Duration = Duration::from_secs(20);
+
+/// The body of the request that would enable a device.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DeviceRequest {
+    r#type: String,
+    description: String,
+    local: bool,
+    options: Option<BTreeMap<String, String>>,
+}
+
+/// The command that stores `import` as loaded, which is updated. The client has sent `items`.
+pub(crate) async fn finish(
+    storage: &Storage,
+    table: &MountTable,
+    import: &mut Import,
+    (id, items): (&str, u64),
+) -> Result<Batch, Failure> {
+    let (progress, written_at) = Progress::of(storage, id).await?;
+    if progress.items != items || progress.offset != 0 {
+        return Err(Failure::BadRequest(format!(
+            "the import is incomplete: {items} items were sent, and {} are stored",
+            progress.items
+        )));
+    }
+    import.phase = Phase::Loaded;
+    (import.batches, import.items) = (progress.batches, progress.items);
+    let mut audit = Table::clone(&table.audit.1);
+    add_headers(progress.headers, &mut audit, import);
+    add_devices(progress.devices, &mut audit, import).await;
+    let mut batch = Batch::default();
+    if audit != *table.audit.1 {
+        put_setting(&audit, &mut batch)?;
+    }
+    Progress::delete(written_at, &mut batch);
+    rights::changed(&mut batch);
+    import.store(table, &mut batch)?;
+    Ok(batch)
+}
+
+/// The cluster's own setting of a header stays.
+fn add_headers(headers: BTreeMap<String, bool>, audit: &mut Table, import: &mut Import) {
+    for (name, hmac) in headers {
+        let problem = match audit.headers.get(&name) {
+            Some(own) if own.hmac == hmac => continue,
+            Some(_) => "this cluster audits it with another hmac setting".to_owned(),
+            None if audit.headers.len() >= MAX_HEADERS => {
+                format!("cannot audit more than {MAX_HEADERS} request headers")
+            }
+            None => {
+                audit.headers.insert(name.clone(), Header { hmac });
+                import.added_headers.insert(name);
+                continue;
+            }
+        };
+        import.warnings.push(format!(
+            "the audited header {name:?} was not imported: {problem}"
+        ));
+    }
+}
+
+async fn add_devices(
+    devices: BTreeMap<String, PendingDevice>,
+    audit: &mut Table,
+    import: &mut Import,
+) {
+    let until = Instant::now() + DEVICE_TESTS;
+    for (path, pending) in devices {
+        let tested = timeout_at(until, Box::pin(test(&path, &pending, audit))).await;
+        match tested.unwrap_or_else(|_| Err("its test timed out".to_owned())) {
+            Ok(device) => {
+                import.warnings.push(format!(
+                    "the audit device \"{path}/\" was enabled, and tested only on the leader; check that every node can write to it"
+                ));
+                audit.devices.insert(path.clone(), device);
+                import.enabled_devices.insert(path, pending.salt);
+            }
+            Err(why) => {
+                import.warnings.push(format!(
+                    "the audit device \"{path}/\" was not enabled: {why}; the next device that is enabled at this path gets its salt"
+                ));
+                import.unused_salts.insert(path, pending.salt);
+            }
+        }
+    }
+}
+
+/// The device, if it passes the checks of `sys/audit`.
+async fn test(path: &str, pending: &PendingDevice, audit: &Table) -> Result<Device, String> {
+    let request: DeviceRequest = serde_json::from_str(pending.request.reveal())
+        .map_err(|_| "its settings are malformed".to_owned())?;
+    audit.check_room(path)?;
+    let device = Device {
+        kind: request.r#type,
+        description: request.description,
+        local: request.local,
+        options: request.options.unwrap_or_default(),
+        salt: pending.salt.clone(),
+    };
+    device.try_out(audit).await?;
+    Ok(device)
+}

@@ -1,0 +1,102 @@
+//! Checks an imported mount against the mount table, and adds it.
+
+use strongroom_kit::{Failure, table::is_name};
+
+use crate::{
+    state::mounts::{Mount, MountTable, seal_wrap::SealWrapConfig},
+    storage::{Batch, Storage},
+};
+
+/// The local path of a type that every namespace has exactly once.
+fn built_in_path(kind: &str) -> Option<&'static str> {
+    Some(match kind {
+        "system" => "sys/",
+        "token" => "auth/token/",
+        "identity" => "identity/",
+        "cubbyhole" => "cubbyhole/",
+        _ => return None,
+    })
+}
+
+pub(super) fn is_built_in(mount: &Mount) -> bool {
+    built_in_path(&mount.kind).is_some()
+}
+
+/// The command that adds `mount`.
+pub(super) async fn add(
+    storage: &Storage,
+    table: &MountTable,
+    mut mount: Mount,
+) -> Result<Batch, Failure> {
+    mount.follow(SealWrapConfig::load(storage).await?.default_mode);
+    let replaced = table.mounts.get(&mount.path).map(|old| &**old);
+    let replaced = replaced.filter(|old| {
+        mount.namespace.is_root() && is_built_in(&mount) && old.kind == mount.kind
+    });
+    let no_direct_wrap = storage.direct_refusal();
+    let refusal = no_direct_wrap
+        .filter(|_| mount.data_layer().is_direct())
+        .or_else(|| check(table, &mount, replaced).err());
+    if let Some(why) = refusal {
+        return Err(Failure::BadRequest(format!(
+            "cannot import the mount {:?}: {why}",
+            mount.path
+        )));
+    }
+    let removed: Vec<_> = replaced
+        .filter(|old| old.uuid != mount.uuid)
+        .into_iter()
+        .collect();
+    let mut batch = Batch::default();
+    table.rewrite(&[&mount], &removed, &mut batch)?;
+    Ok(batch)
+}
+
+fn check(table: &MountTable, mount: &Mount, replaced: Option<&Mount>) -> Result<(), String> {
+    let require = |holds: bool, why: &str| if holds { Ok(()) } else { Err(why.to_owned()) };
+    let namespace = &mount.namespace;
+    require(mount.is_supported(), "its type is not supported")?;
+    require(
+        is_name(&mount.uuid) && !mount.accessor.is_empty() && is_name(namespace.id()),
+        "its UUID, its accessor or the ID of its namespace is invalid",
+    )?;
+    let expected = built_in_path(&mount.kind);
+    require(
+        mount.path.ends_with('/')
+            && mount.path.starts_with(namespace.path())
+            && expected.is_none_or(|path| path == mount.local_path()),
+        "its path is invalid",
+    )?;
+    require(
+        !mount.tainted && !mount.state.tainted,
+        "it is being removed",
+    )?;
+    let others = [
+        table.conflict(&mount.path),
+        table.with_uuid(&mount.uuid),
+        table.with_accessor(&mount.accessor),
+    ];
+    let mut others = others.into_iter().flatten();
+    if let Some(other) = others.find(|other| replaced.is_none_or(|old| old.uuid != other.uuid)) {
+        return Err(format!(
+            "its path, UUID or accessor is already used by {:?}",
+            other.path
+        ));
+    }
+    let around = table.namespace_of(&mount.path);
+    if mount.kind == "system" && !namespace.is_root() {
+        let name = around.local(namespace.path()).strip_suffix('/');
+        require(
+            name.is_some_and(|name| !name.is_empty() && !name.contains('/')),
+            "the parent of its namespace does not exist",
+        )?;
+        require(
+            table.conflict(namespace.path()).is_none()
+                && table.namespace_with_id(namespace.id()).is_none(),
+            "the path or ID of its namespace is already in use",
+        )?;
+    } else {
+        require(around == namespace, "its namespace does not exist")?;
+    }
+    table.check_room(namespace, 1)
+}

@@ -1,0 +1,287 @@
+//! `sys/import`: the endpoints behind `strongroom operator import`.
+//!
+//! The snapshot's SHA-256 is part of a path, because audit devices hash fields. A batch is a raw body, which they do not record.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Data, Endpoint, Failure, Feature, Where::Leader, read, record, write};
+
+use crate::{
+    message::VERSION,
+    state::{
+        import::{self, Import, Phase, item::Item, progress::Progress},
+        token,
+    },
+    storage::Batch,
+    sys::{At, Sys, mounts::endpoints::about_seal_wrap},
+};
+
+/// Bytes of the source's product name, and of its version.
+const MAX_NAME: usize = 128;
+
+/// Rows of the table of `sys/`.
+#[rustfmt::skip]
+pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
+    let rows = [
+        read ("import",                       status,   "Reads the state of the import from Vault or OpenBao; requires a root token"),
+        write("import/begin/{sha256}",        begin,    "Starts an import into an empty cluster, after discarding an interrupted one; requires a root token").runs(Leader),
+        write("import/batch/{id}/{sequence}", batch,    "Stores a batch of records in the internal format of `strongroom operator import`; requires a root token").runs(Leader).takes_bytes(),
+        write("import/finish/{id}",           finish,   "Completes an import, so that the cluster serves it without changing other systems; requires a root token").runs(Leader),
+        write("import/activate",              activate, "Starts lease revocation and credential rotation, and permanently disables importing; requires a root token").runs(Leader),
+        write("import/discard",               discard,  "Deletes an import that is not activated, and everything written since, without revoking anything; requires a root token").runs(Leader),
+    ];
+    rows.into_iter().map(|row| row.sudo().since(Feature::Import)).collect()
+}
+
+/// The state of the import.
+#[derive(Serialize, JsonSchema)]
+struct Status {
+    /// `none`: there is no import. `loading`: the data is incomplete, and the cluster serves no clients. `loaded`: it serves them, and
+    /// changes no other system. `active`: it works normally.
+    #[schemars(extend("enum" = ["none", "loading", "loaded", "active"]))]
+    state: &'static str,
+    /// Whether a discard has started and is not complete. Repeat the request to continue it.
+    discarding: bool,
+    /// The ID of the import.
+    id: String,
+    /// The product that wrote the snapshot.
+    product: String,
+    /// The version of the product that wrote the snapshot.
+    product_version: String,
+    /// The SHA-256 of the snapshot file, in hex.
+    sha256: String,
+    /// When the import started, in RFC 3339 format.
+    begin_time: Option<String>,
+    /// When the import was completely loaded, in RFC 3339 format.
+    finish_time: Option<String>,
+    /// When the import was activated, in RFC 3339 format.
+    activation_time: Option<String>,
+    /// The number of stored batches.
+    batches: u64,
+    /// The number of stored items: mounts, records, tokens, leases and audit settings.
+    items: u64,
+    /// What the operator has to check, such as audit devices that could not be enabled.
+    warnings: Vec<String>,
+    /// In the state `none`, what must be deleted before an import can start.
+    contents: Vec<String>,
+    /// The server's version, which the importing command must have too.
+    version: &'static str,
+}
+
+impl Status {
+    fn of(import: &Import) -> Self {
+        Self {
+            state: match import.phase {
+                Phase::None => "none",
+                Phase::Loading | Phase::Discarding => "loading",
+                Phase::Loaded => "loaded",
+                Phase::Active => "active",
+            },
+            discarding: import.phase == Phase::Discarding,
+            id: import.id.clone(),
+            product: import.product.clone(),
+            product_version: import.product_version.clone(),
+            sha256: import.sha256.clone(),
+            begin_time: token::time(import.began_ms),
+            finish_time: token::time(import.loaded_ms),
+            activation_time: token::time(import.activated_ms),
+            batches: import.batches,
+            items: import.items,
+            warnings: import.warnings.clone(),
+            contents: Vec::new(),
+            version: VERSION,
+        }
+    }
+}
+
+/// The ID of the caller's token. `sudo` is not enough: an import can create root tokens.
+fn root_token(sys: &Sys) -> Result<&str, Failure> {
+    let known = &sys.caller()?.known;
+    if !known.entry.is_root() {
+        let why = "permission denied: sys/import requires a root token";
+        return Err(Failure::DeniedBecause(why.to_owned()));
+    }
+    Ok(&known.id)
+}
+
+/// Fails unless the caller may change the import.
+async fn admit(sys: &Sys) -> Result<(), Failure> {
+    root_token(sys)?;
+    sys.mounts().await?.import.1.require_open()
+}
+
+/// Commits by itself, not with the response: the state, not the request ID, recognizes a retry.
+async fn commit(sys: &Sys, batch: Batch) -> Result<(), Failure> {
+    let (storage, id) = (sys.core()?.storage(), sys.request_id.fresh());
+    storage.commit_maintenance(batch, &id, sys.deadline).await?;
+    Ok(())
+}
+
+async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
+    let sys = cx.engine;
+    root_token(sys)?;
+    let (storage, table) = (sys.core()?.storage(), sys.mounts().await?);
+    let mut status = Status::of(&table.import.1);
+    if table.import.1.phase == Phase::None {
+        status.contents = import::begin::contents(storage, &table).await?;
+    } else if let Some((progress, _)) = Progress::read(storage).await? {
+        (status.batches, status.items) = (progress.batches, progress.items);
+    }
+    Ok(Data(status))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Begin {
+    /// The SHA-256 of the snapshot file, in hex.
+    sha256: String,
+    /// The version of the importing command. It must be the server's.
+    version: String,
+    /// The product that wrote the snapshot.
+    product: String,
+    /// The version of the product that wrote the snapshot.
+    product_version: String,
+}
+
+async fn begin(cx: At<'_>, asked: Begin) -> Result<Data<Status>, Failure> {
+    let sys = cx.engine;
+    admit(sys).await?;
+    if asked.version != VERSION {
+        return Err(Failure::BadRequest(format!(
+            "the importing command must have the server's version, {VERSION}"
+        )));
+    }
+    if asked.sha256.len() != 64 || !asked.sha256.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(Failure::bad("sha256 must be 64 hexadecimal digits"));
+    }
+    if asked.product.len().max(asked.product_version.len()) > MAX_NAME {
+        return Err(Failure::BadRequest(format!(
+            "product and product_version must not exceed {MAX_NAME} bytes"
+        )));
+    }
+    let mut table = sys.mounts().await?;
+    if table.import.1.is_incomplete() {
+        let is_empty = discard_round(cx, Some(table.version)).await?;
+        table = sys.mounts().await?;
+        if !is_empty {
+            return Ok(Data(Status::of(&table.import.1)));
+        }
+    }
+    if table.import.1.phase != Phase::None {
+        return Err(Failure::bad(
+            "the cluster already holds an import, which clients may have changed; run `strongroom operator import -discard` first",
+        ));
+    }
+    let new = Import {
+        phase: Phase::Loading,
+        id: uuid::Uuid::new_v4().to_string(),
+        product: asked.product,
+        product_version: asked.product_version,
+        sha256: asked.sha256,
+        began_ms: cx.request.now_ms,
+        ..Import::default()
+    };
+    let status = Status::of(&new);
+    let batch = import::begin::begin(sys.core()?.storage(), &table, new).await?;
+    commit(sys, batch).await?;
+    tracing::info!(
+        id = status.id.as_str(),
+        "an import has started; the cluster serves no clients until it is finished"
+    );
+    Ok(Data(status))
+}
+
+#[derive(Deserialize, JsonSchema)]
+struct BatchPath {
+    /// The ID of the import.
+    id: String,
+    /// The number of the batch, counted from 0. A batch that is already stored is ignored.
+    sequence: u64,
+}
+
+async fn batch(cx: At<'_>, BatchPath { id, sequence }: BatchPath) -> Result<(), Failure> {
+    let sys = cx.engine;
+    admit(sys).await?;
+    let items: Vec<Item> = record::decode(cx.request.body)
+        .map_err(|_| Failure::bad("the body is not a batch in this version's format"))?;
+    let (core, place) = (sys.core()?, (id.as_str(), sequence));
+    let load = import::load::load(core, place, items, &sys.request_id, sys.deadline);
+    Box::pin(load).await
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Finish {
+    /// The ID of the import.
+    id: String,
+    /// The number of items in all batches.
+    items: u64,
+}
+
+async fn finish(cx: At<'_>, Finish { id, items }: Finish) -> Result<Data<Status>, Failure> {
+    let sys = cx.engine;
+    admit(sys).await?;
+    let table = sys.mounts().await?;
+    let mut state = Import::clone(&table.import.1);
+    if state.phase == Phase::Loaded && state.id == id && state.items == items {
+        return Ok(Data(Status::of(&state)));
+    }
+    state.loaded_ms = cx.request.now_ms;
+    let wants_hsm = table.mounts.values().any(|mount| mount.seal_wrap && mount.may_change_seal_wrap());
+    state.warnings.extend(about_seal_wrap(sys, wants_hsm).warnings);
+    let storage = sys.core()?.storage();
+    let batch = import::finish::finish(storage, &table, &mut state, (&id, items)).await?;
+    commit(sys, batch).await?;
+    tracing::info!(id = id.as_str(), items, "an import was loaded");
+    Ok(Data(Status::of(&state)))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct Activate {
+    /// If it is set, the request fails unless the loaded import has this ID.
+    id: String,
+}
+
+async fn activate(cx: At<'_>, Activate { id }: Activate) -> Result<Data<Status>, Failure> {
+    let sys = cx.engine;
+    admit(sys).await?;
+    let table = sys.mounts().await?;
+    let mut state = Import::clone(&table.import.1);
+    if state.phase != Phase::Loaded {
+        return Err(Failure::bad("there is no completely loaded import to activate"));
+    }
+    if !id.is_empty() && id != state.id {
+        return Err(Failure::bad("the loaded import has another ID"));
+    }
+    state.phase = Phase::Active;
+    state.activated_ms = cx.request.now_ms;
+    state.root_tokens.clear();
+    state.enabled_devices.clear();
+    let mut batch = Batch::default();
+    state.store(&table, &mut batch)?;
+    // With the response, which a retry then gets instead of a refusal.
+    sys.commits(batch);
+    Ok(Data(Status::of(&state)))
+}
+
+async fn discard(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
+    discard_round(cx, None).await?;
+    Ok(Data(Status::of(&cx.engine.mounts().await?.import.1)))
+}
+
+/// Returns whether the cluster is empty. `decided_on`: the version of the mount table that the decision to discard rests on.
+async fn discard_round(cx: At<'_>, decided_on: Option<u64>) -> Result<bool, Failure> {
+    let sys = cx.engine;
+    let (caller, table) = (root_token(sys)?, sys.mounts().await?);
+    if decided_on.is_some_and(|version| version != table.version) {
+        return Err(Failure::Overtaken);
+    }
+    let (core, now_ms) = (sys.core()?, cx.request.now_ms);
+    let round = import::discard::discard(core, &table, caller, now_ms, &sys.request_id, sys.deadline);
+    let is_empty = Box::pin(round).await?;
+    if is_empty && table.import.1.phase != Phase::None {
+        tracing::info!(id = table.import.1.id.as_str(), "an import was discarded");
+    }
+    Ok(is_empty)
+}
