@@ -145,7 +145,11 @@ async fn detach(
 }
 
 /// Deletes all data but the entries of the `kept` tokens. Returns `false` if `until` has passed first.
-async fn clear(fence: &Fence<'_>, kept: &BTreeSet<String>, until: Instant) -> Result<bool, Failure> {
+async fn clear(
+    fence: &Fence<'_>,
+    kept: &BTreeSet<String>,
+    until: Instant,
+) -> Result<bool, Failure> {
     let mut kept_keys = Vec::new();
     for id in kept {
         kept_keys.push(fence.storage.stored_key(&format!("{}/{id}", token::ROOT))?);
