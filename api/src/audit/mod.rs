@@ -85,13 +85,16 @@ impl Table {
         if path.is_empty() {
             return Err("missing path".to_owned());
         }
-        let lies_in = |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
+        let lies_in =
+            |inner: &str, outer: &str| format!("{inner}/").starts_with(&format!("{outer}/"));
         let is_near = |known: &String| lies_in(known, path) || lies_in(path, known);
         if self.devices.keys().any(is_near) {
             return Err("path already in use".to_owned());
         }
         if self.devices.len() >= MAX_DEVICES {
-            return Err(format!("cannot enable more than {MAX_DEVICES} audit devices"));
+            return Err(format!(
+                "cannot enable more than {MAX_DEVICES} audit devices"
+            ));
         }
         Ok(())
     }

@@ -40,6 +40,16 @@ fn outside<T>(accessor: &str, look: impl FnOnce(&mut Outside) -> T) -> T {
     look(outside.entry(accessor.to_owned()).or_default())
 }
 
+/// How many things the mount with this accessor has elsewhere, and how many rounds of regular work it has done.
+pub(crate) fn things_and_rounds(accessor: &str) -> (usize, usize) {
+    outside(accessor, |outside| (outside.things.len(), outside.rounds))
+}
+
+/// Makes the engine `things` available.
+pub(crate) fn add_engine() {
+    engines::add_for_tests(|kind| (kind == "things").then_some(&*TABLE));
+}
+
 static TABLE: LazyLock<Endpoints> = LazyLock::new(|| {
     Endpoints::new(
         "things",
@@ -120,7 +130,7 @@ struct Things {
 
 impl Things {
     async fn new(nodes: usize) -> Self {
-        engines::add_for_tests(|kind| (kind == "things").then_some(&*TABLE));
+        add_engine();
         let lab = Lab::new(nodes).await;
         lab.set("sys/mounts/things", json!({ "type": "things" }))
             .await;

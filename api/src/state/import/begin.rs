@@ -22,11 +22,14 @@ const IDENTITY: [(&str, &str); 5] = [
 ];
 
 /// Describes what the cluster holds that an import would overwrite or mix with. Empty: nothing.
-pub(crate) async fn contents(storage: &Storage, table: &MountTable) -> Result<Vec<String>, Failure> {
-    let all = table.mounts.values();
-    let mounts = all.filter(|mount| mount.namespace.is_root() && !is_built_in(mount));
+pub(crate) async fn contents(
+    storage: &Storage,
+    table: &MountTable,
+) -> Result<Vec<String>, Failure> {
     let mut policies = storage.some_of("sys/policy", 2 * SHOWN).await?;
     policies.retain(|name| StoredPolicy::built_in(name).is_none());
+    let all = table.mounts.values();
+    let mounts = all.filter(|mount| mount.namespace.is_root() && !is_built_in(mount));
     let mut found = Vec::new();
     for (kind, names) in [
         (

@@ -7,7 +7,6 @@
 
 use std::{
     collections::BTreeSet,
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -98,7 +97,7 @@ pub(crate) async fn discard(
     }
     loop {
         let table = core.mounts().current(storage).await?;
-        let all = table.mounts.values().map(Arc::as_ref);
+        let all = table.mounts.values().map(|mount| &**mount);
         let imported = all.filter(|mount| !(mount.namespace.is_root() && is_built_in(mount)));
         let removed: Vec<_> = imported.take(TOGETHER).collect();
         if removed.is_empty() {
@@ -145,7 +144,11 @@ async fn detach(
 }
 
 /// Deletes all data but the entries of the `kept` tokens. Returns `false` if `until` has passed first.
-async fn clear(fence: &Fence<'_>, kept: &BTreeSet<String>, until: Instant) -> Result<bool, Failure> {
+async fn clear(
+    fence: &Fence<'_>,
+    kept: &BTreeSet<String>,
+    until: Instant,
+) -> Result<bool, Failure> {
     let mut kept_keys = Vec::new();
     for id in kept {
         kept_keys.push(fence.storage.stored_key(&format!("{}/{id}", token::ROOT))?);
@@ -201,7 +204,7 @@ async fn last_command(
     ]);
     rights::changed(&mut batch);
     let fresh = mounts::built_in(&namespaces::ROOT);
-    let old: Vec<&Mount> = table.mounts.values().map(Arc::as_ref).collect();
+    let old: Vec<&Mount> = table.mounts.values().map(|mount| &**mount).collect();
     table.rewrite(&fresh.each_ref(), &old, &mut batch)?;
     Ok(batch)
 }

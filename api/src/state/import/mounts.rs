@@ -30,9 +30,8 @@ pub(super) async fn add(
 ) -> Result<Batch, Failure> {
     mount.follow(SealWrapConfig::load(storage).await?.default_mode);
     let replaced = table.mounts.get(&mount.path).map(|old| &**old);
-    let replaced = replaced.filter(|old| {
-        mount.namespace.is_root() && is_built_in(&mount) && old.kind == mount.kind
-    });
+    let replaced = replaced
+        .filter(|old| mount.namespace.is_root() && is_built_in(&mount) && old.kind == mount.kind);
     let no_direct_wrap = storage.direct_refusal();
     let refusal = no_direct_wrap
         .filter(|_| mount.data_layer().is_direct())

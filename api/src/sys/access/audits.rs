@@ -8,7 +8,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{AtTop, Cx, Endpoint, Failure, delete, made, read, write};
 
-use crate::{audit::{Device, Header, MAX_HEADERS, Table}, state::import::Import};
+use crate::{
+    audit::{Device, Header, MAX_HEADERS, Table},
+    state::import::Import,
+};
 
 /// Rows of the table of `sys/`.
 #[rustfmt::skip]

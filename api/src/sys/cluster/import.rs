@@ -227,10 +227,15 @@ async fn finish(cx: At<'_>, Finish { id, items }: Finish) -> Result<Data<Status>
         return Ok(Data(Status::of(&state)));
     }
     state.loaded_ms = cx.request.now_ms;
-    let wants_hsm = table.mounts.values().any(|mount| mount.seal_wrap && mount.may_change_seal_wrap());
-    state.warnings.extend(about_seal_wrap(sys, wants_hsm).warnings);
+    let wants_hsm = table
+        .mounts
+        .values()
+        .any(|mount| mount.seal_wrap && mount.may_change_seal_wrap());
+    state
+        .warnings
+        .extend(about_seal_wrap(sys, wants_hsm).warnings);
     let storage = sys.core()?.storage();
-    let batch = import::finish::finish(storage, &table, &mut state, (&id, items)).await?;
+    let batch = import::finish::finish(storage, &table, &mut state, (id.as_str(), items)).await?;
     commit(sys, batch).await?;
     tracing::info!(id = id.as_str(), items, "an import was loaded");
     Ok(Data(Status::of(&state)))
@@ -249,7 +254,9 @@ async fn activate(cx: At<'_>, Activate { id }: Activate) -> Result<Data<Status>,
     let table = sys.mounts().await?;
     let mut state = Import::clone(&table.import.1);
     if state.phase != Phase::Loaded {
-        return Err(Failure::bad("there is no completely loaded import to activate"));
+        return Err(Failure::bad(
+            "there is no completely loaded import to activate",
+        ));
     }
     if !id.is_empty() && id != state.id {
         return Err(Failure::bad("the loaded import has another ID"));
@@ -278,7 +285,8 @@ async fn discard_round(cx: At<'_>, decided_on: Option<u64>) -> Result<bool, Fail
         return Err(Failure::Overtaken);
     }
     let (core, now_ms) = (sys.core()?, cx.request.now_ms);
-    let round = import::discard::discard(core, &table, caller, now_ms, &sys.request_id, sys.deadline);
+    let round =
+        import::discard::discard(core, &table, caller, now_ms, &sys.request_id, sys.deadline);
     let is_empty = Box::pin(round).await?;
     if is_empty && table.import.1.phase != Phase::None {
         tracing::info!(id = table.import.1.id.as_str(), "an import was discarded");

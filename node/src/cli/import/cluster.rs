@@ -75,9 +75,10 @@ impl Cluster {
     }
 
     pub(super) fn status(&mut self) -> Result<Status, Failure> {
-        let body = self.api.get_raw(PATH, &[]).map_err(|error| {
-            error.during("Error reading the state of the import")
-        })?;
+        let body = self
+            .api
+            .get_raw(PATH, &[])
+            .map_err(|error| error.during("Error reading the state of the import"))?;
         parse(&body)
     }
 
@@ -95,7 +96,8 @@ impl Cluster {
                 status.version
             )
         } else if status.state == "active" {
-            "an import was activated on this cluster, which permanently disables importing".to_owned()
+            "an import was activated on this cluster, which permanently disables importing"
+                .to_owned()
         } else if status.state == "loaded" {
             "the cluster already holds an import, which clients may have changed; run `strongroom operator import -discard` first".to_owned()
         } else if status.contents.is_empty() {
@@ -125,10 +127,17 @@ impl Cluster {
     }
 
     /// Starts an import, and returns its ID.
-    pub(super) fn begin(&mut self, sha256: &str, product: &str, version: &str) -> Result<String, Failure> {
+    pub(super) fn begin(
+        &mut self,
+        sha256: &str,
+        product: &str,
+        version: &str,
+    ) -> Result<String, Failure> {
         let body = json!({ "version": VERSION, "product": product, "product_version": version });
         let action = format!("begin/{sha256}");
-        Ok(self.through_discard(&action, &body, "Error starting the import")?.id)
+        Ok(self
+            .through_discard(&action, &body, "Error starting the import")?
+            .id)
     }
 
     pub(super) fn send(&mut self, id: &str, sequence: u64, items: &Bytes) -> Result<(), Failure> {
@@ -144,12 +153,18 @@ impl Cluster {
     /// Activates the import `id`, or the loaded one if that is empty.
     pub(super) fn activate(&mut self, id: &str) -> Result<Status, Failure> {
         let before = self.status()?;
-        let wanted = if id.is_empty() { before.id.as_str() } else { id };
+        let wanted = if id.is_empty() {
+            before.id.as_str()
+        } else {
+            id
+        };
         let body = json!({ "id": wanted });
         let activated = self.call("activate", &body, "Error activating the import");
         // The retry of a request whose response was lost is refused.
         activated.or_else(|failure| match self.status() {
-            Ok(now) if before.state == "loaded" && now.state == "active" && now.id == wanted => Ok(now),
+            Ok(now) if before.state == "loaded" && now.state == "active" && now.id == wanted => {
+                Ok(now)
+            }
             Ok(_) | Err(_) => Err(failure),
         })
     }
@@ -161,7 +176,12 @@ impl Cluster {
     }
 
     /// Repeats a request for as long as the server is discarding.
-    fn through_discard(&mut self, action: &str, body: &Value, context: &str) -> Result<Status, Failure> {
+    fn through_discard(
+        &mut self,
+        action: &str,
+        body: &Value,
+        context: &str,
+    ) -> Result<Status, Failure> {
         for _ in 0..MAX_ROUNDS {
             let status = self.call(action, body, context)?;
             if !status.discarding {

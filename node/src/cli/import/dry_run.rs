@@ -63,6 +63,8 @@ pub(super) fn convert(
     checker.progress(source.record_count());
     report.findings.append(&mut checker.findings);
     report.findings.sort_unstable();
-    report.findings.dedup_by(|one, other| one == other && one.reason == TOO_LARGE);
+    report
+        .findings
+        .dedup_by(|one, other| one == other && one.reason == TOO_LARGE);
     Ok(report)
 }

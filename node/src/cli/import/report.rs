@@ -108,8 +108,14 @@ fn findings(all: &[Finding]) -> String {
     let mut lines = Vec::new();
     for of_effect in all.chunk_by(|one, next| one.effect == next.effect) {
         lines.extend(of_effect.first().map(|it| heading(it.effect).to_owned()));
-        for group in of_effect.chunk_by(|one, next| one.mount == next.mount && one.reason == next.reason) {
-            lines.extend(group.first().map(|it| format!("  {}: {}", printable(&it.mount), printable(&it.reason))));
+        for group in
+            of_effect.chunk_by(|one, next| one.mount == next.mount && one.reason == next.reason)
+        {
+            lines.extend(
+                group
+                    .first()
+                    .map(|it| format!("  {}: {}", printable(&it.mount), printable(&it.reason))),
+            );
             let shown = group.iter().take(SHOWN_SUBJECTS);
             lines.extend(shown.map(|it| format!("    {}", printable(&it.subject))));
             if group.len() > SHOWN_SUBJECTS {

@@ -1,0 +1,346 @@
+//! `sys/import`: an incomplete import never serves, a rehearsal changes no other system, and activation closes the way in.
+
+use serde_json::{Value, json};
+use strongroom_api::{
+    VERSION,
+    import::{AuditDevice, Item, Row},
+    mounts::Mount,
+    ports::Node as _,
+};
+use strongroom_kit::Text;
+
+use crate::{
+    leases::{add_engine, things_and_rounds},
+    support::{
+        Answer, Cluster, Fault,
+        lab::{Lab, may},
+    },
+};
+
+const SHA256: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
+const LOOKUP_SELF: &str = "GET auth/token/lookup-self";
+
+async fn empty(count: usize, level: u32) -> Lab {
+    let (cluster, nodes, root) = Cluster::start(count).await;
+    for node in &nodes {
+        node.core().unwrap().storage().raise_feature_level(level);
+    }
+    Lab {
+        cluster,
+        nodes,
+        root,
+    }
+}
+
+/// Through the last node, which is a follower if there are several.
+async fn post(lab: &Lab, action: &str, body: Value) -> Answer {
+    let what = format!("POST sys/import/{action}");
+    lab.ask(lab.nodes.len() - 1, &what, &lab.root, body).await
+}
+
+async fn get(lab: &Lab, path: &str) -> Value {
+    let what = format!("GET {path}");
+    lab.ask(0, &what, &lab.root, Value::Null).await.json()["data"].clone()
+}
+
+async fn try_begin(lab: &Lab) -> Answer {
+    let body = json!({ "version": VERSION, "product": "Vault" });
+    post(lab, &format!("begin/{SHA256}"), body).await
+}
+
+async fn begin(lab: &Lab) -> String {
+    let answer = try_begin(lab).await;
+    assert_eq!(answer.code(), 200, "{answer:?}");
+    answer.json()["data"]["id"].as_str().unwrap().to_owned()
+}
+
+async fn send(lab: &Lab, id: &str, sequence: u64, items: &[Item]) -> Answer {
+    post(lab, &format!("batch/{id}/{sequence}"), json!(items)).await
+}
+
+async fn finish(lab: &Lab, id: &str, items: usize) -> Answer {
+    post(lab, &format!("finish/{id}"), json!({ "items": items })).await
+}
+
+async fn import(lab: &Lab, items: &[Item]) -> Value {
+    let id = begin(lab).await;
+    let sent = send(lab, &id, 0, items).await;
+    assert_eq!(sent.code(), 204, "{sent:?}");
+    let finished = finish(lab, &id, items.len()).await;
+    assert_eq!(finished.code(), 200, "{finished:?}");
+    finished.json()["data"].clone()
+}
+
+fn mount(mount: &Mount) -> Item {
+    Item::Mount(Box::new(mount.clone()))
+}
+
+fn row(mount: &Mount, path: &str, value: Option<Value>) -> Item {
+    Item::Row(Row {
+        mount: mount.uuid.clone(),
+        path: path.to_owned(),
+        value: value.map(|value| Text::new(value.to_string().into_bytes())),
+        wrapped: false,
+    })
+}
+
+fn policy(system: &Mount, name: &str) -> Item {
+    row(
+        system,
+        &format!("policy/{name}"),
+        Some(may("kv/*", &["read"])),
+    )
+}
+
+fn system() -> Mount {
+    Mount::new("sys/", "system", "")
+}
+
+#[track_caller]
+fn assert_refused(answer: &Answer, code: u16, text: &str) {
+    assert_eq!(answer.code(), code, "{answer:?}");
+    assert!(answer.error().contains(text), "{answer:?}");
+}
+
+#[tokio::test]
+async fn it_needs_level_2_the_same_version_a_root_token_and_an_empty_cluster() {
+    assert_refused(&try_begin(&empty(1, 1).await).await, 400, "feature level 2");
+    let lab = empty(1, 2).await;
+    let other = post(&lab, &format!("begin/{SHA256}"), json!({ "version": "0" })).await;
+    assert_refused(&other, 400, VERSION);
+
+    let all = may("*", &["create", "read", "update", "sudo"]);
+    lab.set("sys/policy/all", all).await;
+    lab.set("sys/mounts/kv", json!({ "type": "kv" })).await;
+    lab.set("sys/namespaces/team", Value::Null).await;
+    lab.set("identity/entity", json!({ "name": "a" })).await;
+    lab.set("auth/token/roles/r", json!({})).await;
+    let sudo = lab.token(json!({ "policies": ["all"] })).await;
+    for action in ["begin/a", "batch/a/0", "finish/a", "activate", "discard"] {
+        let what = format!("POST sys/import/{action}");
+        let answer = lab.ask(0, &what, &sudo, Value::Null).await;
+        assert_refused(&answer, 403, "root token");
+    }
+    assert_eq!(lab.codes("GET sys/import", &sudo).await, [403]);
+    let answer = try_begin(&lab).await;
+    for text in [
+        "(kv/)",
+        "(team/)",
+        "(all)",
+        "(r)",
+        "entities",
+        "non-root tokens",
+    ] {
+        assert_refused(&answer, 400, text);
+    }
+    // Without an import there is nothing to discard.
+    assert_eq!(post(&lab, "discard", Value::Null).await.code(), 200);
+    assert_eq!(lab.codes(LOOKUP_SELF, &sudo).await, [200]);
+}
+
+#[tokio::test]
+async fn an_incomplete_import_serves_only_operators() {
+    let lab = empty(3, 2).await;
+    let id = begin(&lab).await;
+    let pki = Mount::new("pki/", "pki", "");
+    assert_eq!(send(&lab, &id, 0, &[mount(&pki)]).await.code(), 204);
+    for (what, token) in [
+        ("GET sys/mounts", lab.root.as_str()),
+        ("POST auth/token/create", lab.root.as_str()),
+        ("GET pki/ca/pem", ""),
+        ("POST auth/approle/login", ""),
+        (LOOKUP_SELF, "hvs.notloadedyet"),
+    ] {
+        assert_eq!(lab.codes(what, token).await, [503; 3], "{what}");
+    }
+    for what in ["GET sys/import", "GET sys/audit", LOOKUP_SELF] {
+        assert_eq!(lab.codes(what, &lab.root).await, [200; 3], "{what}");
+    }
+    let applied = lab.cluster.applied();
+    lab.sweep().await;
+    assert_eq!(lab.cluster.applied(), applied);
+    assert_refused(
+        &post(&lab, "activate", Value::Null).await,
+        400,
+        "no completely loaded",
+    );
+    assert_eq!(finish(&lab, &id, 1).await.code(), 200);
+    assert_eq!(lab.codes("GET sys/mounts", &lab.root).await, [200; 3]);
+}
+
+#[tokio::test]
+async fn batches_are_applied_once_and_in_order() {
+    let (lab, sys) = (empty(1, 2).await, system());
+    let stale = begin(&lab).await;
+    let id = begin(&lab).await;
+    assert_refused(
+        &send(&lab, &stale, 0, &[mount(&sys)]).await,
+        400,
+        "no import with this ID",
+    );
+    assert_refused(&send(&lab, &id, 1, &[]).await, 400, "expected batch 0");
+
+    let first = [mount(&sys), policy(&sys, "a"), policy(&sys, "b")];
+    lab.cluster.fail_next_commits(&[Fault::AppliedButUnknown]);
+    assert_eq!(send(&lab, &id, 0, &first).await.code(), 204);
+    let core = lab.nodes[0].core().unwrap();
+    let before = core.mounts().current(core.storage()).await.unwrap();
+    let second = [
+        row(&sys, "policy/a", None),
+        row(&sys, "policy/c", None),
+        policy(&sys, "c"),
+    ];
+    assert_eq!(send(&lab, &id, 1, &second).await.code(), 204);
+    assert_eq!(send(&lab, &id, 0, &first).await.code(), 204);
+    let after = core.mounts().current(core.storage()).await.unwrap();
+    assert_eq!(after.version, before.version);
+
+    for path in ["audit", "token/id/a", "policy-other", "quotas"] {
+        let item = row(&sys, path, Some(json!({ "unknown": 1 })));
+        assert_refused(
+            &send(&lab, &id, 2, &[item]).await,
+            400,
+            "cannot be imported",
+        );
+    }
+    lab.cluster.fail_next_commits(&[Fault::TooLarge]);
+    let large = send(&lab, &id, 2, &[policy(&sys, "d")]).await;
+    assert_refused(&large, 413, "\"sys/\" is too large; raise max_entry_size");
+    assert_refused(&finish(&lab, &id, 5).await, 400, "6 are stored");
+    for _ in 0..2 {
+        assert_eq!(finish(&lab, &id, 6).await.code(), 200);
+    }
+    let policies = get(&lab, "sys/policy").await;
+    assert_eq!(policies["keys"], json!(["b", "c", "default", "root"]));
+    assert_eq!(
+        get(&lab, "sys/mounts").await["sys/"]["uuid"],
+        sys.uuid.as_str()
+    );
+}
+
+#[tokio::test]
+async fn a_discard_returns_to_empty_and_the_same_source_can_be_imported_again() {
+    let (lab, sys, kv) = (empty(3, 2).await, system(), Mount::new("kv/", "kv", ""));
+    let default = get(&lab, "sys/policy/default").await;
+    let child = lab.token(json!({ "policies": ["root"] })).await;
+    let items = [
+        mount(&sys),
+        mount(&kv),
+        policy(&sys, "a"),
+        policy(&sys, "default"),
+    ];
+    import(&lab, &items).await;
+    lab.set("kv/new", json!({ "v": 1 })).await;
+    lab.set("sys/namespaces/team", Value::Null).await;
+    let client = lab.token(json!({ "policies": ["a"] })).await;
+    let later_root = lab.token(json!({ "policies": ["root"] })).await;
+    assert_eq!(lab.codes("GET kv/new", &client).await, [200; 3]);
+    assert_refused(&try_begin(&lab).await, 400, "-discard");
+
+    lab.cluster
+        .fail_next_commits(&[Fault::None, Fault::LostAndUnknown]);
+    let discarded = post(&lab, "discard", Value::Null).await;
+    assert_eq!(discarded.json()["data"]["state"], "none", "{discarded:?}");
+    assert_eq!(get(&lab, "sys/import").await["contents"], json!([]));
+    assert_eq!(get(&lab, "sys/policy/default").await, default);
+    for (token, code) in [(&client, 403), (&later_root, 403), (&child, 200)] {
+        assert_eq!(lab.codes(LOOKUP_SELF, token).await, [code; 3]);
+    }
+    let accessors = lab
+        .ask(0, "LIST auth/token/accessors", &lab.root, Value::Null)
+        .await;
+    assert_eq!(
+        accessors.json()["data"]["keys"].as_array().unwrap().len(),
+        2
+    );
+
+    import(&lab, &items).await;
+    assert_eq!(lab.codes("GET kv/new", &lab.root).await, [404; 3]);
+}
+
+#[tokio::test]
+async fn a_rehearsal_changes_no_other_system_and_activation_is_final() {
+    add_engine();
+    let lab = empty(1, 2).await;
+    let things = Mount::new("things/", "things", "");
+    import(
+        &lab,
+        &[mount(&things), mount(&Mount::new("db/", "database", ""))],
+    )
+    .await;
+    let made = lab.ask(0, "GET things/thing", &lab.root, Value::Null).await;
+    let lease = json!({ "lease_id": made.json()["lease_id"], "sync": true });
+    for (what, body) in [
+        ("GET db/creds/r", Value::Null),
+        ("POST db/static-roles/r", Value::Null),
+        ("POST db/rotate-role/r", Value::Null),
+        ("POST db/rotate-root/c", Value::Null),
+        ("POST sys/leases/renew", lease.clone()),
+        ("POST sys/leases/revoke", lease),
+        ("POST sys/leases/revoke-force/things", Value::Null),
+    ] {
+        let answer = lab.ask(0, what, &lab.root, body).await;
+        assert_refused(&answer, 400, "strongroom operator import -activate");
+    }
+    lab.token(json!({ "policies": ["default"], "ttl": "10s" }))
+        .await;
+    lab.cluster.pass(200);
+    lab.sweep().await;
+    assert_eq!(things_and_rounds(&things.accessor), (1, 0));
+    let accessors = lab
+        .ask(0, "LIST auth/token/accessors", &lab.root, Value::Null)
+        .await;
+    assert_eq!(
+        accessors.json()["data"]["keys"].as_array().unwrap().len(),
+        1
+    );
+
+    assert_eq!(post(&lab, "activate", Value::Null).await.code(), 200);
+    lab.sweep().await;
+    assert_eq!(things_and_rounds(&things.accessor), (0, 1));
+    assert_eq!(get(&lab, "sys/import").await["state"], "active");
+    for action in ["begin/a", "batch/a/0", "finish/a", "activate", "discard"] {
+        assert_refused(&post(&lab, action, Value::Null).await, 400, "permanently");
+    }
+}
+
+#[tokio::test]
+async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
+    let lab = empty(1, 2).await;
+    let working = json!({ "type": "file", "options": { "file_path": "discard" } });
+    let device = |path: &str, request: &Value| {
+        Item::AuditDevice(Box::new(AuditDevice {
+            path: path.to_owned(),
+            request: request.to_string().into(),
+            salt: "salt".to_owned().into(),
+        }))
+    };
+    let header = Item::AuditedHeader {
+        name: "X-A".to_owned(),
+        hmac: true,
+    };
+    let items = [
+        device("a/", &working),
+        device("b/", &json!({ "type": "file" })),
+        header,
+    ];
+    let warnings = import(&lab, &items).await["warnings"].to_string();
+    assert!(
+        warnings.contains("was not enabled: file_path is required"),
+        "{warnings}"
+    );
+    lab.set("sys/audit/b", working).await;
+    let a = lab.set("sys/audit-hash/a", json!({ "input": "x" })).await;
+    let b = lab.set("sys/audit-hash/b", json!({ "input": "x" })).await;
+    assert_eq!(a["data"]["hash"].as_str().unwrap(), b["data"]["hash"]);
+    let headers = "sys/config/auditing/request-headers";
+    assert_eq!(get(&lab, headers).await["headers"]["x-a"]["hmac"], true);
+
+    assert_eq!(post(&lab, "discard", Value::Null).await.code(), 200);
+    let devices = get(&lab, "sys/audit").await;
+    assert!(
+        devices["a/"].is_null() && devices["b/"].is_object(),
+        "{devices}"
+    );
+    assert_eq!(get(&lab, headers).await["headers"], json!({}));
+}
