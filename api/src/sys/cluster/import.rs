@@ -235,7 +235,7 @@ async fn finish(cx: At<'_>, Finish { id, items }: Finish) -> Result<Data<Status>
         .warnings
         .extend(about_seal_wrap(sys, wants_hsm).warnings);
     let storage = sys.core()?.storage();
-    let batch = import::finish::finish(storage, &table, &mut state, (&id, items)).await?;
+    let batch = import::finish::finish(storage, &table, &mut state, (id.as_str(), items)).await?;
     commit(sys, batch).await?;
     tracing::info!(id = id.as_str(), items, "an import was loaded");
     Ok(Data(Status::of(&state)))

@@ -119,7 +119,7 @@ fn backup(job: &Job<'_, '_>, name: &str, stored: &[u8]) -> Result<Text, Problem>
         "soft_deleted",
     ]);
     policy.ignore(&["backup_info", "name", "restore_info"]);
-    let policy = answer::object_text(&policy.finish()?)?;
+    let policy = answer::object_text(&*policy.finish()?)?;
     let parts: [&[u8]; 3] = [br#"{"policy":"#, policy.as_slice(), b"}"];
     Ok(Text::new(parts.concat()))
 }
