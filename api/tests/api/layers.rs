@@ -3,9 +3,9 @@
 use std::{fs, path::Path};
 
 /// From the top.
-const LAYERS: [&str; 11] = [
-    "fuzz", "format0", "http", "dispatch", "jobs", "sys", "state", "audit", "message", "storage",
-    "ports",
+const LAYERS: [&str; 12] = [
+    "fuzz", "format0", "import", "http", "dispatch", "jobs", "sys", "state", "audit", "message",
+    "storage", "ports",
 ];
 
 /// The first segment of every path that starts with `crate::`, outside comments.
