@@ -359,21 +359,73 @@ def test_an_external_group_restricts_its_members_other_logins(source, target, ac
     assert (reads(target, "ada", "kv/open", mount="other"), reads(target, "ada", "kv/hidden", mount="other")) == (True, False)
 
 
-def test_a_resumed_run_revokes_what_the_source_has_revoked(source, target, accessor):
-    policy(source, "mounts", 'path "sys/mounts" { capabilities = ["read"] }')
-    source.write("auth/jwt/role/old", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="mounts")
-    entity(source, "ada", accessor, policies="mounts")
-    group(source, "team", policies="mounts", member_entity_ids=[entity(source, "bob", accessor)])
-    logins = [("ada", "all"), ("bob", "all"), ("eve", "old")]
+@pytest.mark.parametrize("deleted", ["auth/jwt/role/old", "identity/entity/name/ada", "identity/group/name/team", "auth/token/roles/old"])
+def test_what_only_the_target_has_is_kept_and_blocks_logins(source, target, accessor, deleted):
+    policy(source, "tokens", 'path "auth/token/create/old" { capabilities = ["update"] }')
+    source.write("auth/token/roles/old", allowed_policies="wide")
+    source.write("auth/jwt/role/old", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="tokens")
+    group(source, "all", member_entity_ids=[entity(source, "ada", accessor, policies="tokens")])
+    group(source, "team", policies="tokens", member_entity_ids=[entity(source, "bob", accessor)])
+    enable_jwt(source, "other")
     migrate(source, target, codes=[0])
-    assert all(reads(target, user, "sys/mounts", role) for user, role in logins)
+    before = target.read(deleted)
 
-    for path in ["auth/jwt/role/old", "identity/entity/name/ada", "identity/group/name/team", "kv/hidden"]:
-        source.ask("DELETE", path)
-    report = migrate(source, target, "-resume", codes=[0, 3])
-    assert [user for user, role in logins if reads(target, user, "sys/mounts", role)] == []
-    assert "auth/jwt/role/old" in report["removed"]
-    assert list(report["not_moved"]) == ["kv/hidden"]
+    source.ask("DELETE", deleted)
+    source.write("auth/jwt/role/new", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="wide")
+    report = migrate(source, target, "-resume")
+    assert (report["kept"], target.read(deleted)) == ([deleted], before)
+    assert deleted in report["not_moved"]["auth/jwt/"][0]
+    assert not reads(target, "bob", "kv/open", "new")
+    assert reads(target, "eve", "kv/open", mount="other") == (deleted != "auth/token/roles/old")
+
+    target.ask("DELETE", deleted)
+    migrate(source, target, "-resume", codes=[0])
+    assert reads(target, "bob", "kv/open", "new")
+
+
+def test_an_alias_that_only_the_target_has_is_kept_and_blocks_logins(source, target, accessor):
+    entity(source, "ada", accessor)
+    migrate(source, target, codes=[0])
+    source.ask("DELETE", "identity/entity-alias/id/" + source.read("identity/entity/name/ada")["aliases"][0]["id"])
+    report = migrate(source, target, "-resume")
+    assert report["kept"] == ["identity/entity-alias/id/" + target.read("identity/entity/name/ada")["aliases"][0]["id"]]
+    assert not reads(target, "ada", "kv/open")
+
+
+def test_harmless_items_of_the_target_block_nothing(source, target, accessor):
+    group(source, "team", member_entity_ids=[entity(source, "ada", accessor)])
+    migrate(source, target, codes=[0])
+    assert reads(target, "eve", "kv/open")
+    target.write("auth/token/roles/backup", allowed_policies="wide")
+    operator = entity(target, "operator", policies="wide")
+    target.write("identity/group/name/team", member_entity_ids=[operator, target.read("identity/entity/name/ada")["id"]])
+    source.write("identity/group/name/team", member_entity_ids=[])
+
+    assert len(migrate(source, target, "-resume", codes=[0])["kept"]) == 3
+    assert target.read("identity/group/name/team")["member_entity_ids"] == [operator]
+    assert reads(target, "eve", "kv/open")
+
+
+@pytest.mark.parametrize("source", ["BAO"], indirect=True)
+def test_what_an_operator_has_written_instead_is_kept(source, target, accessor):
+    source.write("auth/jwt/role/all", role_type="jwt", token_strictly_bind_ip=True)
+    source.write("sys/policies/acl/temporary", policy='path "*" { capabilities = ["read"] }', ttl="1h")
+    migrate(source, target)
+    target.write("auth/jwt/role/all", role_type="jwt", user_claim="sub", bound_audiences="a", token_policies="wide", token_ttl=60)
+    policy(target, "temporary", DENY)
+    assert "auth/jwt/" in migrate(source, target, "-resume")["not_moved"]
+    assert (target.read("auth/jwt/role/all")["token_ttl"], target.read("sys/policies/acl/temporary")["policy"]) == (60, DENY)
+    assert not reads(target, "ada", "kv/open")
+
+
+@pytest.mark.parametrize("source", ["BAO"], indirect=True)
+def test_a_namespace_moves_into_a_namespace(source, target):
+    for server in [source, target]:
+        server.write("sys/namespaces/team")
+    source.write("team/sys/auth/approle", type="approle")
+    source.write("team/auth/approle/role/app", bind_secret_id=False, token_bound_cidrs="127.0.0.1/32")
+    migrate(source, target, "-from-namespace=team", "-namespace=team", codes=[0, 3])
+    assert target.log_in("team/auth/approle/login", **source.read("team/auth/approle/role/app/role-id"))["client_token"]
 
 
 def test_no_write_of_a_resumed_run_allows_more_than_the_source(source, target, accessor):
@@ -552,9 +604,13 @@ def test_no_new_key_appears_under_an_old_name(source, target):
     for kind in kinds:
         source.write(f"sys/mounts/{kind}", type=kind)
     source.write("transit/keys/orders")
-    assert list(migrate(source, target)["not_moved"]) == [f"{kind}/" for kind in kinds]
-    assert not {f"{kind}/" for kind in kinds} & set(target.read("sys/mounts"))
-
-    target.write("sys/mounts/transit", type="transit")
-    migrate(source, target, "-resume")
+    left = migrate(source, target)["not_moved"]
+    assert list(left) == [f"{kind}/" for kind in kinds]
+    assert set(left) <= set(target.read("sys/mounts"))
+    assert "disable_upsert" in left["transit/"][0]
     raises(Refused, target.write, "transit/encrypt/orders", plaintext="YQ==")
+
+    target.write("transit/keys/orders")
+    target.write("transit/config/keys", disable_upsert=False)
+    migrate(source, target, "-resume")
+    assert not target.read("transit/config/keys")["disable_upsert"]

@@ -12,7 +12,7 @@ use super::{
     mounts::Mount,
     policies::attached,
     server::{Object, field, walk},
-    settings::{all_kept, is_unset},
+    settings::is_unset,
 };
 
 /// Type, paths of settings, folders of mappings, and folders of roles.
@@ -89,13 +89,12 @@ impl Migration {
         };
         if kind == "cert" {
             match self.check_revocations(base) {
-                Err(Error::Refused(why)) => self.hold(base, &why),
+                Err(Error::Refused(why)) => {
+                    self.hold(base, &why);
+                    return Ok(());
+                }
                 other => other?,
             }
-        }
-        // The gate does not cover token roles, so they are withdrawn one by one.
-        if self.gate.holds(base) && !mount.is_token_store() {
-            return Ok(());
         }
         for path in settings {
             let path = format!("{base}{path}");
@@ -108,7 +107,7 @@ impl Migration {
         }
         for folder in mappings {
             let folder = format!("{base}{folder}");
-            self.prune(base, &folder)?;
+            self.keep_extra_roles(mount, &folder)?;
             let is_copied = self.each(&folder, |this, path| {
                 let mapping = this.writable(path)?;
                 this.policies.check(&mapping)?;
@@ -120,7 +119,7 @@ impl Migration {
         }
         for folder in roles {
             let folder = format!("{base}{folder}");
-            self.prune(base, &folder)?;
+            self.keep_extra_roles(mount, &folder)?;
             self.each(&folder, |this, path| this.role(mount, path))?;
         }
         if kind == "aws" {
@@ -129,8 +128,9 @@ impl Migration {
         self.read_role_ids(mount)
     }
 
-    /// Removes the roles or mappings that the source does not have.
-    fn prune(&mut self, base: &str, folder: &str) -> Result<(), Error> {
+    /// Reports the roles or mappings that only the target has. They may have been revoked on the source.
+    fn keep_extra_roles(&mut self, mount: &Mount, folder: &str) -> Result<(), Error> {
+        let base = &mount.path;
         if !self.is_resumed {
             return Ok(());
         }
@@ -140,16 +140,22 @@ impl Migration {
             self.hold(base, &format!("{folder} could not be listed"));
             return Ok(());
         }
-        let kept: BTreeSet<String> = source
+        // The target may store a name in lowercase.
+        let lowercase: BTreeSet<String> = source
             .paths
             .iter()
             .map(|path| path.to_lowercase())
             .collect();
         for path in target.paths {
-            if !kept.contains(&path.to_lowercase()) {
-                self.delete(&path)?;
-                self.report.removed.push(path);
+            if source.paths.contains(&path) || lowercase.contains(&path) {
+                continue;
             }
+            let create = path.replacen("/roles/", "/create/", 1);
+            let mut rules = self.policies.rules.values().flatten();
+            if !mount.is_token_store() || rules.any(|rule| rule.may_write(&create)) {
+                self.hold(base, &format!("only the target has {path}"));
+            }
+            self.report.kept.insert(path);
         }
         Ok(())
     }
@@ -225,15 +231,19 @@ impl Migration {
     }
 
     fn role(&mut self, mount: &Mount, path: &str) -> Result<(), Error> {
+        let is_new = self.target.read(path)?.is_none();
         let outcome = self.copy_role(mount, path);
-        if let Err(Error::Refused(why)) = &outcome {
-            if mount.kind == "approle" && self.is_replacement(path)? {
-                return Err(Error::Refused(format!(
-                    "{why}; the target's role of this name has another role ID, and is left as it is"
-                )));
-            }
-            if self.withdraw(path)? && self.is_resumed {
-                self.report.removed.push(path.to_owned());
+        if matches!(outcome, Err(Error::Refused(_))) {
+            if is_new {
+                self.withdraw(path)?;
+            } else if mount.kind == "approle" && self.is_replacement(path)? {
+                self.note(
+                    path,
+                    "the target's role of this name has another role ID, and is kept",
+                );
+            } else {
+                let why = format!("the target has {path}, which was not fully migrated");
+                self.hold(&mount.path, &why);
             }
         }
         outcome
@@ -255,10 +265,6 @@ impl Migration {
         match mount.kind.as_str() {
             "approle" => self.app_role(path, role),
             "userpass" => self.user(path, role),
-            "token" if self.gate.holds(&mount.path) => Err(Error::Refused(format!(
-                "it is held back: see {}",
-                mount.path
-            ))),
             "aws" if role.get("auth_type").is_some_and(|kind| kind == "ec2") => {
                 let folder = format!("{}identity-accesslist/", mount.path);
                 if !self.source.list(&folder)?.is_empty() {
@@ -272,29 +278,17 @@ impl Migration {
                         "the key of its role tags cannot be read: create new tags",
                     );
                 }
-                self.put(path, role)
+                self.put_whole(path, role)
             }
-            _ => self.put(path, role),
+            _ => self.put_whole(path, role),
         }
     }
 
     fn app_role(&mut self, path: &str, role: Object) -> Result<(), Error> {
         let id_path = format!("{path}/role-id");
         let id = self.source.need(&id_path)?;
-        let before = self.target.read(path)?;
-        if let Some(before) = &before
-            && self.is_replacement(path)?
-        {
-            // Reads omit an empty `alias_metadata`.
-            all_kept(&role, |name, _| {
-                name == "alias_metadata" || before.contains_key(name)
-            })?;
-        }
-        let outcome = self.put(path, role).and_then(|()| self.put(&id_path, id));
-        if before.is_none() && matches!(outcome, Err(Error::Refused(_))) {
-            self.withdraw(path)?;
-        }
-        outcome?;
+        self.put_whole(path, role)?;
+        self.put(&id_path, id)?;
         let listed = self.names(&format!("{path}/secret-id"))?;
         if listed.is_some_and(|accessors| !accessors.is_empty()) {
             self.note(path, "secret IDs cannot be read: generate new ones, or register the existing ones with custom-secret-id");

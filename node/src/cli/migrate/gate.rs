@@ -38,10 +38,6 @@ impl Gate {
             self.is_closed &= before.is_some();
         }
     }
-
-    pub(super) fn holds(&self, path: &str) -> bool {
-        self.held.contains(path)
-    }
 }
 
 impl Migration {
@@ -51,7 +47,7 @@ impl Migration {
         self.target.exchange(path, body)
     }
 
-    /// Deletes an item from the target.
+    /// Deletes an item that this run has created.
     pub(super) fn delete(&mut self, path: &str) -> Result<(), Error> {
         self.close_gate()?;
         // The run must not go on to open the gate with the item still there.
@@ -62,13 +58,12 @@ impl Migration {
 
     /// Keeps logins at this auth method blocked after the run.
     pub(super) fn hold(&mut self, path: &str, why: &str) {
+        if path == TOKEN_STORE {
+            // It has no logins, and a token from any login can use it.
+            return self.hold_all(why);
+        }
         self.gate.held.insert(path.to_owned());
-        let effect = if path == TOKEN_STORE {
-            "token roles are held back"
-        } else {
-            "logins are blocked"
-        };
-        self.note(path, &format!("{effect}: {why}"));
+        self.note(path, &format!("logins are blocked: {why}"));
     }
 
     /// Holds back the auth method that has this accessor on the source, if it was migrated.
@@ -80,9 +75,9 @@ impl Migration {
 
     /// For a missing restriction that could apply to anybody.
     pub(super) fn hold_all(&mut self, why: &str) {
-        let accessors: Vec<String> = self.auth.keys().cloned().collect();
-        for accessor in accessors {
-            self.hold_accessor(&accessor, why);
+        let paths: Vec<String> = self.gate.mounts.keys().cloned().collect();
+        for path in paths {
+            self.hold(&path, why);
         }
     }
 

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Error, Migration,
     server::{Object, field, pick},
-    settings::{body, is_same},
+    settings::{body, is_same, is_unset},
 };
 
 pub(super) const ENTITY: &str = "identity/entity";
@@ -82,6 +82,15 @@ impl Record {
         self.label().to_lowercase()
     }
 
+    /// Whether it is an entity as a login creates it, which gives that login nothing.
+    fn is_bare(&self) -> bool {
+        let mut settings = self.settings.iter();
+        self.kind == ENTITY
+            && self.name.starts_with("entity_")
+            && settings.all(|(name, value)| name == "name" || is_unset(value))
+            && matches!(self.aliases.as_slice(), [alias] if alias.custom_metadata.is_empty())
+    }
+
     fn at(&self, id: &str) -> String {
         format!("{}/id/{id}", self.kind)
     }
@@ -98,6 +107,10 @@ pub(super) struct Directory {
     pub(super) unrestricted: BTreeMap<String, String>,
     /// Source IDs of the groups that an MFA enforcement names.
     pub(super) mfa_groups: BTreeSet<String>,
+    /// Whether all of the source's records could be read.
+    is_complete: bool,
+    /// The target's IDs of the groups that could not be updated.
+    outdated: BTreeSet<String>,
 }
 
 impl Directory {
@@ -111,10 +124,9 @@ impl Migration {
     /// Copies all but `disabled`, which is set when all restrictions are known.
     pub(super) fn identity(&mut self) -> Result<Directory, Error> {
         let mut directory = Directory::default();
-        if !self.read_directory(&mut directory)? {
+        directory.is_complete = self.read_directory(&mut directory)?;
+        if !directory.is_complete {
             self.hold_all("entities or groups could not be read");
-        } else if self.is_resumed {
-            self.prune_identity(&mut directory)?;
         }
         let (mut failed, mut keys) = (BTreeSet::new(), BTreeSet::new());
         for record in directory.source.values() {
@@ -141,12 +153,15 @@ impl Migration {
                 failed.insert(record.id.clone());
             }
         }
+        let migrated: BTreeSet<String> = self.ids.values().cloned().collect();
         for group in directory.source.values() {
             // The members of an external group are set at login.
             if group.kind == GROUP
                 && !group.is_external
                 && self
-                    .attempt(&group.label(), |this| this.members(group, &directory))?
+                    .attempt(&group.label(), |this| {
+                        this.members(group, &directory, &migrated)
+                    })?
                     .is_none()
             {
                 failed.insert(group.id.clone());
@@ -159,11 +174,10 @@ impl Migration {
                 self.hold_accessor(&alias.accessor, &why);
             }
             // Its former members and policies could grant what the source has revoked.
-            if let Some(earlier) = directory.earlier(record)
+            if let Some(earlier) = directory.target.get(&record.key())
                 && record.kind == GROUP
-                && self.ids.remove(&record.id).is_some()
             {
-                self.delete(&earlier.at(&earlier.id))?;
+                directory.outdated.insert(earlier.id.clone());
             }
             directory.unrestricted.insert(record.id.clone(), why);
         }
@@ -186,75 +200,82 @@ impl Migration {
                     None => is_complete = false,
                 }
             }
-            for id in self.target.list(&folder)? {
-                let record = Record::of(kind, &self.target.need(&format!("{folder}{id}"))?)?;
-                directory.target.insert(record.key(), record);
-            }
+        }
+        for record in self.target_records()? {
+            directory.target.insert(record.key(), record);
         }
         Ok(is_complete)
     }
 
-    /// Removes the aliases and memberships through which migrated logins would get what the source no longer grants.
-    fn prune_identity(&mut self, directory: &mut Directory) -> Result<(), Error> {
-        let originals: BTreeMap<String, &Record> = directory
-            .source
-            .values()
-            .map(|record| (record.key(), record))
-            .collect();
-        let migrated: BTreeSet<String> = originals
-            .keys()
-            .filter_map(|key| Some(directory.target.get(key)?.id.clone()))
-            .collect();
-        let accessors: BTreeSet<String> = self
-            .auth
-            .keys()
-            .filter_map(|accessor| self.ids.get(accessor).cloned())
-            .collect();
-        let mut deleted = Vec::new();
-        for (key, record) in &mut directory.target {
-            let original = originals.get(key);
-            let wanted = original.map(|original| original.aliases.as_slice());
-            let (kept, stale): (Vec<Alias>, Vec<Alias>) = std::mem::take(&mut record.aliases)
-                .into_iter()
-                .partition(|alias| {
-                    let mut wanted = wanted.unwrap_or_default().iter();
-                    !accessors.contains(&alias.accessor)
-                        || wanted.any(|old| self.is_copy(old, alias))
-                });
-            record.aliases = kept;
-            // An external group keeps its members when it loses its alias, and a group's type cannot be changed.
-            if (record.is_external && !stale.is_empty())
-                || original.is_some_and(|original| original.is_external != record.is_external)
-            {
-                self.delete(&record.at(&record.id))?;
-                self.report.removed.push(record.label());
-                deleted.push(key.clone());
-                continue;
-            }
-            for alias in stale {
-                self.delete(&format!("{}-alias/id/{}", record.kind, alias.id))?;
-                let label = format!("the alias {} of {}", alias.name, record.label());
-                self.report.removed.push(label);
-            }
-            let has_migrated_members = !migrated.is_disjoint(&record.member_entities)
-                || !migrated.is_disjoint(&record.member_groups);
-            if original.is_none() && !record.is_external && has_migrated_members {
-                let mut members = Object::new();
-                let path = record.at(&record.id);
-                // Read again: a member group may have been deleted above.
-                let current = self.target.need(&path)?;
-                for name in ["member_entity_ids", "member_group_ids"] {
-                    let mut ids: Vec<String> = field(&current, name)?;
-                    ids.retain(|id| !migrated.contains(id));
-                    members.insert(name.to_owned(), ids.into());
-                }
-                self.put(&path, members)?;
-                let label = format!("the migrated members of {}", record.label());
-                self.report.removed.push(label);
+    fn target_records(&mut self) -> Result<Vec<Record>, Error> {
+        let mut records = Vec::new();
+        for kind in [ENTITY, GROUP] {
+            let folder = format!("{kind}/id/");
+            for id in self.target.list(&folder)? {
+                let shown = self.target.need(&format!("{folder}{id}"))?;
+                records.push(Record::of(kind, &shown)?);
             }
         }
-        for key in deleted {
-            directory.target.remove(&key);
+        Ok(records)
+    }
+
+    /// Reports the entities, groups and aliases that only the target has, and holds back the logins that could gain from them.
+    pub(super) fn keep_extra_identities(&mut self, directory: &Directory) -> Result<(), Error> {
+        if !self.is_resumed || !directory.is_complete {
+            return Ok(());
+        }
+        let records = self.target_records()?;
+        let by_id: BTreeMap<&String, &Record> =
+            records.iter().map(|record| (&record.id, record)).collect();
+        let migrated: BTreeSet<String> = self.ids.values().cloned().collect();
+        // Of migrated auth methods, by the target's accessor.
+        let paths: BTreeMap<String, String> = self
+            .auth
+            .iter()
+            .filter_map(|(old, mount)| Some((self.ids.get(old)?.clone(), mount.path.clone())))
+            .collect();
+        let internal = records.iter().filter(|group| !group.is_external);
+        let assigned: BTreeSet<&String> =
+            internal.flat_map(|group| &group.member_entities).collect();
+        // Records whose logins, and whose members' logins, are held back.
+        let mut pending: Vec<(&Record, String)> = Vec::new();
+        for record in &records {
+            let label = record.label();
+            if directory.outdated.contains(&record.id) {
+                let why = format!("the target has {label}, which was not fully migrated");
+                pending.push((record, why));
+            } else if !migrated.contains(&record.id) {
+                if !record.is_bare() || assigned.contains(&record.id) {
+                    pending.push((record, format!("only the target has {label}")));
+                }
+                self.report.kept.insert(label);
+            } else {
+                let aliases = record.aliases.iter();
+                for alias in aliases.filter(|alias| !migrated.contains(&alias.id)) {
+                    // Its name is not reported: for AppRole, it is the role ID.
+                    let item = format!("{}-alias/id/{}", record.kind, alias.id);
+                    let why = format!("only the target has {item}, an alias of {label}");
+                    match paths.get(&alias.accessor) {
+                        Some(_) if record.kind == GROUP => pending.push((record, why)),
+                        Some(path) => self.hold(path, &why),
+                        None => {}
+                    }
+                    self.report.kept.insert(item);
+                }
+            }
+        }
+        let mut seen = BTreeSet::new();
+        while let Some((record, why)) = pending.pop() {
+            if !seen.insert(&record.id) {
+                continue;
+            }
+            let aliases = record.aliases.iter();
+            for path in aliases.filter_map(|alias| paths.get(&alias.accessor)) {
+                self.hold(path, &why);
+            }
+            for id in record.member_entities.iter().chain(&record.member_groups) {
+                pending.extend(by_id.get(id).map(|member| (*member, why.clone())));
+            }
         }
         Ok(())
     }
@@ -315,7 +336,16 @@ impl Migration {
     ) -> Result<(), Error> {
         let name = self.alias_name(alias).to_owned();
         let accessor = self.ids.get(&alias.accessor).cloned().unwrap_or_default();
-        let copy = there.iter().find(|other| other.accessor == accessor);
+        // A group has one alias, and an entity has one for each auth method.
+        let copy = there
+            .iter()
+            .find(|other| kind == GROUP || other.accessor == accessor);
+        if let Some(other) = copy.filter(|other| !self.is_copy(alias, other)) {
+            return Err(Error::Refused(format!(
+                "{kind}-alias/id/{} on the target is in the place of its alias",
+                other.id
+            )));
+        }
         let is_current = copy
             .is_some_and(|copy| copy.name == name && copy.custom_metadata == alias.custom_metadata);
         let mut sent = Object::new();
@@ -367,23 +397,34 @@ impl Migration {
         Ok(())
     }
 
-    fn members(&mut self, group: &Record, directory: &Directory) -> Result<(), Error> {
+    /// The source decides on the `migrated` members. Those that only the target has stay.
+    fn members(
+        &mut self,
+        group: &Record,
+        directory: &Directory,
+        migrated: &BTreeSet<String>,
+    ) -> Result<(), Error> {
         let Some(id) = self.ids.get(&group.id).cloned() else {
             return Ok(());
         };
         let mut wanted = Object::new();
-        for (name, old) in [
-            ("member_entity_ids", &group.member_entities),
-            ("member_group_ids", &group.member_groups),
+        let earlier = directory.earlier(group);
+        let entities = earlier.map(|earlier| &earlier.member_entities);
+        let groups = earlier.map(|earlier| &earlier.member_groups);
+        for (name, old, there) in [
+            ("member_entity_ids", &group.member_entities, entities),
+            ("member_group_ids", &group.member_groups, groups),
         ] {
             let is_lost =
                 |id: &String| directory.source.contains_key(id) && !self.ids.contains_key(id);
             if old.iter().any(is_lost) {
                 self.note(&group.label(), "some of its members were not migrated");
             }
+            let there = there.into_iter().flatten();
             let new: Vec<String> = old
                 .iter()
                 .filter_map(|id| self.ids.get(id).cloned())
+                .chain(there.filter(|id| !migrated.contains(*id)).cloned())
                 .collect();
             wanted.insert(name.to_owned(), new.into());
         }

@@ -102,7 +102,9 @@ impl Migration {
                 continue;
             }
             let covered = self.auth.iter().filter(|(accessor, mount)| {
-                enforcement.accessors.contains(*accessor) || enforcement.types.contains(&mount.kind)
+                !mount.is_token_store()
+                    && (enforcement.accessors.contains(*accessor)
+                        || enforcement.types.contains(&mount.kind))
             });
             let covered: Vec<String> = covered.map(|(_, mount)| mount.path.clone()).collect();
             for mount in covered {

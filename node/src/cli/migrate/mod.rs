@@ -3,6 +3,7 @@
 //! Invariants
 //! - The source is only read, with a token and TLS settings of its own: neither server sees the other's token.
 //! - Nothing is kept on this machine. Each step compares both sides and writes what differs, so running it again resumes.
+//! - No entity, group, alias, role or policy that the target had before a run is deleted.
 //! - What does not move is in the report, by path and reason; no secret's value is.
 //! - No login on the target gets more than on the source. Logins are blocked while a run changes anything (`gate.rs`). Afterward, what a
 //!   missing restriction applied to is held back: a role is left out, an entity is disabled, or an auth method stays blocked.
@@ -62,7 +63,7 @@ pub(crate) struct Migrate {
     /// Namespace of the source to copy.
     #[arg(long, value_name = "NAMESPACE")]
     from_namespace: Option<String>,
-    /// Continue an earlier run. Items that exist on both servers are overwritten from the source, and roles and aliases that it no longer has are deleted.
+    /// Continue an earlier run. Items that exist on both servers are overwritten from the source, and those that only the target has are kept.
     #[arg(long)]
     resume: bool,
 }
@@ -204,12 +205,16 @@ impl Migration {
             self.auth_method(mount)?;
         }
         self.follow_role_ids(&directory)?;
+        self.keep_extra_identities(&directory)?;
         for mount in &engines {
             cx.complain(&format!("Copying {}", mount.path));
             if mount.kind == "kv" {
                 self.secrets(mount)?;
             } else {
-                self.other_engine(mount)?;
+                self.note(
+                    &mount.path,
+                    "enabled but empty: keys, roles and settings of this engine are not copied",
+                );
             }
         }
         self.report_settings()?;
@@ -287,8 +292,8 @@ struct Report {
     unchanged: u64,
     /// Reasons by path.
     not_moved: BTreeMap<String, Vec<String>>,
-    /// What a resumed run has removed from the target.
-    removed: Vec<String>,
+    /// The roles, mappings and identities that a resumed run has found only on the target.
+    kept: BTreeSet<String>,
 }
 
 impl Report {
@@ -300,7 +305,7 @@ impl Report {
             copied,
             unchanged,
             not_moved,
-            removed,
+            kept,
         } = self;
         cx.print(&format!(
             "Copied: {copied}. Already present: {unchanged}. Not or partly migrated: {}.\n",
@@ -313,11 +318,8 @@ impl Report {
                 reasons.join("; ")
             ))?;
         }
-        for item in removed {
-            cx.print(&format!(
-                "Removed from the target: {}\n",
-                item.escape_debug()
-            ))?;
+        for item in kept {
+            cx.print(&format!("Only on the target: {}\n", item.escape_debug()))?;
         }
         cx.print("Tokens, leases and cubbyholes are not migrated: clients must log in again.\n")
     }

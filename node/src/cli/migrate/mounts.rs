@@ -11,9 +11,6 @@ use super::{
 
 pub(super) const TOKEN_STORE: &str = "auth/token/";
 
-/// Engines in which a client could create a new key or CA under an old name. They are not enabled without their keys.
-const WITH_KEYS: [&str; 4] = ["pki", "ssh", "totp", "transit"];
-
 /// What is copied of a mount's tuning, besides the lockout of users.
 const TUNING: [&str; 9] = [
     "allowed_response_headers",
@@ -135,6 +132,7 @@ impl Migration {
                 moved.push(mount.clone());
             }
         }
+        let mut untuned = Vec::new();
         for new in all(|path| self.target.need(path))? {
             let Some(old) = source.iter().find(|old| old.is_auth() && old.matches(&new)) else {
                 continue;
@@ -143,59 +141,45 @@ impl Migration {
             self.ids.insert(old.accessor.clone(), new.accessor);
             self.auth.insert(old.accessor.clone(), old.clone());
             if !moved.iter().any(|mount| mount.path == old.path) {
-                self.hold(&old.path, "its tuning was not fully migrated");
+                untuned.push(&old.path);
             }
         }
-        // It limits the TTL of every token that another token creates.
-        if self.gate.holds(TOKEN_STORE) {
-            self.hold_all("the tuning of auth/token/ was not fully migrated");
+        // After the loop: holding back the token store needs all the others.
+        for path in untuned {
+            let why = format!("the tuning of {path} was not fully migrated");
+            self.hold(path, &why);
         }
         Ok(moved)
     }
 
-    /// For a secrets engine whose contents are not copied.
-    pub(super) fn other_engine(&mut self, mount: &Mount) -> Result<(), Error> {
-        let base = &mount.path;
+    /// Keeps encryption from creating a new key under the name of one that is not restored yet.
+    fn disable_upsert(&mut self, base: &str, is_new: bool) -> Result<(), Error> {
+        let (keys, config) = (format!("{base}keys/"), format!("{base}config/keys"));
+        if !is_new {
+            let there = self.target.list(&keys)?;
+            let has_all = self
+                .names(&keys)?
+                .is_some_and(|keys| keys.is_subset(&there));
+            let shown = self.attempt(&config, |this| this.source.need(&config))?;
+            let is_disabled = shown.map_or(Ok(true), |shown| field(&shown, "disable_upsert"))?;
+            if has_all && !is_disabled {
+                return Ok(());
+            }
+        }
+        let wanted = Object::from_iter([("disable_upsert".to_owned(), Value::Bool(true))]);
+        self.put(&config, wanted)?;
         self.note(
             base,
-            "enabled, but the keys, roles and settings of this engine are not copied",
+            &format!(
+                "disable_upsert is set in {config}, so that encryption creates no new key under an old name"
+            ),
         );
-        if mount.kind != "transit" {
-            return Ok(());
-        }
-        // An operator or an earlier version has enabled it.
-        let (keys, config) = (format!("{base}keys/"), format!("{base}config/keys"));
-        let there = self.target.list(&keys)?;
-        let has_all = self
-            .names(&keys)?
-            .is_some_and(|keys| keys.is_subset(&there));
-        let shown = self.attempt(&config, |this| this.source.need(&config))?;
-        let is_disabled = shown.map_or(Ok(true), |shown| field(&shown, "disable_upsert"))?;
-        if is_disabled || !has_all {
-            let wanted = Object::from_iter([("disable_upsert".to_owned(), Value::Bool(true))]);
-            self.put(&config, wanted)?;
-            self.note(
-                base,
-                "disable_upsert is set, so that encryption creates no key",
-            );
-        }
         Ok(())
     }
 
     fn mount(&mut self, mount: &Mount, there: Option<&Mount>) -> Result<(), Error> {
         match there {
             Some(there) if mount.matches(there) => {}
-            None if !mount.is_auth() && WITH_KEYS.contains(&mount.kind.as_str()) => {
-                let flag = if mount.seal_wrap {
-                    " with -seal-wrap"
-                } else {
-                    ""
-                };
-                return Err(Error::Refused(format!(
-                    "not enabled, because its keys are not copied and clients could create new ones under the old names: \
-                     enable it{flag} and restore or import them, then -resume copies its tuning"
-                )));
-            }
             Some(_) => {
                 return Err(Error::Refused(
                     "the target has a mount of a different type at this path".to_owned(),
@@ -213,12 +197,23 @@ impl Migration {
                 self.write(&mount.entry(), body)?;
             }
         }
+        if mount.kind == "transit" {
+            // A failure stops the run, so that logins stay blocked.
+            self.disable_upsert(&mount.path, there.is_none())
+                .map_err(|error| {
+                    Error::Away(format!("{}config/keys was not set: {error}", mount.path))
+                })?;
+        }
         // Here lifetimes are those in force, which may come from the source's configuration file.
         let path = format!("{}/tune", mount.entry());
         let mut tuning = self.source.need(&path)?;
         // The server's default is shown even where the mount's maximum cuts it short.
         if field::<u64>(&tuning, "default_lease_ttl")? > field::<u64>(&tuning, "max_lease_ttl")? {
             tuning.remove("default_lease_ttl");
+        }
+        // OpenBao shows this for a namespace's token store, and it cannot be written.
+        if field::<String>(&tuning, "token_type")? == "default" {
+            tuning.insert("token_type".to_owned(), "default-service".into());
         }
         for name in LISTS {
             tuning.entry(name).or_insert(Value::Null);

@@ -145,13 +145,7 @@ impl Migration {
             policy.remove(derived);
         }
         policy.insert("policy".to_owned(), text.into());
-        let is_new = self.target.read(path)?.is_none();
-        let outcome = self.put(path, policy);
-        // An earlier version stays: tokens that have it would lose its denials.
-        if is_new && matches!(outcome, Err(Error::Refused(_))) {
-            self.withdraw(path)?;
-        }
-        outcome?;
+        self.put_whole(path, policy)?;
         for rule in &rules {
             if !rule.is_displaced(&self.ids) {
                 continue;

@@ -50,6 +50,20 @@ impl Rule {
             })
     }
 
+    /// Whether it can grant a write to `path`, as far as the text before its first wildcard or template shows.
+    pub(super) fn may_write(&self, path: &str) -> bool {
+        let mut capabilities = self.capabilities.iter();
+        // Without capabilities, it has the older `policy` setting.
+        let writes = self.capabilities.is_empty()
+            || capabilities.any(|name| matches!(name.as_str(), "create" | "update"));
+        let covers = if self.stem() == self.bare() {
+            path.eq_ignore_ascii_case(self.bare())
+        } else {
+            path.starts_with(self.stem())
+        };
+        writes && covers
+    }
+
     /// Whether it is wider than `narrow`, as far as the text before its first wildcard shows.
     fn may_cover(&self, narrow: &Self) -> bool {
         let Some((literal, _)) = self.bare().split_once(['*', '+']) else {

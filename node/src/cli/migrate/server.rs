@@ -12,6 +12,12 @@ use crate::cli::api::{Api, ApiError};
 const PROBE: &str = "sys/auth";
 /// Seconds to wait before each retry of a request that a rate limit quota has rejected.
 const BACKOFF: [u64; 4] = [1, 2, 4, 8];
+/// Errors of OpenBao and Strongroom for a path that namespaces do not have. Vault returns 404.
+const ROOT_ONLY: [&str; 3] = [
+    "namespace is not sealable",
+    "operation only available in root namespace",
+    "operation unavailable in namespaces",
+];
 
 /// What stands under `data` in an answer.
 pub(super) type Object = Map<String, Value>;
@@ -94,6 +100,10 @@ impl Server {
         match self.send(|api| api.ask(Method::GET, path, query)) {
             Ok(data) => Ok(data),
             Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(None),
+            Err(ApiError::Status {
+                errors: Some(errors),
+                ..
+            }) if errors.iter().any(|text| ROOT_ONLY.contains(&text.as_str())) => Ok(None),
             Err(error) => Err(self.failed(&error)),
         }
     }

@@ -31,14 +31,28 @@ impl Migration {
         }
     }
 
-    /// Deletes an item that could not be copied whole; whether the target had it.
-    pub(super) fn withdraw(&mut self, path: &str) -> Result<bool, Error> {
-        match self.target.read(path) {
-            Ok(Some(_)) => self.delete(path).map(|()| true),
-            // The target cannot have an item whose name it rejects.
-            Ok(None) | Err(Error::Refused(_)) => Ok(false),
-            Err(error @ Error::Away(_)) => Err(error),
+    /// The same for a role or a policy: a new one is copied whole or not at all, and one that an operator has written in its place stays.
+    pub(super) fn put_whole(&mut self, path: &str, wanted: Object) -> Result<(), Error> {
+        let Some(before) = self.target.read(path)? else {
+            let outcome = self.put(path, wanted);
+            if matches!(outcome, Err(Error::Refused(_))) {
+                self.withdraw(path)?;
+            }
+            return outcome;
+        };
+        // Reads omit an empty `alias_metadata`.
+        all_kept(&wanted, |name, _| {
+            name == "alias_metadata" || before.contains_key(name)
+        })?;
+        self.put(path, wanted)
+    }
+
+    /// Deletes an item that this run could not create whole.
+    pub(super) fn withdraw(&mut self, path: &str) -> Result<(), Error> {
+        if matches!(self.target.read(path), Ok(None)) {
+            return Ok(());
         }
+        self.delete(path)
     }
 }
 
@@ -68,10 +82,7 @@ pub(super) fn body(wanted: &Object, there: &Object) -> Object {
     wanted.iter().filter_map(sent).collect()
 }
 
-pub(super) fn all_kept(
-    wanted: &Object,
-    is_kept: impl Fn(&str, &Value) -> bool,
-) -> Result<(), Error> {
+fn all_kept(wanted: &Object, is_kept: impl Fn(&str, &Value) -> bool) -> Result<(), Error> {
     let lost = wanted
         .iter()
         .filter(|(name, value)| !is_unset(value) && !is_kept(name, value));

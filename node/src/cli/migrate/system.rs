@@ -72,7 +72,10 @@ impl Migration {
 
     pub(super) fn quotas(&mut self) -> Result<(), Error> {
         let config = self.attempt(QUOTA_CONFIG, |this| this.source.read(QUOTA_CONFIG))?;
-        if let Some(config) = config.flatten() {
+        // A namespace has no quotas.
+        if let Some(config) = config.flatten()
+            && self.target.read(QUOTA_CONFIG)?.is_some()
+        {
             self.step(QUOTA_CONFIG, |this| this.put(QUOTA_CONFIG, config))?;
         }
         let there = mounts::all(|path| self.target.need(path))?;
