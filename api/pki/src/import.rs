@@ -39,6 +39,8 @@ pub struct NewIssuer {
     pub leaf_not_after_behavior: &'static str,
     /// As the field of this name.
     pub revocation_signature_algorithm: &'static str,
+    /// In PEM format. It only decides the order of the chain, which is open if there are cross-signed or reissued issuers.
+    pub ca_chain: Vec<String>,
     /// IDs of issuers.
     pub manual_chain: Vec<String>,
     /// Milliseconds since the Unix epoch; 0 if it is not revoked.
@@ -55,6 +57,8 @@ struct Known {
     subject: Vec<u8>,
     crl: String,
     revoked_ms: u64,
+    /// In DER.
+    ca_chain: Vec<Vec<u8>>,
 }
 
 #[derive(Default)]
@@ -119,11 +123,14 @@ impl Authorities {
         cx.store.put(&new.id, &issuer)?;
         let state = self.crls.entry(issuer.crl.clone()).or_default();
         state.number = state.number.max(new.crl_number);
+        let ca_chain = new.ca_chain.iter();
+        let ca_chain = ca_chain.filter_map(|text| x509::certificate_of(text));
         let known = Known {
             subject: parsed.subject().as_raw().to_vec(),
             der: der.clone(),
             crl: issuer.crl,
             revoked_ms: new.revoked_ms,
+            ca_chain: ca_chain.collect(),
         };
         self.issuers.insert(new.id.clone(), known);
         self.register.issuers.insert(new.id, new.name);
@@ -201,8 +208,25 @@ impl Authorities {
             cx.store.put(id, &issuer)?;
         }
         connect(cx, &mut self.register, None).await?;
+        self.order_chains(cx).await?;
         expiry::skip_backfill(cx)?;
         self.register.save(cx)
+    }
+
+    /// Clients keep getting each chain in the order that they know.
+    async fn order_chains(&self, cx: Cx<'_>) -> Result<(), Failure> {
+        for (id, known) in &self.issuers {
+            let place = |member: &String| {
+                let member = self.issuers.get(member)?;
+                known.ca_chain.iter().position(|der| *der == member.der)
+            };
+            let mut issuer = cx.store.need::<Issuer>(id).await?;
+            if let Some((_, above)) = issuer.chain.split_first_mut() {
+                above.sort_by_key(|member| place(member).unwrap_or(usize::MAX));
+            }
+            cx.store.put(id, &issuer)?;
+        }
+        Ok(())
     }
 
     /// A revoked issuer is on its parent's CRL even without a revocation of its own.

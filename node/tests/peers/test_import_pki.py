@@ -132,6 +132,18 @@ def fill_pki(source):
     return SimpleNamespace(root=root, leaves=leaves, client=client, eab=write("acme/new-eab"))
 
 
+def fill_cross_signed(source):
+    """Two roots, each reissued and cross-signed by the other, so that chains have many possible orders."""
+    source.write("sys/mounts/cross", type="pki")
+    for name in "ab":
+        source.write("cross/root/generate/internal", common_name=name, issuer_name=name, key_name=name, ttl="700h", **EC)
+        source.write("cross/issuers/generate/root/existing", common_name=name, key_ref=name, ttl="600h")
+    for name, parent in ["ab", "ba"]:
+        csr = source.write("cross/intermediate/cross-sign", common_name=name, key_ref=name)["data"]["csr"]
+        signed = source.write(f"cross/issuer/{parent}/sign-intermediate", csr=csr, common_name=name, ttl="100h")
+        source.write("cross/intermediate/set-signed", certificate=signed["data"]["certificate"])
+
+
 def fill_others(source):
     source.write("sys/mounts/db", type="database")
     common = {"verify_connection": False, "allowed_roles": ["a*"], "username": "admin", "password": "secret"}
@@ -160,6 +172,7 @@ def fill_others(source):
 def estate(request):
     with raft_server(request.param) as source:
         held = fill_pki(source)
+        fill_cross_signed(source)
         fill_others(source)
         with imported(source, "-activate") as done:
             yield done, held
@@ -175,7 +188,7 @@ def number(revocations):
 
 def test_nothing_is_left_out(estate):
     done, _ = estate
-    for mount in ["pki/", "db/", "mq/"]:
+    for mount in ["pki/", "cross/", "db/", "mq/"]:
         assert done.findings(mount, "not_imported") | done.findings(mount, "disabled") == {}
 
 
@@ -187,6 +200,12 @@ def test_settings_read_as_in_the_source(estate):
     paths += ["pki/roles/full", "pki/roles/plain", "db/config/postgres", "db/config/mysql", "db/roles/app", "mq/config/lease", "mq/roles/app"]
     found = {path: done.differences(path, ignore=["revocation_time_rfc3339"]) for path in paths}
     assert {path: fields for path, fields in found.items() if fields} == {}
+
+
+def test_chains_keep_their_order(estate):
+    done, _ = estate
+    for issuer in done.source.read("cross/issuers?list=true")["keys"]:
+        assert done.differences(f"cross/issuer/{issuer}") == {}
 
 
 def test_the_first_crl_has_all_revocations_and_a_higher_number(estate):

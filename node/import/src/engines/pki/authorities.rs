@@ -118,13 +118,14 @@ fn issuer(job: &Job<'_, '_>, id: &str, mut stored: Object) -> Result<NewIssuer, 
         usage: usage.map(|(_, name)| *name).collect(),
         leaf_not_after_behavior: behavior,
         revocation_signature_algorithm: algorithm.unwrap_or_default(),
+        ca_chain: stored.take("ca_chain")?,
         manual_chain: stored.take("manual_chain")?,
         revoked_ms: if is_revoked { revoked_ms } else { 0 },
         urls: settings::urls(stored.object("aia_uris")?)?,
         crl_number: 0,
     };
     // These follow from the certificates and keys.
-    stored.ignore(&["ca_chain", "id", "key_id", "last_modified", "serial_number"]);
+    stored.ignore(&["id", "key_id", "last_modified", "serial_number"]);
     stored.finish()?;
     Ok(new)
 }
