@@ -125,7 +125,7 @@ pub(super) async fn is_revoked(cx: Cx<'_>, chain: &[Facts]) -> Result<bool, Fail
         if let Some(cached) = cached
             && let Some(certificate) = listed(&cached)
         {
-            if cached.issuer == list.revoked.issuer {
+            if list.revoked.issuer.is_empty() || cached.issuer == list.revoked.issuer {
                 list.revoked.serials.insert(certificate.serial.clone());
                 cx.store.put(&name, &list)?;
             }

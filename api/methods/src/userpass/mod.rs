@@ -15,7 +15,7 @@ use strongroom_kit::{
     with_token_settings, write,
 };
 
-use self::password::{Turn, is_any_bcrypt, is_bcrypt};
+use self::password::{Turn, is_any_bcrypt, is_bcrypt, is_too_costly};
 use crate::{
     lockout::{self, Attempt},
     policies_as_text,
@@ -264,13 +264,16 @@ async fn renew(cx: Cx<'_>, Renewal { name, policies }: Renewal) -> Result<TokenS
     Ok(settings.token_settings())
 }
 
-/// Creates a user with a bcrypt hash of any cost. `fields` have no password.
-pub fn import_user(cx: Cx<'_>, name: &str, fields: &Fields, hash: Secret) -> Result<(), Failure> {
+/// Creates a user with a bcrypt hash of any cost. `fields` have no password. Returns false if the hash is too costly to be checked, so
+/// that the user needs a new password.
+pub fn import_user(cx: Cx<'_>, name: &str, fields: &Fields, hash: Secret) -> Result<bool, Failure> {
     crate::require(
         is_any_bcrypt(hash.reveal()),
         "the password hash is not a valid bcrypt hash",
     )?;
     let change = crate::import::change::<Settings>(name, fields)?;
     let settings = changed(cx, &change, Settings::default())?;
-    cx.store.put(&change.name, &User { hash, settings })
+    let is_usable = !is_too_costly(hash.reveal());
+    cx.store.put(&change.name, &User { hash, settings })?;
+    Ok(is_usable)
 }

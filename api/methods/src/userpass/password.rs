@@ -90,7 +90,7 @@ fn hash(password: &str) -> password_hash::Result<String> {
 
 fn matches(password: &str, hash: &str) -> bool {
     if is_any_bcrypt(hash) {
-        return bcrypt::verify(password, hash).unwrap_or(false);
+        return !is_too_costly(hash) && bcrypt::verify(password, hash).unwrap_or(false);
     }
     let hash = PasswordHash::new(hash);
     hash.is_ok_and(|hash| {
@@ -108,6 +108,11 @@ pub(super) fn is_bcrypt(hash: &str) -> bool {
 /// Of any cost, as an imported hash may be.
 pub(super) fn is_any_bcrypt(hash: &str) -> bool {
     HashParts::from_str(hash).is_ok()
+}
+
+/// Whether it is a bcrypt hash that is never checked. A check cannot be interrupted, and takes seconds at cost 16 and days at 31.
+pub(super) fn is_too_costly(hash: &str) -> bool {
+    HashParts::from_str(hash).is_ok_and(|parts| parts.get_cost() > 16)
 }
 
 #[cfg(test)]
@@ -134,5 +139,7 @@ mod tests {
         }
         let slow = theirs.replace("$05$", "$15$");
         assert!(is_bcrypt(theirs) && !is_bcrypt(&slow) && !is_bcrypt(&ours));
+        assert!(!is_too_costly(&slow));
+        assert!(!matches("U*U", &theirs.replace("$05$", "$31$")));
     }
 }

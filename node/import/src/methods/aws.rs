@@ -58,12 +58,21 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
 fn client(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
     let mut client = Object::parse(json)?;
     drop_rotation(job, "config/client", &mut client);
+    // It has no effect without `identity_token_audience`, which is refused.
+    client.ignore(&["role_arn"]);
+    // The source's AWS SDK adds a missing scheme.
+    for field in ["endpoint", "iam_endpoint"] {
+        let url: String = client.take(field)?;
+        if url.contains("://") {
+            client.set(field, url);
+        } else if !url.is_empty() {
+            client.set(field, format!("https://{url}"));
+        }
+    }
     client.copy(&["max_retries"]);
     client.copy_set(&[
         "access_key",
         "allowed_sts_header_values",
-        "endpoint",
-        "iam_endpoint",
         "iam_server_id_header_value",
         "secret_key",
         "sts_endpoint",

@@ -121,6 +121,24 @@ fn deprecated_fields_apply_unless_their_twin_is_set() {
 }
 
 #[test]
+fn a_costly_password_hash_disables_its_user() {
+    // `$2a$31$…`
+    let hash = "JDJhJDMxJHJad0xRYlVFSkFzb2RHak5EdU5FZ09Cd1cxTU5GTTJXdVlycndqdFE5N00zSm14UUVka2Ey";
+    let done = converted("userpass", &[("user/bob", json!({"PasswordHash": hash}))]);
+    assert_eq!(subjects(&done, Effect::Disabled), ["user/bob"]);
+    done.mount.data(Read, "users/bob", "{}").unwrap();
+}
+
+#[test]
+fn aws_takes_a_bare_host_and_an_unused_role_arn() {
+    let client =
+        json!({"iam_endpoint": "iam.test", "role_arn": "arn:aws:iam::123456789012:role/r"});
+    let done = converted("aws", &[("config/client", client)]);
+    let client = done.mount.data(Read, "config/client", "{}").unwrap();
+    assert_eq!(client["iam_endpoint"], "https://iam.test");
+}
+
+#[test]
 fn a_missing_restriction_disables_the_mount() {
     for (kind, broken, guarded) in [
         ("aws", "blacklist/roletag/djE=", "role/a"),

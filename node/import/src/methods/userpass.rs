@@ -4,7 +4,7 @@ use strongroom_kit::{Cx, Secret, encoding};
 use strongroom_methods::import;
 
 use super::{each_named, settings::with_token_settings};
-use crate::{Error, error::Problem, job::Job};
+use crate::{Effect, Error, error::Problem, job::Job};
 
 const TWINS: &[&str] = &[
     "BoundCIDRs=bound_cidrs",
@@ -29,7 +29,12 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
         let hash = hash.map_err(|_| Problem::new("the password hash is not base64"))?;
         let hash = Secret::from(String::from_utf8_lossy(&hash).into_owned());
         let fields = user.finish()?;
-        job.run_once(async |cx: Cx<'_>| import::userpass_user(cx, name, &fields, hash))
+        if !job.run_once(async |cx: Cx<'_>| import::userpass_user(cx, name, &fields, hash))? {
+            let reason =
+                "its bcrypt hash has a cost above 16 and is never checked; set a new password";
+            job.note(Effect::Disabled, &format!("user/{name}"), reason);
+        }
+        Ok(())
     })?;
     Ok(())
 }
