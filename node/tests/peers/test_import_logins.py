@@ -78,8 +78,9 @@ def fill(source, url, ldap):
         "kubernetes/login": {"jwt": signed(sub="system:serviceaccount:n:a", **{"kubernetes.io": account}), "role": "app"},
     }
     if source.product == "vault":
+        bind = {"binddn": "uid=Ada,dc=test", "bindpass": "secret"}
         settings |= {
-            "ldap/config": {**TOKEN, "url": ldap, "userdn": "dc=test", "userattr": "uid", "groupdn": "dc=test"},
+            "ldap/config": {**TOKEN, "url": ldap, "userdn": "dc=test", "userattr": "uid", "groupdn": "dc=test", **bind},
             "ldap/groups/Dev Ops": {"policies": ["group"]},
             "ldap/users/ADA": {"policies": ["user"], "groups": "local"},
             "github/config": {**TOKEN, "organization": "org", "organization_id": 5, "base_url": url},
@@ -124,3 +125,11 @@ def test_logins_grant_the_same(moved):
     for _ in range(2):
         after = {path: granted(result.target.log_in(f"auth/{path}", **body)) for path, body in logins.items()}
         assert after == {path: granted(auth) for path, auth in before.items()}
+
+
+def test_tokens_renew(moved):
+    result, _, before = moved
+    for path, auth in before.items():
+        # The GitHub token is not imported.
+        if not path.startswith("github/"):
+            assert result.target.renew(auth)["auth"]["policies"] == auth["policies"], path

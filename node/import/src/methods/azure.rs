@@ -42,6 +42,9 @@ fn config(job: &Job<'_, '_>, json: &[u8]) -> Result<(), Problem> {
     {
         job.changed("config", "a rotation of client_secret was in progress, and the new secret is used; remove the old one in Entra ID");
     }
+    if config.peek("client_secret").is_none_or(is_zero) {
+        job.changed("config", "without client_secret, bounds are checked against the client's token only; set use_server_credentials to ask Azure Resource Manager with the server's identity, as the source did");
+    }
     config.copy_set(&[
         "client_id",
         "client_secret",
