@@ -148,6 +148,8 @@ def stand_in(answer, tls=None):
             body = body if isinstance(body, bytes) else json.dumps(body).encode()
             self.send_response(status)
             self.send_header("Content-Length", len(body))
+            if body.startswith(b"<GetCallerIdentity"):
+                self.send_header("Content-Type", "text/xml")
             self.end_headers()
             self.wfile.write(body)
 

@@ -24,8 +24,8 @@ ROLE = {
 }
 
 
-def wrap(server, path, **body):
-    headers = {"X-Vault-Token": server.token, "X-Vault-Wrap-TTL": "1h"}
+def wrap(server, path, wrap_format="", **body):
+    headers = {"X-Vault-Token": server.token, "X-Vault-Wrap-TTL": "1h", "X-Vault-Wrap-Format": wrap_format}
     return requests.post(f"{server.address}/v1/{path}", json=body, headers=headers, timeout=60).json()["wrap_info"]["token"]
 
 
@@ -38,7 +38,9 @@ def fill(source):
 
     source.write("sys/policies/acl/app", policy='path "auth/token/*" { capabilities = ["update"] } path "pki/*" { capabilities = ["update"] }')
     source.write("auth/token/roles/ci", **ROLE)
-    source.write("sys/auth/userpass", type="userpass")
+    source.write("sys/auth/first", type="userpass")
+    move = source.write("sys/remount", **{"from": "auth/first", "to": "auth/userpass"})["data"]["migration_id"]
+    wait_for(lambda: source.read(f"sys/remount/status/{move}")["migration_info"]["status"] == "success")
     source.write("auth/userpass/users/alice", password="secret", token_policies="app", token_ttl="1h")
     source.write("sys/auth/approle", type="approle")
     source.write("auth/approle/role/web", token_policies="app", token_period="1h", bind_secret_id=False, token_bound_cidrs="127.0.0.0/8")
@@ -64,6 +66,7 @@ def fill(source):
     held.leases = [holder(owner).write("pki/issue/leased", common_name="leaf", ttl="30m") for owner in owners]
     holder(held.limited).read("auth/token/lookup-self")
     held.wrapped = source.write("sys/wrapping/rewrap", token=wrap(source, "auth/token/create", policies=["app"]))["wrap_info"]["token"]
+    held.jwts = [wrap(source, "sys/wrapping/wrap", "jwt", number=number) for number in range(2)]
     if source.product == "openbao":
         source.write("sys/namespaces/team")
         held.tenant = create(path="team/auth/token/create", policies=["default"])
@@ -128,6 +131,16 @@ def test_a_wrapped_token_is_unwrapped_once(moved):
     assert client(result, inside).read("auth/token/lookup-self")["accessor"] == inside["accessor"]
     with pytest.raises(Refused, match="400"):
         wrapped.write("sys/wrapping/unwrap")
+
+
+def test_a_wrapping_token_in_jwt_format_is_unwrapped_once(moved):
+    result, held = moved
+    first, second = held.jwts
+    assert result.target.write("sys/wrapping/lookup", token=first)["data"]["creation_path"] == "sys/wrapping/wrap"
+    assert Vault(result.target.address, first).write("sys/wrapping/unwrap")["data"] == {"number": 0}
+    assert result.target.write("sys/wrapping/unwrap", token=second)["data"] == {"number": 1}
+    with pytest.raises(Refused, match="400"):
+        Vault(result.target.address, first).write("sys/wrapping/unwrap")
 
 
 def test_a_revocation_reaches_children_and_leases(moved):

@@ -69,10 +69,11 @@ pub async fn of_login(
 /// they have changed.
 ///
 /// Without `group_aliases` the groups of the login are not known, so the entity only leaves those whose alias was deleted or has changed since.
+/// A changed alias still counts if its name is among `at_login`, which only imported tokens have. The entity joins no group by those.
 pub async fn refresh_groups(
     store: &Transaction<'_>,
     entity_id: &str,
-    (mount_accessor, issued_ms): (&str, u64),
+    (mount_accessor, issued_ms, at_login): (&str, u64, &[String]),
     group_aliases: Option<Vec<String>>,
 ) -> Result<bool, Failure> {
     let Some(old) = by_id_ever(store, entity_id).await? else {
@@ -81,12 +82,15 @@ pub async fn refresh_groups(
     let names = match group_aliases {
         Some(names) => names,
         None => {
+            let at_login: BTreeSet<_> = at_login.iter().map(|name| name.to_lowercase()).collect();
+            let was_at_login = |name: &str| at_login.contains(&name.to_lowercase());
             let mut names = Vec::new();
             for id in &old.groups {
                 let group = store.shared::<Group>(id).await?;
                 let alias = group.and_then(|group| group.alias.clone());
                 let kept = alias
-                    .filter(|it| it.mount_accessor == mount_accessor && it.changed <= issued_ms);
+                    .filter(|it| it.mount_accessor == mount_accessor)
+                    .filter(|it| it.changed <= issued_ms || was_at_login(&it.name));
                 names.extend(kept.map(|alias| alias.name));
             }
             names

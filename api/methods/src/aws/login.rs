@@ -88,10 +88,7 @@ async fn iam_login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
         full: (!arn.is_role).then(|| said.clone()),
     };
     if role.needs_path(&who) {
-        let account = Account::load(cx, arn.account).await?;
-        let full = iam::full_arn(cx, &account, &arn, id).await;
-        let why = "the path of the IAM role cannot be looked up";
-        who.full = Some(full.map_err(|error| error.for_login(why))?);
+        who.full = Some(full_arn(cx, &arn, id).await?);
     }
     let mut grant = cloud::grant(cx, name, &role, &who)?;
     let mut known = texts([
@@ -136,6 +133,13 @@ async fn iam_login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
     })
 }
 
+/// The ARN, with its path, of the IAM role whose unique ID is `id`.
+async fn full_arn(cx: Cx<'_>, arn: &Arn<'_>, id: &str) -> Result<String, Failure> {
+    let account = Account::load(cx, arn.account).await?;
+    let full = iam::full_arn(cx, &account, arn, id).await;
+    full.map_err(|error| error.for_login("the path of the IAM role cannot be looked up"))
+}
+
 /// What a login has stored with its token.
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct AwsRenewal {
@@ -165,7 +169,14 @@ pub(super) async fn renew(cx: Cx<'_>, kept: AwsRenewal) -> Result<TokenSettings,
     } else {
         let unreadable =
             |_| Failure::Internal("the login data stored with the token cannot be read".to_owned());
-        role.admit(&record::decode(kept.client.as_bytes()).map_err(unreadable)?)?;
+        let mut who: Principal = record::decode(kept.client.as_bytes()).map_err(unreadable)?;
+        // The token was imported, or the role's bounds have changed.
+        let canonical = who.canonical.clone();
+        if let Some(arn) = Arn::parse(&canonical).filter(|_| role.needs_path(&who)) {
+            let full = Box::pin(full_arn(cx, &arn, &who.id)).await?;
+            who.full = Some(full);
+        }
+        role.admit(&who)?;
         if role.infers_instance() {
             require(
                 instance.region == role.inferred_aws_region,

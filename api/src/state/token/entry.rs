@@ -71,7 +71,7 @@ pub struct TokenEntry {
     /// What the auth method wants to know when it is renewed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub internal: BTreeMap<String, String>,
-    /// Of an imported token: the group aliases of its login, which a renewal applies again.
+    /// Of an imported token: the group aliases of its login. A renewal keeps the entity in their groups, but adds it to none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub group_aliases: Vec<String>,
 }

@@ -1,9 +1,13 @@
-//! Vault's server-side-consistent form of a service token, which the holders of imported tokens present.
+//! Vault's long forms of a token, which the holders of imported tokens present.
 //!
-//! It is `hvs.` and the base64url of the protobuf message `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it
+//! The server-side-consistent form is `hvs.` and the base64url of the protobuf message `{1 version, 2 MAC, 3 {1 token ID, 2 index, 3 epoch}}`. The MAC is not checked: it
 //! only protects the index and the epoch, which mean nothing here, and Vault too accepts the ID without it.
+//!
+//! A wrapping token can be a JWT whose `jti` is the ID. Its signature is not checked either: whoever holds the JWT can read the ID.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64_URL};
+use serde::Deserialize;
+use strongroom_kit::Secret;
 use zeroize::Zeroizing;
 
 use super::{PREFIX, TOKEN_LEN};
@@ -11,9 +15,32 @@ use super::{PREFIX, TOKEN_LEN};
 /// Characters. Vault's have at most 120.
 const MAX_LEN: usize = 200;
 const MAC_LEN: u8 = 32;
+/// `{"alg":"ES512","typ":"JWT"}`.
+const JWT_HEADER: &str = "eyJhbGciOiJFUzUxMiIsInR5cCI6IkpXVCJ9.";
+/// Characters. Vault's have about 450.
+const MAX_JWT_LEN: usize = 2048;
 
-/// The token ID inside `token`; `None` if that is not in the long form.
+#[derive(Deserialize)]
+struct Claims {
+    jti: Secret,
+    r#type: String,
+}
+
+/// The token ID in a wrapping token in JWT format, given what follows its header.
+fn wrapping_id(rest: &str) -> Option<Zeroizing<String>> {
+    let (claims, _signature) = rest.split_once('.')?;
+    let claims = Zeroizing::new(BASE64_URL.decode(claims).ok()?);
+    let claims: Claims = serde_json::from_slice(&claims).ok()?;
+    (claims.r#type == "wrapping").then(|| Zeroizing::new(claims.jti.reveal().to_owned()))
+}
+
+/// The token ID inside `token`; `None` if that is not in a long form.
 pub(super) fn inner_id(token: &str) -> Option<Zeroizing<String>> {
+    if let Some(rest) = token.strip_prefix(JWT_HEADER)
+        && token.len() <= MAX_JWT_LEN
+    {
+        return wrapping_id(rest);
+    }
     if token.len() <= TOKEN_LEN || token.len() > MAX_LEN {
         return None;
     }
@@ -36,6 +63,15 @@ mod tests {
 
     /// From a development server of Vault 2.0.1.
     const LONG: &str = "hvs.CAESINZ2R7gkcQgIQUp5eVTrP3W3w1A_wZ8H7FGyY2awq4WjGh4KHGh2cy5laGMyYXRWWVBYcXFCYUNDdGJobllXWmw";
+
+    #[test]
+    fn only_a_wrapping_jwt_has_an_inner_id() {
+        let jwt = |claims: &str| format!("{JWT_HEADER}{}.c2ln", BASE64_URL.encode(claims));
+        let id = inner_id(&jwt(r#"{"addr":"","jti":"hvs.a","type":"wrapping"}"#));
+        assert_eq!(id.unwrap().as_str(), "hvs.a");
+        assert_eq!(inner_id(&jwt(r#"{"jti":"hvs.a","type":"other"}"#)), None);
+        assert_eq!(inner_id(&jwt("[")), None);
+    }
 
     #[test]
     fn only_a_whole_long_form_has_an_inner_id() {

@@ -63,8 +63,6 @@ impl Core {
             Some(renewed) => (Some(renewed.settings), renewed.group_aliases),
             None => (None, None),
         };
-        let groups =
-            groups.or_else(|| Some(entry.group_aliases.clone()).filter(|it| !it.is_empty()));
         self.refresh_groups(&mounts, mount, entry, groups).await?;
         let settings = settings.transpose()?;
         let settings = settings.unwrap_or_else(|| TokenSettings {
@@ -92,7 +90,8 @@ impl Core {
         };
         let rows = MountRows::new(self.storage(), identities);
         let store = Transaction::new(&rows);
-        let login = (mount.accessor.as_str(), entry.issued_ms);
+        let at_login = entry.group_aliases.as_slice();
+        let login = (mount.accessor.as_str(), entry.issued_ms, at_login);
         if identity::refresh_groups(&store, &entry.entity_id, login, group_aliases).await? {
             let mut batch = self.gather_login(&rows, store.finish()).await?;
             rights::changed(&mut batch);

@@ -90,9 +90,9 @@ impl Entry {
         source: &Source,
         namespace: &Namespace,
     ) -> Result<Mount, Problem> {
-        if self.rest.take::<bool>("tainted")?
-            || self.rest.take::<String>("mount_state")? == "unmounting"
-        {
+        // Vault leaves it at `unmounting` after a completed move.
+        self.rest.ignore(&["mount_state"]);
+        if self.rest.take::<bool>("tainted")? {
             return Err(Problem::new(
                 "it was being disabled or moved; let the source finish that, and take another snapshot",
             ));

@@ -12,8 +12,9 @@ mod roles;
 mod tests;
 mod tree;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
+use serde_json::Value;
 use strongroom_api::import::{Credential, ImportedToken};
 
 use self::{
@@ -24,7 +25,7 @@ use crate::{
     Effect, Error, Item,
     error::Problem,
     job::{Context, Job, SourceMount, SourceNamespace},
-    source::{Fate, Folder},
+    source::{Fate, Folder, object::Object},
 };
 
 const TOKENS: &str = "sys/token/id/";
@@ -136,7 +137,7 @@ impl<'j, 'a> Store<'j, 'a> {
     }
 
     fn read_tokens(&self) -> Result<Vec<Token<'j>>, Error> {
-        let mut tokens = Vec::new();
+        let (mut tokens, mut are_all_read) = (Vec::new(), true);
         for namespace in self.namespaces {
             let folder = self.folder(namespace, TOKENS);
             for name in folder.names("") {
@@ -148,6 +149,7 @@ impl<'j, 'a> Store<'j, 'a> {
                         verdict: verdict.without_entry(),
                     }),
                     Err(Problem::Record(reason)) => {
+                        are_all_read = false;
                         folder.mark(name, Fate::Reported);
                         let (mount, subject) = (token_mount(namespace), format!("id/{name}"));
                         self.context
@@ -157,7 +159,51 @@ impl<'j, 'a> Store<'j, 'a> {
                 }
             }
         }
+        self.refuse_doubtful_orphans(&mut tokens, are_all_read)?;
         Ok(tokens)
+    }
+
+    /// The source accepts a token whose parent is gone, and its tidy operation makes it an orphan. But a parent that cannot be read is not
+    /// gone, and while the parent's lease remains, the source will revoke the token with that.
+    fn refuse_doubtful_orphans(
+        &self,
+        tokens: &mut [Token<'_>],
+        are_all_read: bool,
+    ) -> Result<(), Error> {
+        let ids: HashSet<&str> = tokens.iter().map(|it| it.header.id.reveal()).collect();
+        let mut by_missing_parent: HashMap<&str, Vec<usize>> = HashMap::new();
+        for (at, token) in tokens.iter().enumerate() {
+            let parent = token.header.parent.reveal();
+            let is_valid = matches!(token.verdict, Verdict::Valid(()));
+            if is_valid && !parent.is_empty() && !ids.contains(parent) {
+                by_missing_parent.entry(parent).or_default().push(at);
+            }
+        }
+        if by_missing_parent.is_empty() {
+            return Ok(());
+        }
+        let mut doubtful: Vec<usize> = Vec::new();
+        if are_all_read {
+            for namespace in self.namespaces {
+                let leases = self.folder(namespace, LEASES);
+                for name in leases.names("") {
+                    let value = leases.get(name)?.unwrap_or_default();
+                    let lease = Object::parse(&value).unwrap_or_default();
+                    let owner = lease.peek("auth").and(lease.peek("client_token"));
+                    let owner = owner.and_then(Value::as_str).unwrap_or_default();
+                    doubtful.extend(by_missing_parent.remove(owner).unwrap_or_default());
+                }
+            }
+        } else {
+            doubtful.extend(by_missing_parent.into_values().flatten());
+        }
+        for at in doubtful {
+            if let Some(token) = tokens.get_mut(at) {
+                let reason = "its parent is being revoked or cannot be read";
+                token.verdict = Verdict::Unsupported(reason.to_owned());
+            }
+        }
+        Ok(())
     }
 
     fn send_token(
@@ -193,10 +239,6 @@ impl<'j, 'a> Store<'j, 'a> {
                     let mount = self.mount(&valid.entry.path);
                     let mount = mount.map_or("auth/token/", |it| it.target.path.as_str());
                     changes.add(mount, "tokens", reason);
-                }
-                if header.is_wrapping {
-                    let reason = "a wrapping token that was requested in JWT format works only as the value of its jti claim";
-                    changes.add(&token_mount(namespace), "wrapping tokens", reason);
                 }
                 let parent = tree.parent(at).map(|it| it.header.id.clone());
                 if parent.is_none() && !header.parent.reveal().is_empty() {

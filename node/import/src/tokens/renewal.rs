@@ -10,7 +10,9 @@ use strongroom_kit::fields::Texts;
 use crate::{error::Problem, source::object::Object};
 
 const NOT_RENEWABLE: &str = "they stay valid until they expire, but cannot be renewed; their clients must then log in again";
-const AWS: &str = "if a role's bound_iam_principal_arn has a wildcard after part of a role's name or path, its tokens cannot be renewed; their clients must log in again";
+const AZURE: &str =
+    "if a role has bound_locations, its tokens cannot be renewed; their clients must log in again";
+const GCP: &str = "a renewal does not check that the service account or instance still exists; if a role has bound_labels or bound_instance_groups, its tokens cannot be renewed, and their clients must log in again";
 const LDAP: &str =
     "passwords are not imported, so a renewal looks the user up, which needs binddn or discoverdn";
 
@@ -22,6 +24,8 @@ struct GroupAlias {
 /// What the source kept of a login.
 struct Login<'e> {
     internal: Object,
+    /// The name of its entity alias.
+    alias: String,
     entry: &'e TokenEntry,
 }
 
@@ -31,19 +35,22 @@ pub(super) fn prepare(
     mut auth: Object,
     entry: &mut TokenEntry,
 ) -> Result<Option<&'static str>, Problem> {
+    let aliases: Vec<Option<GroupAlias>> = auth.take("group_aliases")?;
+    entry.group_aliases = aliases.into_iter().flatten().map(|it| it.name).collect();
     let login = Login {
         internal: auth.object("internal_data")?,
+        alias: auth.object("alias")?.take("name")?,
         entry: &*entry,
     };
     let Some(internal) = login.internal_for(kind) else {
         entry.renewable = false;
+        entry.group_aliases.clear();
         return Ok(Some(NOT_RENEWABLE));
     };
     entry.internal = internal;
-    let aliases: Vec<Option<GroupAlias>> = auth.take("group_aliases")?;
-    entry.group_aliases = aliases.into_iter().flatten().map(|it| it.name).collect();
     Ok(match kind {
-        "aws" if entry.internal.contains_key("client") => Some(AWS),
+        "azure" => Some(AZURE),
+        "gcp" => Some(GCP),
         "ldap" => Some(LDAP),
         _ => None,
     })
@@ -73,7 +80,7 @@ impl Login<'_> {
         names.join(",")
     }
 
-    /// `None` if something is missing. For Azure and GCP, the source does not keep all that a role's bounds are checked against.
+    /// `None` if something is missing, and for GitHub, whose tokens Strongroom never renews.
     fn internal_for(&self, kind: &str) -> Option<Texts> {
         let policies = self.policies();
         let policies = policies.as_str();
@@ -99,8 +106,54 @@ impl Login<'_> {
                 ]))
             }
             "aws" => self.aws(policies),
+            "azure" if !self.alias.is_empty() => self.cloud(&self.azure_principal(), policies),
+            "gcp" => self.cloud(&self.gcp_workload()?, policies),
             _ => None,
         }
+    }
+
+    /// The role's bounds are checked against `client`. What the source did not keep is empty there, and fits no bound.
+    fn cloud(&self, client: &Value, policies: &str) -> Option<Texts> {
+        Some(texts([
+            ("role", self.field("role")?),
+            ("client", client.to_string().as_str()),
+            ("policies", policies),
+        ]))
+    }
+
+    fn azure_principal(&self) -> Value {
+        let text = |name: &str| self.metadata(name).unwrap_or_default();
+        json!({
+            "id": self.alias,
+            "groups": self.entry.group_aliases,
+            "subscription": text("subscription_id"),
+            "resource_group": text("resource_group_name"),
+            "machine": "",
+            "scale_set": text("vmss_name"),
+        })
+    }
+
+    /// `None` without the account's ID, which the source needs for a renewal too.
+    fn gcp_workload(&self) -> Option<Value> {
+        let text = |name: &str| self.metadata(name).unwrap_or_default();
+        let account_id = self.metadata("service_account_id")?;
+        // Strongroom takes an account ID to mean that Google has signed the login.
+        let is_instance = !text("instance_id").is_empty();
+        let (account_id, project) = if is_instance {
+            (account_id, text("project_id"))
+        } else {
+            ("", "")
+        };
+        Some(json!({
+            "email": text("service_account_email"),
+            "account_id": account_id,
+            "instance_id": text("instance_id"),
+            "zone": text("zone"),
+            "instance_name": text("instance_name"),
+            "instance_created": text("instance_creation_timestamp"),
+            "instance_project": project,
+            "project_number": text("project_number"),
+        }))
     }
 
     fn aws(&self, policies: &str) -> Option<Texts> {

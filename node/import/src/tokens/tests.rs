@@ -29,6 +29,8 @@ fn convert(records: Records) -> Converted {
     let mounts = [
         ("auth/token/", "token", "sys/token/"),
         ("auth/ldap/", "ldap", "auth/ldap/"),
+        ("auth/azure/", "azure", "auth/azure/"),
+        ("auth/gcp/", "gcp", "auth/gcp/"),
         ("mq/", "rabbitmq", "logical/mq/"),
     ];
     let mounts = mounts.map(|(path, kind, folder)| SourceMount {
@@ -76,8 +78,10 @@ fn token(name: &str, expires: &str, fields: &Value) -> Records {
     for (field, value) in fields.as_object().unwrap() {
         entry[field] = value.clone();
     }
-    let auth = json!({"renewable": true, "internal_data": {"password": "hunter2"}});
-    let lease = json!({"expire_time": expires, "auth": auth});
+    let auth = json!({
+        "renewable": true, "internal_data": {"password": "hunter2"}, "alias": {"name": "oid"}, "group_aliases": [{"name": "team"}],
+    });
+    let lease = json!({"client_token": entry["id"], "expire_time": expires, "auth": auth});
     let path = entry["path"].as_str().unwrap();
     vec![
         (format!("sys/token/id/h{name}"), entry.to_string()),
@@ -111,6 +115,41 @@ fn a_token_that_is_not_imported_takes_its_descendants_with_it() {
     let expected = ["a", "b", "c"].map(|it| format!("token with accessor {it}"));
     assert_eq!(subjects.collect::<Vec<_>>(), expected);
     assert!(!format!("{:?}", converted.not_imported).contains("hvs."));
+}
+
+#[test]
+fn a_token_becomes_an_orphan_only_if_nothing_is_left_of_its_parent() {
+    let child = token("child", FUTURE, &json!({"parent": "hvs.parent"}));
+    let converted = convert(child.clone());
+    assert!(converted.tokens[0].parent.is_none());
+    let only_lease = token("parent", PAST, &json!({}))[1..].to_vec();
+    let unreadable = token("parent", FUTURE, &json!({"policies": 1}))[..1].to_vec();
+    for parent in [only_lease, unreadable] {
+        let converted = convert([child.clone(), parent].concat());
+        assert!(converted.tokens.is_empty());
+        let mut subjects = converted.not_imported.iter().map(|it| it.subject.as_str());
+        assert!(subjects.any(|it| it == "token with accessor child"));
+    }
+}
+
+#[test]
+fn azure_and_gcp_tokens_keep_what_bounds_are_checked_against() {
+    let client = |kind: &str, meta: Value| -> Option<Value> {
+        let fields = json!({"path": format!("auth/{kind}/login"), "meta": meta});
+        let entry = convert(token("a", FUTURE, &fields)).tokens.remove(0).entry;
+        let client = || serde_json::from_str(&entry.internal["client"]).unwrap();
+        entry.renewable.then(client)
+    };
+    let meta = json!({"role": "web", "subscription_id": "s", "resource_group_name": "g", "vmss_name": "v"});
+    let expected = json!({"id": "oid", "groups": ["team"], "subscription": "s", "resource_group": "g", "machine": "", "scale_set": "v"});
+    assert_eq!(client("azure", meta), Some(expected));
+    let mut meta = json!({"role": "web", "service_account_id": "7", "project_id": "p"});
+    assert_eq!(client("gcp", meta.clone()).unwrap()["account_id"], "");
+    meta["instance_id"] = json!("1");
+    let instance = client("gcp", meta).unwrap();
+    assert_eq!(instance["account_id"], "7");
+    assert_eq!(instance["instance_project"], "p");
+    assert_eq!(client("gcp", json!({"role": "web"})), None);
 }
 
 #[test]
