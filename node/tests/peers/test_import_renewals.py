@@ -79,7 +79,7 @@ def fill(source, directory, url):
     source.write("sys/auth/ldap", type="ldap")
     source.write("auth/ldap/config", url=directory, discoverdn=True, userdn="dc=bank", userattr="uid", groupdn="ou=groups,dc=bank", **TOKEN)
     external_group(source, "ldap", "DBA")
-    tokens["ldap"] = source.log_in("auth/ldap/login/Ada", password="hers")
+    tokens["ldap"] = source.log_in("auth/ldap/login/ada", password="hers")
 
     source.write("sys/auth/aws", type="aws")
     source.write("auth/aws/config/client", access_key="a", secret_key="b", sts_endpoint=url, iam_endpoint=url, sts_region="us-east-1")
