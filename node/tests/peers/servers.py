@@ -139,15 +139,17 @@ def slapd(entries, port, settings="", urls=""):
 
 @contextmanager
 def stand_in(answer, tls=None):
-    """Gives the URL of a server that asks `answer(request)` for status and body: bytes, or what becomes JSON."""
+    """Gives the URL of a server that asks `answer(request)` for status and body: bytes, or what becomes JSON. Headers may follow."""
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
             self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-            status, body = answer(self)
+            status, body, *headers = answer(self)
             body = body if isinstance(body, bytes) else json.dumps(body).encode()
             self.send_response(status)
             self.send_header("Content-Length", len(body))
+            for name, value in dict(*headers).items():
+                self.send_header(name, value)
             self.end_headers()
             self.wfile.write(body)
 

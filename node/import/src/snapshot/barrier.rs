@@ -13,6 +13,8 @@ use crate::{
 };
 
 pub(super) const KEYRING: &str = "core/keyring";
+/// The parts of a large write that was not committed: it was in progress, or a leader change interrupted it.
+const CHUNKS: &str = "raftchunking/";
 /// Bytes.
 pub(super) const NONCE: usize = 12;
 
@@ -115,7 +117,8 @@ impl Values for Barrier {
     fn read(&self, path: &str, place: Place) -> Result<Text, Error> {
         let value = self.spool.read(place)?;
         // What a sealed server needs is outside the barrier: seal configuration, locks, the cluster's name, backups of shares.
-        if path.starts_with("core/") && !is_encrypted(&value) {
+        let may_be_outside = path.starts_with("core/") || path.starts_with(CHUNKS);
+        if may_be_outside && !is_encrypted(&value) {
             return Ok(Text::new(value));
         }
         self.decrypt(path, &value)

@@ -20,8 +20,6 @@ const MAX_PATH: usize = 32 << 10;
 const MAX_INDEX: usize = 2 << 30;
 /// Bytes of the longest varint.
 const MAX_VARINT: u64 = 10;
-/// Where the parts of a large write are kept until its last one is committed.
-const CHUNKS: &str = "raftchunking/";
 
 #[derive(prost::Message)]
 pub(super) struct StoredRecord {
@@ -54,12 +52,6 @@ impl State {
     /// Refuses records that no key would open.
     pub(super) fn require_supported(&self) -> Result<(), Error> {
         let entries = self.entries.iter();
-        if let Some(chunks) = summary(entries.clone().filter(|it| it.path.starts_with(CHUNKS))) {
-            return Err(Error::Unsupported(format!(
-                "the snapshot contains parts of an unfinished large write ({chunks}): take a new snapshot. If a leader change left them \
-                 behind, first write a secret larger than 512 KiB"
-            )));
-        }
         if let Some(wrapped) = summary(entries.filter(|it| it.is_seal_wrapped)) {
             return Err(Error::Unsupported(format!(
                 "the snapshot contains seal-wrapped records of Vault Enterprise, which cannot be imported ({wrapped})"

@@ -93,7 +93,6 @@ fn a_record_that_does_not_open_stops_the_import() {
         ("sys/a", b"{}".to_vec(), "\"sys/a\" cannot be decrypted"),
         ("sys/a", wrapped.clone(), "(1 in all: \"sys/a\")"),
         ("core/keyring", wrapped, "seal-wrapped"),
-        ("raftchunking/1/0", b"{}".to_vec(), "unfinished large write"),
         (CONFIG, seal("pkcs11"), "\"pkcs11\" seal"),
         (CONFIG, seal("transit"), "seal migration"),
     ] {
@@ -101,6 +100,14 @@ fn a_record_that_does_not_open_stops_the_import() {
         records.insert(path.to_owned(), value);
         assert_refused(&file(&records), expected);
     }
+}
+
+#[test]
+fn parts_of_an_uncommitted_write_do_not_stop_the_import() {
+    let (mut records, path) = (records(), "raftchunking/1/0");
+    records.insert(path.to_owned(), br#"{"OpNum":1}"#.to_vec());
+    let source = open(&file(&records)).unwrap();
+    assert_eq!(read(&source, path), records[path]);
 }
 
 #[test]
