@@ -5,7 +5,10 @@ import hashlib
 import io
 import json
 import os
+import subprocess
+import sys
 import tarfile
+from pathlib import Path
 
 import pytest
 import requests
@@ -112,6 +115,27 @@ def test_unusable_shares_are_refused(shamir):
     assert_refused(dry_run(snapshot, shares[:1] * 2), "already provided")
     assert_refused(dry_run(snapshot, ["no share"]), "key 1 is not valid")
     assert_refused(dry_run(snapshot, seal=stanza("static")), "omit -from-seal")
+
+
+def test_shares_are_prompted_at_a_terminal(shamir):
+    snapshot, (first, second) = shamir["rotated"]
+    command = f"{os.environ['STRONGROOM_BIN']} operator import -dry-run"
+
+    def typed(line, *answers):
+        terminal = Path(__file__).parents[1] / "docs/terminal.py"
+        done = subprocess.run([sys.executable, terminal, line, *answers], capture_output=True, text=True, check=False)
+        assert first not in done.stdout
+        return done.returncode, done.stdout
+
+    code, shown = typed(f"{command} {snapshot}", first[:-4], first, first, second)
+    assert code == 0 and "That key is not valid" in shown and "That key was already provided" in shown, shown
+    code, shown = typed(f"{command} {snapshot}", "a", "b", "c")
+    assert code == 1 and "unseal key 1 is not valid" in shown, shown
+    piped = f"cat {snapshot} | {command} /dev/stdin"
+    code, shown = typed(piped, first, second)
+    assert code == 0, shown
+    detached = subprocess.run(["bash", "-c", piped], start_new_session=True, capture_output=True, text=True, check=False)
+    assert_refused(detached, "standard input is the snapshot")
 
 
 def test_an_unknown_version_is_refused(shamir):

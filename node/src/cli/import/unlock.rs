@@ -53,7 +53,7 @@ fn read_and_open(
     let sha256 = snapshot.sha256().to_owned();
     let source = match (snapshot.seal(), from_seal) {
         (SourceSeal::Shamir { threshold }, None) => {
-            let key = shares::ask(threshold).map_err(Error::WrongKey)?;
+            let key = shares::ask(threshold, &file).map_err(Error::WrongKey)?;
             snapshot.open(&Key::Shamir(&key))
         }
         (SourceSeal::Shamir { .. }, Some(_)) => Err(Error::WrongKey(

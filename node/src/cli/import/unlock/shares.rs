@@ -3,7 +3,7 @@
 use std::{
     fs::File,
     io::{self, IsTerminal as _, Read},
-    os::fd::AsFd as _,
+    os::{fd::AsFd as _, unix::fs::MetadataExt as _},
 };
 
 use strongroom_kit::encoding;
@@ -14,23 +14,34 @@ use zeroize::Zeroizing;
 const MAX_INPUT: usize = 1024;
 /// Bytes of the key. One of several shares has one more.
 const KEY: usize = 32;
+/// How often a mistyped key is asked for again.
+const RETRIES: u8 = 2;
 
 type Bytes = Zeroizing<Vec<u8>>;
 
 /// Reads `threshold` shares and combines them.
-pub(super) fn ask(threshold: u8) -> Result<SecretBytes, String> {
-    if io::stdin().is_terminal() {
-        return collect(threshold, |number| {
-            let prompt =
-                format!("Unseal key {number} of {threshold} of the source (will be hidden): ");
-            let typed = rpassword::prompt_password(prompt)?;
-            Ok(Some(Zeroizing::new(typed.into_bytes())))
-        });
-    }
+pub(super) fn ask(threshold: u8, snapshot: &File) -> Result<SecretBytes, String> {
     // Not through `Stdin`: its buffer is never wiped, and another thread may hold its lock.
     let input = io::stdin().as_fd().try_clone_to_owned();
     let mut input = File::from(input.map_err(|error| unreadable(&error))?);
-    collect(threshold, |_| line(&mut input))
+    if is_same_file(&input, snapshot) {
+        File::open("/dev/tty").map_err(|_| {
+            "the unseal keys cannot be read: standard input is the snapshot, and there is no terminal"
+        })?;
+    } else if !input.is_terminal() {
+        return collect(threshold, 0, |_, _| line(&mut input));
+    }
+    collect(threshold, RETRIES, |number, mistake| {
+        let prompt =
+            format!("{mistake}Unseal key {number} of {threshold} of the source (will be hidden): ");
+        let typed = rpassword::prompt_password(prompt)?;
+        Ok(Some(Zeroizing::new(typed.into_bytes())))
+    })
+}
+
+fn is_same_file(one: &File, other: &File) -> bool {
+    let id = |file: &File| file.metadata().ok().map(|it| (it.dev(), it.ino()));
+    id(one).is_some_and(|one| Some(one) == id(other))
 }
 
 fn unreadable(error: &io::Error) -> String {
@@ -52,27 +63,34 @@ fn line(input: &mut dyn Read) -> io::Result<Option<Bytes>> {
     Err(io::Error::other("a line is too long"))
 }
 
+/// `next` gets the number of the key and, for a retry, a line that explains it.
 fn collect(
     threshold: u8,
-    mut next: impl FnMut(u8) -> io::Result<Option<Bytes>>,
+    retries: u8,
+    mut next: impl FnMut(u8, &str) -> io::Result<Option<Bytes>>,
 ) -> Result<SecretBytes, String> {
     let len = KEY + usize::from(threshold > 1);
     let mut shares: Vec<Bytes> = Vec::new();
     for number in 1..=threshold {
-        let Some(text) = next(number).map_err(|error| unreadable(&error))? else {
-            return Err(format!(
-                "too few unseal keys: the snapshot needs {threshold}, one on each line, and standard input has {}",
-                shares.len()
-            ));
+        let (mut left, mut mistake) = (retries, String::new());
+        let share = loop {
+            let Some(text) = next(number, &mistake).map_err(|error| unreadable(&error))? else {
+                return Err(format!(
+                    "too few unseal keys: the snapshot needs {threshold}, one on each line, and standard input has {}",
+                    shares.len()
+                ));
+            };
+            let why = match decode(&text, len) {
+                Some(share) if !shares.contains(&share) => break share,
+                Some(_) => "was already provided".to_owned(),
+                None => format!("is not valid: it must be {len} bytes in base64 or hexadecimal"),
+            };
+            if left == 0 {
+                return Err(format!("unseal key {number} {why}"));
+            }
+            left -= 1;
+            mistake = format!("That key {why}.\n");
         };
-        let share = decode(&text, len).ok_or_else(|| {
-            format!(
-                "unseal key {number} is not valid: it must be {len} bytes in base64 or hexadecimal"
-            )
-        })?;
-        if shares.contains(&share) {
-            return Err(format!("unseal key {number} was already provided"));
-        }
         shares.push(share);
     }
     let key = combine(&shares, threshold);
@@ -99,7 +117,7 @@ mod tests {
 
     fn key(threshold: u8, input: &str) -> Result<Vec<u8>, String> {
         let mut input = input.as_bytes();
-        collect(threshold, |_| line(&mut input)).map(|key| key.to_vec())
+        collect(threshold, 0, |_, _| line(&mut input)).map(|key| key.to_vec())
     }
 
     #[test]
