@@ -148,6 +148,8 @@ def test_a_damaged_file_is_refused(shamir, tmp_path):
     for length in [len(whole) // 2, len(whole) - 1]:
         other.write_bytes(whole[:length])
         assert_refused(dry_run(other), "truncated")
+    other.write_bytes(whole + shamir["single"][0].read_bytes())
+    assert_refused(dry_run(other), "was appended")
     change = replacing("state.bin", b"/old", b"/olf")
     assert_refused(dry_run(repacked(snapshot, other, change, new_sums=False)), "do not match SHA256SUMS")
     assert_refused(dry_run(repacked(snapshot, other, change), shares), "altered", "SHA256SUMS.sealed")

@@ -82,12 +82,29 @@ pub(super) fn read(file: &mut dyn Read, progress: &mut dyn FnMut(u64)) -> Result
     let archive = members(&mut tar);
     if !matches!(archive, Err(Error::Io(_))) {
         // Verifies the gzip trailer. Damage explains any other error, so it is reported first.
-        io::copy(&mut tar, &mut io::sink()).map_err(unreadable)?;
+        let is_padding = is_only_zeros(&mut tar).map_err(unreadable)?;
+        if archive.is_ok() && !is_padding {
+            return Err(damaged("another snapshot or other data was appended to it"));
+        }
     }
     Ok(Archive {
         sha256: tar.into_inner().into_inner().finish(),
         ..archive?
     })
+}
+
+/// Reads `rest` to its end.
+fn is_only_zeros(rest: &mut dyn Read) -> io::Result<bool> {
+    let (mut rest, mut is_zero) = (BufReader::new(rest), true);
+    loop {
+        let bytes = rest.fill_buf()?;
+        let len = bytes.len();
+        if len == 0 {
+            return Ok(is_zero);
+        }
+        is_zero = is_zero && bytes.iter().all(|byte| *byte == 0);
+        rest.consume(len);
+    }
 }
 
 fn members(tar: &mut dyn Read) -> Result<Archive, Error> {

@@ -64,6 +64,11 @@ fn a_removed_record_is_noticed_even_with_new_checksums() {
 }
 
 #[test]
+fn two_snapshots_in_one_file_are_refused() {
+    assert_refused(&file(&records()).repeat(2), "was appended");
+}
+
+#[test]
 fn other_files_are_named() {
     assert_refused(b"", "not a gzip file");
     assert_refused(&gzip(b"text"), "not a Raft snapshot");
