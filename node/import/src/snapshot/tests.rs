@@ -64,6 +64,11 @@ fn a_removed_record_is_noticed_even_with_new_checksums() {
 }
 
 #[test]
+fn two_snapshots_in_one_file_are_refused() {
+    assert_refused(&file(&records()).repeat(2), "was appended");
+}
+
+#[test]
 fn other_files_are_named() {
     assert_refused(b"", "not a gzip file");
     assert_refused(&gzip(b"text"), "not a Raft snapshot");
@@ -93,7 +98,6 @@ fn a_record_that_does_not_open_stops_the_import() {
         ("sys/a", b"{}".to_vec(), "\"sys/a\" cannot be decrypted"),
         ("sys/a", wrapped.clone(), "(1 in all: \"sys/a\")"),
         ("core/keyring", wrapped, "seal-wrapped"),
-        ("raftchunking/1/0", b"{}".to_vec(), "unfinished large write"),
         (CONFIG, seal("pkcs11"), "\"pkcs11\" seal"),
         (CONFIG, seal("transit"), "seal migration"),
     ] {
@@ -101,6 +105,14 @@ fn a_record_that_does_not_open_stops_the_import() {
         records.insert(path.to_owned(), value);
         assert_refused(&file(&records), expected);
     }
+}
+
+#[test]
+fn parts_of_an_uncommitted_write_do_not_stop_the_import() {
+    let (mut records, path) = (records(), "raftchunking/1/0");
+    records.insert(path.to_owned(), br#"{"OpNum":1}"#.to_vec());
+    let source = open(&file(&records)).unwrap();
+    assert_eq!(read(&source, path), records[path]);
 }
 
 #[test]
