@@ -205,7 +205,7 @@ async fn batches_are_applied_once_and_in_order() {
     }
     lab.cluster.fail_next_commits(&[Fault::TooLarge]);
     let large = send(&lab, &id, 2, &[policy(&sys, "d")]).await;
-    assert_refused(&large, 413, "\"sys/\" is too large; raise max_entry_size");
+    assert_refused(&large, 413, "\"sys/\" is too large: it exceeds 4 MiB");
     assert_refused(&finish(&lab, &id, 5).await, 400, "6 are stored");
     for _ in 0..2 {
         assert_eq!(finish(&lab, &id, 6).await.code(), 200);

@@ -3,12 +3,14 @@
 import hashlib
 import json
 from types import SimpleNamespace
+from urllib.parse import unquote
 
 import pytest
 from importing import empty_target, raft_server, run_import
 from servers import Refused, stand_in, wait_for
 
 SECRET = "a-value-that-no-log-may-hold"
+LARGEST = 1_048_400
 
 
 @pytest.fixture(scope="module")
@@ -17,7 +19,7 @@ def estate(tmp_path_factory):
     calls = []
 
     def rabbitmq(request):
-        calls.append((request.command, request.path))
+        calls.append((request.command, unquote(request.path)))
         return 204, b""
 
     folder = tmp_path_factory.mktemp("import")
@@ -103,3 +105,14 @@ def test_the_import_is_audited_without_plaintext_and_keeps_audit_salts(target, e
     assert not any(request.get("data") for request in batches)
     assert SECRET not in log.read_text()
     assert target.write("sys/audit-hash/old", input=SECRET)["data"]["hash"] == estate.hashed
+
+
+def test_the_largest_secret_of_a_default_vault_is_imported(target, tmp_path):
+    value = "x" * LARGEST
+    with raft_server("vault") as source:
+        source.write("sys/mounts/kv", type="kv")
+        source.write("kv/large", v=value)
+        estate = SimpleNamespace(snapshot=source.save_snapshot(tmp_path / "source.snap"), shares=source.shares)
+    load(target, estate, "-dry-run")
+    load(target, estate)
+    assert target.read("kv/large")["v"] == value

@@ -1,4 +1,4 @@
-//! Stores a batch of items, in commands that fit `max_entry_size`.
+//! Stores a batch of items, in commands that fit `max_entry_size` unless a single item is larger.
 //!
 //! Invariant: each command records how many items are stored, so a retry continues behind them, under any leader.
 
@@ -201,8 +201,8 @@ impl Loader<'_> {
         // The layers follow from it.
         self.table.stays(&mut batch);
         match self.fence.advance(batch, &self.progress).await {
-            Err(Failure::EntryTooLarge(why)) => Err(Failure::EntryTooLarge(format!(
-                "{} is too large; raise max_entry_size on all nodes, and import again: {why}",
+            Err(Failure::EntryTooLarge(_)) => Err(Failure::EntryTooLarge(format!(
+                "{} is too large: it exceeds 4 MiB with encryption; -dry-run lists such records",
                 self.subject
             ))),
             outcome => outcome,

@@ -93,7 +93,7 @@ impl Fence<'_> {
         );
     }
 
-    /// Commits `batch` together with `progress`.
+    /// Commits `batch` together with `progress`. It may exceed `max_entry_size`: a record that fitted the source's can be larger here.
     pub(super) async fn advance(
         &mut self,
         mut batch: Batch,
@@ -102,8 +102,10 @@ impl Fence<'_> {
         self.check(&mut batch);
         progress.put(&mut batch)?;
         // The record, not the request ID, makes it happen once.
-        let id = self.request_id.fresh();
-        self.written_at = self.storage.commit(batch, &id, self.deadline).await?;
+        let (storage, id) = (self.storage, self.request_id.fresh());
+        self.written_at = storage
+            .commit_maintenance(batch, &id, self.deadline)
+            .await?;
         Ok(())
     }
 

@@ -2,14 +2,15 @@
 
 use std::collections::HashMap;
 
+use strongroom_api::import::Credential;
 use strongroom_import::{Effect, Error, Finding, Item, Options, Report, Sink, Source};
 
 use super::{conversion_failed, progress::Progress};
 use crate::cli::Failure;
 
-/// The default `max_entry_size`, less what encryption and the rest of a command add at most.
-const LARGEST_ROW: usize = (1 << 20) - (4 << 10);
-const TOO_LARGE: &str = "the record may exceed the default max_entry_size of 1 MiB, which stops an import; raise that setting on all nodes";
+/// The largest Raft entry, less what encryption and the rest of a command add at most.
+const LARGEST_ROW: usize = (4 << 20) - (4 << 10);
+const TOO_LARGE: &str = "the record may exceed 4 MiB with encryption, which stops an import; delete or split it on the source";
 
 struct Checker<'a, 'p> {
     /// Paths by UUID.
@@ -17,6 +18,19 @@ struct Checker<'a, 'p> {
     findings: Vec<Finding>,
     progress: &'a mut Progress<'p>,
     total: u64,
+}
+
+impl Checker<'_, '_> {
+    fn check_size(&mut self, uuid: &str, path: &str, len: usize) {
+        if path.len() + len > LARGEST_ROW {
+            self.findings.push(Finding {
+                effect: Effect::NotImported,
+                mount: self.mounts.get(uuid).cloned().unwrap_or_default(),
+                reason: TOO_LARGE.to_owned(),
+                subject: path.to_owned(),
+            });
+        }
+    }
 }
 
 impl Sink for Checker<'_, '_> {
@@ -27,16 +41,14 @@ impl Sink for Checker<'_, '_> {
             }
             Item::Row(row) => {
                 let len = row.value.as_ref().map_or(0, |value| value.len());
-                if row.path.len() + len > LARGEST_ROW {
-                    self.findings.push(Finding {
-                        effect: Effect::NotImported,
-                        mount: self.mounts.get(&row.mount).cloned().unwrap_or_default(),
-                        reason: TOO_LARGE.to_owned(),
-                        subject: row.path,
-                    });
+                self.check_size(&row.mount, &row.path, len);
+            }
+            Item::Credential(credential) => {
+                if let Credential::Cubbyhole(secret) = &*credential {
+                    self.check_size(&secret.mount, &secret.path, secret.value.reveal().len());
                 }
             }
-            Item::Credential(_) | Item::AuditDevice(_) | Item::AuditedHeader { .. } => {}
+            Item::AuditDevice(_) | Item::AuditedHeader { .. } => {}
         }
         Ok(())
     }

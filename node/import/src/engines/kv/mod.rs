@@ -55,7 +55,7 @@ fn put(job: &Job<'_, '_>, subject: &str, write: Write) -> Result<(), Problem> {
     if size > 1 << 20 {
         job.changed(
             subject,
-            "it may exceed the default max_entry_size of 1 MiB; raise that setting",
+            "it is imported, but writing it again may exceed the default max_entry_size of 1 MiB; raise that setting",
         );
     }
     job.put(write);
