@@ -72,6 +72,7 @@ async fn holder(routed: &Routed<'_>) -> Result<Result<Caller, ApiError>, ApiErro
 /// called invalid: logging in again would not help.
 async fn refusal(routed: &Routed<'_>, entry: &TokenEntry) -> Result<ApiError, ApiError> {
     let is_valid = routed.mounts.is_alive(&entry.namespace)
+        && !routed.mounts.import.1.invalidates(entry)
         && token::is_live(routed.core.storage(), entry, routed.now_ms).await?;
     Ok(if is_valid {
         ApiError::Denied

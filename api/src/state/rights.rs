@@ -284,7 +284,7 @@ impl Core {
         entry: &TokenEntry,
         now_ms: u64,
     ) -> Result<Option<u64>, ApiError> {
-        if !mounts.is_alive(&entry.namespace) {
+        if !mounts.is_alive(&entry.namespace) || mounts.import.1.invalidates(entry) {
             return Ok(None);
         }
         let (mut above, mut until_ms, mut depth) = (entry.parent.clone(), 0, 0);

@@ -235,6 +235,9 @@ async fn a_discard_returns_to_empty_and_the_same_source_can_be_imported_again() 
     let client = lab.token(json!({ "policies": ["a"] })).await;
     let later_root = lab.token(json!({ "policies": ["root"] })).await;
     assert_eq!(lab.codes("GET kv/new", &client).await, [200; 3]);
+    let batch_token = json!({ "policies": ["a"], "type": "batch", "no_parent": true });
+    let rehearsed = lab.token(batch_token.clone()).await;
+    assert_eq!(lab.codes("GET kv/new", &rehearsed).await, [200; 3]);
     assert_refused(&try_begin(&lab).await, 400, "-discard");
 
     lab.cluster
@@ -254,8 +257,12 @@ async fn a_discard_returns_to_empty_and_the_same_source_can_be_imported_again() 
         2
     );
 
+    lab.cluster.pass(1);
     import(&lab, &items).await;
     assert_eq!(lab.codes("GET kv/new", &lab.root).await, [404; 3]);
+    let fresh = lab.token(batch_token).await;
+    assert_eq!(lab.codes("GET kv/new", &fresh).await, [404; 3]);
+    assert_eq!(lab.codes("GET kv/new", &rehearsed).await, [403; 3]);
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Failure, Kept, Secret, answer};
 
-use super::mounts::MountTable;
+use super::{mounts::MountTable, token::TokenEntry};
 use crate::storage::{Batch, Layer};
 
 /// The folders of `sys/` and `auth/token/` that an import may write rows in. A row's path is one of them, or lies below one.
@@ -81,6 +81,12 @@ impl Import {
     /// Whether other systems must be left alone: the source may still be in charge of them.
     pub(crate) fn is_paused(&self) -> bool {
         !matches!(self.phase, Phase::None | Phase::Active)
+    }
+
+    /// Whether `entry` is a batch token from before this import, such as from a rehearsal. No discard can delete one, and its policy
+    /// names must not select the imported policies.
+    pub(crate) fn invalidates(&self, entry: &TokenEntry) -> bool {
+        entry.is_batch && entry.issued_ms < self.began_ms
     }
 
     /// Fails while the data [is incomplete](Import::is_incomplete).
