@@ -336,6 +336,10 @@ async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
         warnings.contains("was not enabled: file_path is required"),
         "{warnings}"
     );
+    assert!(
+        warnings.contains("not tested on these nodes: n1"),
+        "{warnings}"
+    );
     lab.set("sys/audit/b", working).await;
     let a = lab.set("sys/audit-hash/a", json!({ "input": "x" })).await;
     let b = lab.set("sys/audit-hash/b", json!({ "input": "x" })).await;
@@ -350,4 +354,32 @@ async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
         "{devices}"
     );
     assert_eq!(get(&lab, headers).await["headers"], json!({}));
+}
+
+#[tokio::test]
+async fn other_nodes_test_audit_devices_and_a_cluster_without_one_says_so() {
+    let device = |options: Value| {
+        let request = json!({ "type": "file", "options": options });
+        Item::AuditDevice(Box::new(AuditDevice {
+            path: "a/".to_owned(),
+            request: request.to_string().into(),
+            salt: "salt".to_owned().into(),
+        }))
+    };
+    let lab = empty(2, 2).await;
+    let id = begin(&lab).await;
+    assert_eq!(send(&lab, &id, 0, &[device(json!({}))]).await.code(), 204);
+    let tested = lab
+        .ask(1, "GET sys/import/audit-test", &lab.root, Value::Null)
+        .await;
+    assert_eq!(
+        tested.json()["data"]["failures"]["a"],
+        "file_path is required"
+    );
+    assert_eq!(finish(&lab, &id, 1).await.json()["data"]["unaudited"], true);
+
+    assert_eq!(post(&lab, "discard", Value::Null).await.code(), 200);
+    let status = import(&lab, &[device(json!({ "file_path": "discard" }))]).await;
+    assert_eq!(status["warnings"], json!([]));
+    assert_eq!(status["unaudited"], false);
 }

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::future::join_all;
 use serde::Deserialize;
 use strongroom_kit::Failure;
 use tokio::time::{Instant, timeout_at};
@@ -30,12 +31,38 @@ struct DeviceRequest {
     options: Option<BTreeMap<String, String>>,
 }
 
+/// What the other nodes have found with [`test_devices`].
+#[derive(Default)]
+pub(crate) struct MemberTests {
+    /// Why a device fails on one of them, by path.
+    pub(crate) failures: BTreeMap<String, String>,
+    /// Names of the nodes that did not respond.
+    pub(crate) untested: Vec<String>,
+}
+
+/// Why devices of the import that is being loaded fail on this node, by path.
+pub(crate) async fn test_devices(
+    storage: &Storage,
+    table: &MountTable,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let (progress, _) = Progress::read(storage).await?.unwrap_or_default();
+    let mut tests = Vec::new();
+    for (path, pending) in &progress.devices {
+        tests.push(test(path, pending, &table.audit.1));
+    }
+    let outcomes = join_all(tests).await;
+    let all = progress.devices.keys().zip(outcomes);
+    let failures = all.filter_map(|(path, outcome)| Some((path.clone(), outcome.err()?)));
+    Ok(failures.collect())
+}
+
 /// The command that stores `import` as loaded, which is updated. The client has sent `items`.
 pub(crate) async fn finish(
     storage: &Storage,
     table: &MountTable,
     import: &mut Import,
     (id, items): (&str, u64),
+    members: &MemberTests,
 ) -> Result<Batch, Failure> {
     let (progress, written_at) = Progress::of(storage, id).await?;
     if progress.items != items || progress.offset != 0 {
@@ -48,7 +75,7 @@ pub(crate) async fn finish(
     (import.batches, import.items) = (progress.batches, progress.items);
     let mut audit = Table::clone(&table.audit.1);
     add_headers(progress.headers, &mut audit, import);
-    add_devices(progress.devices, &mut audit, import).await;
+    add_devices(progress.devices, members, &mut audit, import).await;
     let mut batch = Batch::default();
     if audit != *table.audit.1 {
         put_setting(&audit, &mut batch)?;
@@ -80,19 +107,26 @@ fn add_headers(headers: BTreeMap<String, bool>, audit: &mut Table, import: &mut 
     }
 }
 
+/// A device must work on every node: one whose devices all fail refuses every request.
 async fn add_devices(
     devices: BTreeMap<String, PendingDevice>,
+    members: &MemberTests,
     audit: &mut Table,
     import: &mut Import,
 ) {
     let until = Instant::now() + DEVICE_TESTS;
     for (path, pending) in devices {
         let tested = timeout_at(until, Box::pin(test(&path, &pending, audit))).await;
-        match tested.unwrap_or_else(|_| Err("its test timed out".to_owned())) {
+        let tested = tested.unwrap_or_else(|_| Err("its test timed out".to_owned()));
+        let elsewhere = members.failures.get(&path).cloned();
+        match tested.and_then(|device| elsewhere.map_or(Ok(device), Err)) {
             Ok(device) => {
-                import.warnings.push(format!(
-                    "the audit device \"{path}/\" was enabled, and tested only on the leader; check that every node can write to it"
-                ));
+                if !members.untested.is_empty() {
+                    import.warnings.push(format!(
+                        "the audit device \"{path}/\" was enabled, but not tested on these nodes: {}; check that they can write to it",
+                        members.untested.join(", ")
+                    ));
+                }
                 audit.devices.insert(path.clone(), device);
                 import.enabled_devices.insert(path, pending.salt);
             }

@@ -74,6 +74,10 @@ impl Progress {
         })
     }
 
+    pub(crate) fn has_devices(&self) -> bool {
+        !self.devices.is_empty()
+    }
+
     pub(super) fn put(&self, batch: &mut Batch) -> Result<(), Failure> {
         put_setting(self, batch)
     }

@@ -2,14 +2,19 @@
 //!
 //! The snapshot's SHA-256 is part of a path, because audit devices hash fields. A batch is a raw body, which they do not record.
 
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{Data, Endpoint, Failure, Feature, Where::Leader, read, record, write};
 
+use super::nodes::read_on;
 use crate::{
     message::VERSION,
     state::{
-        import::{self, Import, Phase, item::Item, progress::Progress},
+        import::{self, Import, Phase, finish::MemberTests, item::Item, progress::Progress},
+        mounts::MountTable,
         token,
     },
     storage::Batch,
@@ -18,6 +23,8 @@ use crate::{
 
 /// Bytes of the source's product name, and of its version.
 const MAX_NAME: usize = 128;
+/// How long the leader waits for another node's tests of the audit devices.
+const MEMBER_TESTS: Duration = Duration::from_secs(15);
 
 /// Rows of the table of `sys/`.
 #[rustfmt::skip]
@@ -26,6 +33,7 @@ pub(crate) fn endpoints() -> Vec<Endpoint<Sys>> {
         read ("import",                       status,   "Reads the state of the import from Vault or OpenBao; requires a root token"),
         write("import/begin/{sha256}",        begin,    "Starts an import into an empty cluster, after discarding an interrupted one; requires a root token").runs(Leader),
         write("import/batch/{id}/{sequence}", batch,    "Stores a batch of records in the internal format of `strongroom operator import`; requires a root token").runs(Leader).takes_bytes(),
+        read ("import/audit-test",            devices,  "Tests the audit devices of an unfinished import on the node that responds; requires a root token"),
         write("import/finish/{id}",           finish,   "Completes an import, so that the cluster serves it without changing other systems; requires a root token").runs(Leader),
         write("import/activate",              activate, "Starts lease revocation and credential rotation, and permanently disables importing; requires a root token").runs(Leader),
         write("import/discard",               discard,  "Deletes an import that is not activated, and everything written since, without revoking anything; requires a root token").runs(Leader),
@@ -62,6 +70,8 @@ struct Status {
     items: u64,
     /// What the operator has to check, such as audit devices that could not be enabled.
     warnings: Vec<String>,
+    /// Whether the source's audit devices could not be enabled and the cluster has no other, so that requests are not audited.
+    unaudited: bool,
     /// In the state `none`, what must be deleted before an import can start.
     contents: Vec<String>,
     /// The server's version, which the importing command must have too.
@@ -69,7 +79,7 @@ struct Status {
 }
 
 impl Status {
-    fn of(import: &Import) -> Self {
+    fn of(import: &Import, table: &MountTable) -> Self {
         Self {
             state: match import.phase {
                 Phase::None => "none",
@@ -88,6 +98,7 @@ impl Status {
             batches: import.batches,
             items: import.items,
             warnings: import.warnings.clone(),
+            unaudited: !import.unused_salts.is_empty() && table.audit.1.devices.is_empty(),
             contents: Vec::new(),
             version: VERSION,
         }
@@ -121,7 +132,7 @@ async fn status(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
     let sys = cx.engine;
     root_token(sys)?;
     let (storage, table) = (sys.core()?.storage(), sys.mounts().await?);
-    let mut status = Status::of(&table.import.1);
+    let mut status = Status::of(&table.import.1, &table);
     if table.import.1.phase == Phase::None {
         status.contents = import::begin::contents(storage, &table).await?;
     } else if let Some((progress, _)) = Progress::read(storage).await? {
@@ -164,7 +175,7 @@ async fn begin(cx: At<'_>, asked: Begin) -> Result<Data<Status>, Failure> {
         let is_empty = discard_round(cx, Some(table.version)).await?;
         table = sys.mounts().await?;
         if !is_empty {
-            return Ok(Data(Status::of(&table.import.1)));
+            return Ok(Data(Status::of(&table.import.1, &table)));
         }
     }
     if table.import.1.phase != Phase::None {
@@ -181,7 +192,7 @@ async fn begin(cx: At<'_>, asked: Begin) -> Result<Data<Status>, Failure> {
         began_ms: cx.request.now_ms,
         ..Import::default()
     };
-    let status = Status::of(&new);
+    let status = Status::of(&new, &table);
     let batch = import::begin::begin(sys.core()?.storage(), &table, new).await?;
     commit(sys, batch).await?;
     tracing::info!(
@@ -209,6 +220,55 @@ async fn batch(cx: At<'_>, BatchPath { id, sequence }: BatchPath) -> Result<(), 
     Box::pin(load).await
 }
 
+/// The result of testing the audit devices of an import on one node.
+#[derive(Serialize, Deserialize, JsonSchema)]
+struct AuditTest {
+    /// The error of each device that fails, by path.
+    failures: BTreeMap<String, String>,
+}
+
+async fn devices(cx: At<'_>, (): ()) -> Result<Data<AuditTest>, Failure> {
+    let sys = cx.engine;
+    admit(sys).await?;
+    let (storage, table) = (sys.core()?.storage(), sys.mounts().await?);
+    let failures = Box::pin(import::finish::test_devices(storage, &table)).await?;
+    Ok(Data(AuditTest { failures }))
+}
+
+/// Has all other nodes test the audit devices, if there are any.
+async fn test_on_members(cx: At<'_>) -> Result<MemberTests, Failure> {
+    let (sys, mut tests) = (cx.engine, MemberTests::default());
+    let progress = Progress::read(sys.core()?.storage()).await?;
+    if !progress.is_some_and(|(progress, _)| progress.has_devices()) {
+        return Ok(tests);
+    }
+    let (mut members, _) = sys.node.members();
+    let own = sys.node.vitals().name;
+    members.retain(|member| member.name != own);
+    let (path, mut requests) = ("import/audit-test", Vec::new());
+    for member in &members {
+        requests.push(read_on(
+            cx,
+            &member.name,
+            path,
+            "linearizable",
+            MEMBER_TESTS,
+        ));
+    }
+    let responses = join_all(requests).await;
+    for (member, response) in members.iter().zip(responses) {
+        let Ok(Ok(found)) = response.map(serde_json::from_value::<AuditTest>) else {
+            tests.untested.push(member.name.clone());
+            continue;
+        };
+        for (device, why) in found.failures {
+            let why = format!("it fails on node {}: {why}", member.name);
+            tests.failures.insert(device, why);
+        }
+    }
+    Ok(tests)
+}
+
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Finish {
@@ -224,7 +284,7 @@ async fn finish(cx: At<'_>, Finish { id, items }: Finish) -> Result<Data<Status>
     let table = sys.mounts().await?;
     let mut state = Import::clone(&table.import.1);
     if state.phase == Phase::Loaded && state.id == id && state.items == items {
-        return Ok(Data(Status::of(&state)));
+        return Ok(Data(Status::of(&state, &table)));
     }
     state.loaded_ms = cx.request.now_ms;
     let wants_hsm = table
@@ -235,10 +295,13 @@ async fn finish(cx: At<'_>, Finish { id, items }: Finish) -> Result<Data<Status>
         .warnings
         .extend(about_seal_wrap(sys, wants_hsm).warnings);
     let storage = sys.core()?.storage();
-    let batch = import::finish::finish(storage, &table, &mut state, (id.as_str(), items)).await?;
+    let members = Box::pin(test_on_members(cx)).await?;
+    let sent = (id.as_str(), items);
+    let batch = import::finish::finish(storage, &table, &mut state, sent, &members).await?;
     commit(sys, batch).await?;
     tracing::info!(id = id.as_str(), items, "an import was loaded");
-    Ok(Data(Status::of(&state)))
+    let table = sys.mounts().await?;
+    Ok(Data(Status::of(&state, &table)))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -269,12 +332,13 @@ async fn activate(cx: At<'_>, Activate { id }: Activate) -> Result<Data<Status>,
     state.store(&table, &mut batch)?;
     // With the response, which a retry then gets instead of a refusal.
     sys.commits(batch);
-    Ok(Data(Status::of(&state)))
+    Ok(Data(Status::of(&state, &table)))
 }
 
 async fn discard(cx: At<'_>, (): ()) -> Result<Data<Status>, Failure> {
     discard_round(cx, None).await?;
-    Ok(Data(Status::of(&cx.engine.mounts().await?.import.1)))
+    let table = cx.engine.mounts().await?;
+    Ok(Data(Status::of(&table.import.1, &table)))
 }
 
 /// Returns whether the cluster is empty. `decided_on`: the version of the mount table that the decision to discard rests on.

@@ -192,13 +192,25 @@ fn objections(
 
 /// What the node of this name says of itself, at its own path or `below` it.
 async fn ask(cx: At<'_>, name: &str, below: &str, patience: Duration) -> Result<Value, String> {
+    let encoded = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
+    let path = format!("nodes/{encoded}{below}");
+    // How it is matters most when there is no leader.
+    read_on(cx, name, &path, "stale", patience).await
+}
+
+/// Has the node of this name read `path`, which is below `sys/`, with the caller's token. Returns the response's data.
+pub(super) async fn read_on(
+    cx: At<'_>,
+    name: &str,
+    path: &str,
+    consistency: &'static str,
+    patience: Duration,
+) -> Result<Value, String> {
     let token = cx.engine.token.as_ref().map_or("", |token| token.as_str());
-    let path = percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC);
-    let request = Request::get(format!("/v1/sys/nodes/{path}{below}"))
+    let request = Request::get(format!("/v1/sys/{path}"))
         .header("x-vault-token", token)
         .header(&CLIENT, cx.request.client.to_string())
-        // How it is matters most when there is no leader.
-        .header(&CONSISTENCY, "stale")
+        .header(&CONSISTENCY, consistency)
         .body(Bytes::new())
         .map_err(|error| error.to_string())?;
     let until = cx.engine.deadline.min(Instant::now() + patience);
