@@ -96,4 +96,6 @@ def imported(source, *flags):
     with TemporaryDirectory() as folder, empty_target() as target:
         done = run_import(target, source.save_snapshot(Path(folder, "source.snap")), source.shares, "-format=json", *flags)
         assert done.returncode in (0, 3), done.stdout + done.stderr
+        if done.returncode == 3 and "-activate" in flags:
+            target.write("sys/import/activate")
         yield Imported(source, target, json.loads(done.stdout))

@@ -116,3 +116,18 @@ def test_the_largest_secret_of_a_default_vault_is_imported(target, tmp_path):
     load(target, estate, "-dry-run")
     load(target, estate)
     assert target.read("kv/large")["v"] == value
+
+
+def test_an_import_that_loses_its_only_audit_device_is_loaded_and_not_activated(target, tmp_path):
+    log = tmp_path / "audit.log"
+    with raft_server("vault") as source:
+        source.write("sys/audit/file", type="file", options={"file_path": str(log)})
+        snapshot = source.save_snapshot(tmp_path / "source.snap")
+    log.unlink()
+    log.mkdir()
+    done = run_import(target, snapshot, source.shares, "-activate")
+    assert done.returncode == 3, done.stdout + done.stderr
+    assert "REQUESTS ARE NOT AUDITED" in done.stdout
+    assert "was not activated" in done.stdout
+    assert operate(target, "-status") == "loaded"
+    assert operate(target, "-activate") == "active"

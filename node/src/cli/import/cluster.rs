@@ -45,6 +45,7 @@ pub(super) struct Status {
     pub(super) batches: u64,
     pub(super) items: u64,
     pub(super) warnings: Vec<String>,
+    pub(super) unaudited: bool,
     pub(super) contents: Vec<String>,
     pub(super) version: String,
 }

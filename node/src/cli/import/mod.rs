@@ -23,6 +23,7 @@ use crate::{clock, errors::chain, server::process::harden::harden};
 
 /// The exit code if something is not imported or is disabled.
 const INCOMPLETE: u8 = 3;
+const NOT_ACTIVATED: &str = "the import was not activated, because something is not imported or is disabled; review the report first";
 
 /// `operator import`.
 #[derive(Args)]
@@ -33,7 +34,8 @@ pub(crate) struct Import {
     /// Enable seal wrap on all imported mounts.
     #[arg(long, requires = "snapshot")]
     seal_wrap: bool,
-    /// Start lease revocation and credential rotation, and permanently disable importing. Stop the source first.
+    /// Start lease revocation and credential rotation, and permanently disable importing. Stop the source first. With a snapshot, it is
+    /// skipped if something is not imported or is disabled.
     #[arg(long)]
     activate: bool,
     /// A configuration file with the source's seal stanza, for a source that has no unseal keys.
@@ -94,6 +96,10 @@ impl Import {
         drop(progress);
         // The report is printed even if this fails.
         let activated = match &mut cluster {
+            Some(_) if self.activate && !outcome.report.is_complete() => {
+                outcome.warnings.push(NOT_ACTIVATED.to_owned());
+                Ok(())
+            }
             Some(cluster) if self.activate => {
                 let status = cluster.activate(&outcome.id);
                 status.map(|status| outcome.state = status.state)

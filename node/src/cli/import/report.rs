@@ -26,7 +26,7 @@ pub(super) struct Outcome {
     pub(super) id: String,
     /// The cluster's, or `dry-run`.
     pub(super) state: String,
-    /// The server's.
+    /// The server's, and why an activation was skipped.
     pub(super) warnings: Vec<String>,
 }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use strongroom_import::{Error, Item, Options, Report, Sink, Source};
+use strongroom_import::{Effect, Error, Finding, Item, Options, Report, Sink, Source};
 use strongroom_kit::{Text, answer};
 
 use super::{cluster::Cluster, conversion_failed, progress::Progress, report::Outcome};
@@ -27,6 +27,7 @@ const POLL: Duration = Duration::from_millis(200);
 const STACK_BYTES: usize = 8 << 20;
 const AFTER_FAILURE: &str = "An unfinished import serves no clients. Run the command again to start over, or run \
                              `strongroom operator import -discard`.";
+const UNAUDITED: &str = "none of the source's audit devices could be enabled, so REQUESTS ARE NOT AUDITED; enable a device before clients use the cluster";
 
 /// A JSON array of items, which is wiped when it is dropped.
 struct Batch {
@@ -135,6 +136,15 @@ fn load(
     let status = cluster.finish(&id, items)?;
     progress.show("Importing", total, total);
     (outcome.id, outcome.report) = (id, report);
+    if status.unaudited {
+        outcome.report.findings.push(Finding {
+            effect: Effect::NotImported,
+            mount: "sys/".to_owned(),
+            reason: UNAUDITED.to_owned(),
+            subject: "audit".to_owned(),
+        });
+        outcome.report.findings.sort_unstable();
+    }
     (outcome.state, outcome.warnings) = (status.state, status.warnings);
     Ok(())
 }
