@@ -205,7 +205,7 @@ async fn batches_are_applied_once_and_in_order() {
     }
     lab.cluster.fail_next_commits(&[Fault::TooLarge]);
     let large = send(&lab, &id, 2, &[policy(&sys, "d")]).await;
-    assert_refused(&large, 413, "\"sys/\" is too large; raise max_entry_size");
+    assert_refused(&large, 413, "\"sys/\" is too large: it exceeds 4 MiB");
     assert_refused(&finish(&lab, &id, 5).await, 400, "6 are stored");
     for _ in 0..2 {
         assert_eq!(finish(&lab, &id, 6).await.code(), 200);
@@ -235,6 +235,9 @@ async fn a_discard_returns_to_empty_and_the_same_source_can_be_imported_again() 
     let client = lab.token(json!({ "policies": ["a"] })).await;
     let later_root = lab.token(json!({ "policies": ["root"] })).await;
     assert_eq!(lab.codes("GET kv/new", &client).await, [200; 3]);
+    let batch_token = json!({ "policies": ["a"], "type": "batch", "no_parent": true });
+    let rehearsed = lab.token(batch_token.clone()).await;
+    assert_eq!(lab.codes("GET kv/new", &rehearsed).await, [200; 3]);
     assert_refused(&try_begin(&lab).await, 400, "-discard");
 
     lab.cluster
@@ -254,8 +257,12 @@ async fn a_discard_returns_to_empty_and_the_same_source_can_be_imported_again() 
         2
     );
 
+    lab.cluster.pass(1);
     import(&lab, &items).await;
     assert_eq!(lab.codes("GET kv/new", &lab.root).await, [404; 3]);
+    let fresh = lab.token(batch_token).await;
+    assert_eq!(lab.codes("GET kv/new", &fresh).await, [404; 3]);
+    assert_eq!(lab.codes("GET kv/new", &rehearsed).await, [403; 3]);
 }
 
 #[tokio::test]
@@ -329,6 +336,10 @@ async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
         warnings.contains("was not enabled: file_path is required"),
         "{warnings}"
     );
+    assert!(
+        warnings.contains("not tested on these nodes: n1"),
+        "{warnings}"
+    );
     lab.set("sys/audit/b", working).await;
     let a = lab.set("sys/audit-hash/a", json!({ "input": "x" })).await;
     let b = lab.set("sys/audit-hash/b", json!({ "input": "x" })).await;
@@ -343,4 +354,32 @@ async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
         "{devices}"
     );
     assert_eq!(get(&lab, headers).await["headers"], json!({}));
+}
+
+#[tokio::test]
+async fn other_nodes_test_audit_devices_and_a_cluster_without_one_says_so() {
+    let device = |options: Value| {
+        let request = json!({ "type": "file", "options": options });
+        Item::AuditDevice(Box::new(AuditDevice {
+            path: "a/".to_owned(),
+            request: request.to_string().into(),
+            salt: "salt".to_owned().into(),
+        }))
+    };
+    let lab = empty(2, 2).await;
+    let id = begin(&lab).await;
+    assert_eq!(send(&lab, &id, 0, &[device(json!({}))]).await.code(), 204);
+    let tested = lab
+        .ask(1, "GET sys/import/audit-test", &lab.root, Value::Null)
+        .await;
+    assert_eq!(
+        tested.json()["data"]["failures"]["a"],
+        "file_path is required"
+    );
+    assert_eq!(finish(&lab, &id, 1).await.json()["data"]["unaudited"], true);
+
+    assert_eq!(post(&lab, "discard", Value::Null).await.code(), 200);
+    let status = import(&lab, &[device(json!({ "file_path": "discard" }))]).await;
+    assert!(!status["warnings"].to_string().contains("audit device"));
+    assert_eq!(status["unaudited"], false);
 }

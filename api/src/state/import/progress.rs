@@ -74,6 +74,10 @@ impl Progress {
         })
     }
 
+    pub(crate) fn has_devices(&self) -> bool {
+        !self.devices.is_empty()
+    }
+
     pub(super) fn put(&self, batch: &mut Batch) -> Result<(), Failure> {
         put_setting(self, batch)
     }
@@ -93,7 +97,7 @@ impl Fence<'_> {
         );
     }
 
-    /// Commits `batch` together with `progress`.
+    /// Commits `batch` together with `progress`. It may exceed `max_entry_size`: a record that fitted the source's can be larger here.
     pub(super) async fn advance(
         &mut self,
         mut batch: Batch,
@@ -102,8 +106,10 @@ impl Fence<'_> {
         self.check(&mut batch);
         progress.put(&mut batch)?;
         // The record, not the request ID, makes it happen once.
-        let id = self.request_id.fresh();
-        self.written_at = self.storage.commit(batch, &id, self.deadline).await?;
+        let (storage, id) = (self.storage, self.request_id.fresh());
+        self.written_at = storage
+            .commit_maintenance(batch, &id, self.deadline)
+            .await?;
         Ok(())
     }
 
