@@ -61,7 +61,7 @@ const MAX_KEPT: usize = 16 << 10;
 const LARGE_RESPONSE: usize = 32 << 10;
 
 /// Each has a thread, and writes every record.
-const MAX_DEVICES: usize = 16;
+pub(crate) const MAX_DEVICES: usize = 16;
 /// Each is looked for in every request.
 pub(crate) const MAX_HEADERS: usize = 64;
 

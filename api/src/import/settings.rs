@@ -9,13 +9,18 @@ use strongroom_kit::{Endpoints, Failure, Fields, Secret, Transaction};
 use super::AuditDevice;
 pub use crate::sys::access::web::ALWAYS_ALLOWED as STANDARD_CORS_HEADERS;
 use crate::{
-    audit::Device,
+    audit::{self, Device},
     state::{
         mounts::{Mount, MountTable},
         quotas::Quotas,
     },
     sys::access::{policies, quotas, web},
 };
+
+/// How many audit devices a cluster can have.
+pub const MAX_AUDIT_DEVICES: usize = audit::MAX_DEVICES;
+/// How many request headers a cluster can audit.
+pub const MAX_AUDITED_HEADERS: usize = audit::MAX_HEADERS;
 
 /// Policies, password policies, CORS and UI headers.
 pub(super) static ENDPOINTS: LazyLock<Endpoints> = LazyLock::new(|| {
@@ -65,7 +70,7 @@ fn decode<T: DeserializeOwned>(fields: &Map<String, Value>) -> Result<T, Failure
         .map_err(|_| Failure::bad("a field has an unexpected type"))
 }
 
-/// The item for an audit device, if its type and options are supported. Its target is not opened.
+/// The item for an audit device, and why the server will not enable it if its type or an option is not supported. Its target is not opened.
 pub fn audit_device(
     path: &str,
     kind: String,
@@ -73,7 +78,7 @@ pub fn audit_device(
     local: bool,
     options: BTreeMap<String, String>,
     salt: Secret,
-) -> Result<AuditDevice, Failure> {
+) -> (AuditDevice, Option<String>) {
     let device = Device {
         kind,
         description,
@@ -81,16 +86,17 @@ pub fn audit_device(
         options,
         salt,
     };
-    device.check().map_err(Failure::BadRequest)?;
+    let refusal = device.check().err();
     let request = json!({
         "type": device.kind,
         "description": device.description,
         "local": device.local,
         "options": device.options,
     });
-    Ok(AuditDevice {
+    let item = AuditDevice {
         path: format!("{}/", path.trim_matches('/')),
         request: request.to_string().into(),
         salt: device.salt,
-    })
+    };
+    (item, refusal)
 }

@@ -305,6 +305,22 @@ async fn a_rehearsal_changes_no_other_system_and_activation_is_final() {
 }
 
 #[tokio::test]
+async fn an_audited_source_is_not_activated_without_an_audit_device() {
+    let lab = empty(1, 2).await;
+    let items = [Item::AuditDevice(Box::new(AuditDevice {
+        path: "web/".to_owned(),
+        request: json!({ "type": "http" }).to_string().into(),
+        salt: "salt".to_owned().into(),
+    }))];
+    import(&lab, &items).await;
+    let refused = post(&lab, "activate", Value::Null).await;
+    assert_refused(&refused, 400, "enable an audit device");
+    let working = json!({ "type": "file", "options": { "file_path": "discard" } });
+    lab.set("sys/audit/other", working).await;
+    assert_eq!(post(&lab, "activate", Value::Null).await.code(), 200);
+}
+
+#[tokio::test]
 async fn a_device_that_cannot_be_enabled_leaves_its_salt_to_the_next_one() {
     let lab = empty(1, 2).await;
     let working = json!({ "type": "file", "options": { "file_path": "discard" } });

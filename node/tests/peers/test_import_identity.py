@@ -77,6 +77,9 @@ def fill_mfa(source, held):
     source.write(f"identity/mfa/method/totp/{held.method}", period=60, algorithm="SHA256", digits=6, **settings)
     held.duo = create(source, "identity/mfa/method/duo", secret_key="s", integration_key="i", api_hostname="127.0.0.1")["method_id"]
     source.write("identity/mfa/login-enforcement/duo", mfa_method_ids=[held.duo], identity_entity_ids=[user(source, "dora")])
+    if source.product == "vault":
+        source.write("sys/auth/ec2", type="aws-ec2")
+        source.write("identity/mfa/login-enforcement/ec2", mfa_method_ids=[held.method], auth_method_types=["aws-ec2"])
     if source.product == "openbao":
         source.write("sys/namespaces/team")
         source.write("team/sys/auth/userpass", type="userpass")
@@ -152,6 +155,12 @@ def test_a_child_namespace_uses_the_method_of_its_parent(moved):
         pytest.skip("Vault has no namespaces")
     pending = log_in(moved.target, "tim", "team/")
     assert validate(moved.target, pending, moved.held.method, code(moved.held.child_url), "team/")["client_token"]
+
+
+def test_an_enforcement_follows_a_renamed_type(moved):
+    if moved.source.product != "vault":
+        pytest.skip("OpenBao has no built-in aws auth method")
+    assert moved.target.read("identity/mfa/login-enforcement/ec2")["auth_method_types"] == ["aws-ec2", "aws"]
 
 
 def test_a_login_that_needs_duo_is_refused(moved):

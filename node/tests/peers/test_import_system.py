@@ -3,6 +3,7 @@
 import pytest
 import requests
 from importing import imported, raft_server
+from servers import wait_for
 
 TUNING = {
     "default_lease_ttl": "90m",
@@ -33,6 +34,11 @@ def login(server, user, password):
     return call(server, "POST", f"auth/people/login/{user}", token="", password=password)
 
 
+def move(server, old, new):
+    migration = post(server, "sys/remount", **{"from": old, "to": new})["data"]["migration_id"]
+    wait_for(lambda: server.read(f"sys/remount/status/{migration}")["migration_info"]["status"] == "success")
+
+
 def audit_settings(product, log):
     if product == "vault":
         return ""
@@ -42,11 +48,12 @@ def audit_settings(product, log):
 def fill(source, log):
     """Returns what clients hold."""
     post(source, "sys/mounts/old", type="generic", description="Büro", local=True, seal_wrap=True, config=TUNING)
-    post(source, "sys/remount", **{"from": "old", "to": "a/moved"})
+    move(source, "old", "a/moved")
     post(source, "sys/mounts/plain", type="kv")
     post(source, "sys/mounts/versioned", type="kv-v2")
     post(source, "sys/mounts/cluster", type="kubernetes")
-    post(source, "sys/auth/people", type="userpass", config={**TUNING, "token_type": "batch"})
+    post(source, "sys/auth/staff", type="userpass", config={**TUNING, "token_type": "batch"})
+    move(source, "auth/staff", "auth/people")
     post(source, "sys/auth/people/tune", user_lockout_config=LOCKOUT)
     post(source, "sys/auth/token/tune", default_lease_ttl="3h")
     post(source, "plain/open", value="1")
@@ -62,10 +69,12 @@ def fill(source, log):
     post(source, "sys/quotas/rate-limit/path", rate=10.5, path="plain/slow", interval="1m", block_interval="2m")
     post(source, "sys/config/cors", allowed_origins=["https://app.example"], allowed_headers=["X-App"])
     post(source, "sys/config/auditing/request-headers/X-Ticket", hmac=True)
+    post(source, "sys/config/ui/headers/X-Bank", values=["one"])
     post(source, "sys/rotate")
     held = {}
     if source.product == "vault":
-        post(source, "sys/audit/trail", type="file", description="kept", options={"file_path": str(log)})
+        post(source, "sys/audit/trail", type="file", description="kept", options={"file_path": str(log), "format": "JSON"})
+        post(source, "sys/activation-flags/force-identity-deduplication/activate")
     else:
         post(source, "sys/namespaces/team", custom_metadata={"owner": "ops"})
         post(source, "sys/namespaces/inner", namespace="team")
@@ -121,6 +130,7 @@ def test_mounts_keep_identifiers_and_settings(moved, path):
         "quotas/rate-limit/all",
         "quotas/rate-limit/path",
         "config/auditing/request-headers/x-ticket",
+        "config/ui/headers/X-Bank",
     ],
 )
 def test_settings_read_the_same(moved, path):

@@ -261,6 +261,11 @@ async fn activate(cx: At<'_>, Activate { id }: Activate) -> Result<Data<Status>,
     if !id.is_empty() && id != state.id {
         return Err(Failure::bad("the loaded import has another ID"));
     }
+    if !state.unused_salts.is_empty() && table.audit.1.devices.is_empty() {
+        return Err(Failure::bad(
+            "the source audited its requests, and none of its audit devices could be enabled; enable an audit device, then activate the import",
+        ));
+    }
     state.phase = Phase::Active;
     state.activated_ms = cx.request.now_ms;
     state.root_tokens.clear();

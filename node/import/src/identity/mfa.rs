@@ -174,6 +174,12 @@ impl Mfa<'_, '_> {
             let reason = "some of its MFA methods are not imported, so it accepts only the others; enroll the users in one of its TOTP methods";
             job.note(Effect::Disabled, &subject, reason);
         }
+        let selects = |kind: &str| enforcement.types.iter().any(|it| it == kind);
+        if selects("aws-ec2") && !selects("aws") {
+            enforcement.types.push("aws".to_owned());
+            let reason = "aws was added to auth_method_types, because mounts of the type aws-ec2 have the type aws here";
+            job.changed(&subject, reason);
+        }
         self.groups.extend(enforcement.group_ids.iter().cloned());
         let enforcement = import::LoginEnforcement {
             id: enforcement.id,

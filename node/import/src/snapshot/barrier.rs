@@ -118,6 +118,10 @@ impl Values for Barrier {
         if path.starts_with("core/") && !is_encrypted(&value) {
             return Ok(Text::new(value));
         }
+        // So is a copy of the UI's headers.
+        if path == "sys/uiconfig_plaintext" {
+            return Ok(Text::new(value));
+        }
         self.decrypt(path, &value)
     }
 }

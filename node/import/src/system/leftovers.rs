@@ -35,6 +35,8 @@ const UNNEEDED: &[&str] = &[
     // They sign what is also checked against a stored token.
     "core/index-header-hmac-key",
     "core/wrapping/",
+    // Which of its optional features are turned on.
+    "sys/activation-flags",
     // Usage statistics.
     "pki-certificate-counts/",
     "sys/billing/",

@@ -90,9 +90,7 @@ impl Entry {
         source: &Source,
         namespace: &Namespace,
     ) -> Result<Mount, Problem> {
-        if self.rest.take::<bool>("tainted")?
-            || self.rest.take::<String>("mount_state")? == "unmounting"
-        {
+        if self.rest.take::<bool>("tainted")? {
             return Err(Problem::new(
                 "it was being disabled or moved; let the source finish that, and take another snapshot",
             ));
@@ -147,6 +145,8 @@ impl Entry {
             layout::enable_seal_wrap(&mut mount);
         }
         rest.ignore(&[
+            // Vault leaves "unmounting" on an auth method that has been moved, and goes on serving it.
+            "mount_state",
             "table",
             "plugin_version",
             "running_plugin_version",

@@ -173,3 +173,63 @@ fn a_namespace_is_left_out_with_its_descendants() {
     );
     assert_eq!(outcome.subjects(Effect::NotImported), ["a@b/"]);
 }
+
+#[test]
+fn a_quota_that_cannot_be_enforced_stops_the_import() {
+    let quota = |grouping: &str| json!({ "rate": 1, "group_by": grouping });
+    let of = |grouping: &str| {
+        run(
+            Product::Vault,
+            &[("sys/quotas/rate-limit/q", quota(grouping))],
+        )
+    };
+    assert!(of("ip").unwrap().subjects(Effect::NotImported).is_empty());
+    assert!(matches!(of("none"), Err(Error::Unsupported(_))));
+}
+
+#[test]
+fn the_quota_of_a_moved_mount_is_reported() {
+    let engines = json!({ "entries": [{ "path": "ldap/", "type": "ldap", "uuid": "1" }] });
+    let quota = |mount: &str| json!({ "rate": 1, "namespace_path": "root", "mount_path": mount });
+    let records = [
+        ("core/mounts", engines),
+        ("sys/quotas/rate-limit/foreign", quota("ldap/")),
+        ("sys/quotas/rate-limit/moved", quota("old/")),
+    ];
+    let outcome = run(Product::Vault, &records).unwrap();
+    assert_eq!(
+        outcome.subjects(Effect::NotImported),
+        ["ldap/", "quotas/rate-limit/moved"]
+    );
+}
+
+#[test]
+fn too_many_audit_devices_and_headers_are_reported() {
+    let device = |n: usize| {
+        let options = json!({ "file_path": "discard" });
+        json!({ "uuid": n.to_string(), "path": format!("{n}/"), "type": "file", "options": options })
+    };
+    for (devices, headers, expected) in [(16, 64, 0), (17, 65, 2)] {
+        let devices: Vec<_> = (0..devices).map(device).collect();
+        let headers = (0..headers).map(|n: usize| (format!("x-{n}"), json!({})));
+        let headers = Value::Object(headers.collect());
+        let records = [
+            ("core/audit", json!({ "entries": devices })),
+            ("sys/audited-headers-config/audited-headers", headers),
+        ];
+        let outcome = run(Product::Vault, &records).unwrap();
+        assert_eq!(outcome.subjects(Effect::NotImported).len(), expected);
+    }
+}
+
+#[test]
+fn an_unsupported_audit_device_is_reported_and_sent() {
+    let table = json!({ "entries": [{ "uuid": "1", "path": "web/", "type": "http" }] });
+    let outcome = run(Product::OpenBao, &[("core/audit", table)]).unwrap();
+    assert_eq!(
+        outcome.subjects(Effect::NotImported),
+        ["audit/web/", "audit"]
+    );
+    let is_device = |item: &Item| matches!(item, Item::AuditDevice(_));
+    assert!(outcome.items.iter().any(is_device));
+}
