@@ -121,6 +121,10 @@ impl Values for Barrier {
         if may_be_outside && !is_encrypted(&value) {
             return Ok(Text::new(value));
         }
+        // So is a copy of the UI's headers.
+        if path == "sys/uiconfig_plaintext" {
+            return Ok(Text::new(value));
+        }
         self.decrypt(path, &value)
     }
 }
