@@ -22,7 +22,7 @@ const DESCRIPTION: &str = "description-of-a-mount-15604";
 const MOUNTS: [(&str, bool); 2] = [("kv-unwrapped-66", false), ("kv-seal-wrapped-67", true)];
 
 /// A text in every form in which it could be lying around.
-fn forms(text: &str) -> Vec<Vec<u8>> {
+pub(crate) fn forms(text: &str) -> Vec<Vec<u8>> {
     let hex: String = text.bytes().map(|byte| format!("{byte:02x}")).collect();
     vec![
         text.as_bytes().to_vec(),
@@ -60,7 +60,7 @@ fn contains(haystack: &[u8], needle: &[u8]) -> bool {
         .any(|window| window == needle)
 }
 
-fn assert_nowhere(cluster: &Cluster, when: &str, needles: &[(&str, Vec<u8>)]) {
+pub(crate) fn assert_nowhere(cluster: &Cluster, when: &str, needles: &[(&str, Vec<u8>)]) {
     for node in 1..=3 {
         let mut bytes = 0;
         let mut places = files(&cluster.data_dir(node));

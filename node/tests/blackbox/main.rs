@@ -30,6 +30,7 @@ mod forwarding;
 mod health;
 mod hsm;
 mod hvac;
+mod import;
 mod init;
 mod integrity;
 mod interrupted;
