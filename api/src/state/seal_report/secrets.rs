@@ -6,7 +6,7 @@
 #[rustfmt::skip]
 const SECRETS: &[(&[&str], &str, &[&str])] = &[
     (&["approle"],     "roles and secret IDs",            &["settings", "secret-id"]),
-    (&["aws"],         "credentials and role tag keys",   &["client", "role-tag-key"]),
+    (&["aws"],         "credentials and role tag keys",   &["client", "imported-role-tag-key", "role-tag-key"]),
     (&["azure"],       "client secret",                   &["client-secret"]),
     (&["database"],    "database credentials",            &["config", "static-role"]),
     (&["gcp"],         "service account key",             &["credentials"]),
