@@ -123,7 +123,7 @@ pub(crate) enum ArchiveError {
     #[error("failed to read snapshot file: {0}")]
     Layout(String),
     #[error(
-        "failed to read snapshot file: it is not a Strongroom snapshot; Vault and OpenBao snapshots are not supported"
+        "failed to read snapshot file: it is not a Strongroom snapshot; Vault and OpenBao snapshots are not supported here, use `strongroom operator import`"
     )]
     Foreign,
     #[error(

@@ -130,4 +130,6 @@ def test_an_import_that_loses_its_only_audit_device_is_loaded_and_not_activated(
     assert "REQUESTS ARE NOT AUDITED" in done.stdout
     assert "was not activated" in done.stdout
     assert operate(target, "-status") == "loaded"
+    assert "enable an audit device" in target.cli("operator", "import", "-activate").stderr
+    target.write("sys/audit/other", type="file", options={"file_path": str(tmp_path / "other.log")})
     assert operate(target, "-activate") == "active"
