@@ -78,7 +78,11 @@ pub use self::{
     state::{
         autopilot, core, engines, mounts, namespaces, policy, rotation, seal_keys, token, usage,
     },
-    sys::{cluster::snapshot_auto, reference, seal::shares::SharesSuffice},
+    sys::{
+        cluster::{destination, snapshot_auto, snapshot_locations},
+        reference,
+        seal::shares::SharesSuffice,
+    },
 };
 
 /// Why the first entries of a cluster could not be made.

@@ -101,6 +101,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot take or send Raft snapshots"
           description: "The Raft log grows until this is fixed. The server log has the cause."
+      - alert: StrongroomScheduledSnapshotsFail
+        expr: strongroom_snapshot_schedules_failing > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} cannot save scheduled snapshots"
+          description: "The status of the schedule has the cause."
       - alert: StrongroomKeyNotRotated
         expr: strongroom_barrier_key_encryptions > 3.9e9
         labels: { severity: page }

@@ -13,6 +13,7 @@ mod cli;
 mod client;
 mod clock;
 mod config;
+mod destination;
 mod discovery;
 mod errors;
 mod format0;

@@ -72,6 +72,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         seal::shares::rekey::endpoints(),
         changing_mounts(access::audits::endpoints()),
         cluster::snapshot_auto::endpoints(),
+        cluster::snapshot_locations::endpoints(),
         diagnostics::usage::endpoints(),
         diagnostics::host::endpoints(),
         diagnostics::loggers::endpoints(),

@@ -573,7 +573,7 @@ fn snapshots_are_taken_on_a_schedule_and_old_ones_go() {
         .put(path, &json!({"storage_type": "aws-s3", "interval": "1h"}))
         .expect(400);
     assert!(
-        refused.errors()[0].contains("aws-s3"),
+        refused.errors()[0].contains("aws_s3_bucket"),
         "{:?}",
         refused.errors()
     );

@@ -1,10 +1,12 @@
 //! Membership, autopilot, upgrades and snapshots.
 
+pub mod destination;
 pub(super) mod feature_level;
 pub(super) mod import;
 pub(super) mod members;
 pub(super) mod nodes;
 pub(crate) mod snapshot;
 pub mod snapshot_auto;
+pub mod snapshot_locations;
 pub(super) mod verify;
 pub(crate) mod versions;

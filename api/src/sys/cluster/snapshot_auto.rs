@@ -4,7 +4,7 @@
 //! the node carries them out.
 //!
 //! Invariants
-//! - Only directories on the leader's machine are written to; other kinds of storage are refused, not ignored.
+//! - A schedule holds no credentials: one that writes to a bucket names its location, which no other schedule uses.
 //! - What came of the last attempt is kept with the data, so that a new leader goes on where the last one was.
 
 use std::time::Instant;
@@ -13,10 +13,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Keys, Name, Where, delete as removal, duration, list as listing,
-    read as reading, write as writing,
+    Data, Endpoint, Failure, Feature, Keys, Name, Where, delete as removal, duration,
+    list as listing, read as reading, write as writing,
 };
 
+use super::{
+    destination::{Destination, DestinationFields, StorageType},
+    snapshot_locations::{self, BucketLocation},
+};
 use crate::{
     message::response::object,
     ports::{Expect, RequestId},
@@ -44,12 +48,18 @@ pub struct Schedule {
     pub interval: u64,
     /// Snapshots that are kept.
     pub retain: u32,
-    /// Directory, absolute.
+    /// Directory, absolute; or the prefix in the bucket.
     pub path_prefix: String,
     /// What the files' names start with.
     pub file_prefix: String,
     /// Bytes that all snapshots of the schedule may take together; 0: no limit.
     pub local_max_space: u64,
+    /// The ID of its [`BucketLocation`]; empty: it writes to a directory.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub location: String,
+    /// For a bucket: differs after each write of the schedule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<u64>,
 }
 
 /// What came of the attempts of a schedule so far. Times are milliseconds since the Unix epoch; 0: never.
@@ -62,12 +72,18 @@ pub struct Outcome {
     pub last_end_ms: u64,
     /// Why it failed; empty: it did not.
     pub last_error: String,
-    /// `file://` URL of the last snapshot that was taken.
+    /// URL of the last snapshot that was taken.
     pub last_url: String,
     /// Attempts that have failed since one succeeded.
     pub consecutive_errors: u32,
     /// Node that made the last attempt.
     pub node: String,
+    /// For a bucket: the cluster that made the last attempt, and its number of restores.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub timeline: String,
+    /// For a bucket: when the schedule came back with a restore. Retention leaves earlier files alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_ms: Option<u64>,
 }
 
 impl Outcome {
@@ -161,9 +177,15 @@ async fn list(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
 }
 
 async fn read(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>>, Failure> {
-    let schedule: Schedule = find(cx.engine.core()?, &name).await?;
+    let core = cx.engine.core()?;
+    let schedule = find(core, &name).await?;
     let mut data = object(&schedule)?;
     data.insert("storage_type".to_owned(), "local".into());
+    if !schedule.location.is_empty() {
+        let location = snapshot_locations::get(core, &schedule.location).await?;
+        data.extend(location.ok_or(Failure::NotFound)?.destination.redacted());
+        data.remove("revision");
+    }
     data.insert("autoload_enabled".to_owned(), false.into());
     Ok(Data(data))
 }
@@ -177,26 +199,64 @@ async fn find(core: &Core, name: &str) -> Result<Schedule, Failure> {
 
 async fn write(cx: At<'_>, given: Parameters) -> Result<(), Failure> {
     let (sys, name) = (cx.engine, given.name.clone());
-    let storage = sys.core()?.storage();
+    let core = sys.core()?;
+    let storage = core.storage();
     check_name(&name)?;
-    // Of two at once the second looks again, so that together they are not too many.
-    let changes = storage.stored_key(CHANGES)?;
-    let changed = storage.mod_index(&changes).await?;
+    let (mut batch, changed) = exclusive_batch(core).await?;
     let known = storage.list(CONFIGS).await?;
     if known.len() >= MAX_SCHEDULES && !known.contains(&name) {
         return Err(bad(format!(
             "cannot create more than {MAX_SCHEDULES} snapshot schedules; delete one first"
         )));
     }
-    let schedule = checked(given, cx.request.fields)?;
+    let (mut schedule, destination) = checked(given, cx.request.fields)?;
+    let is_bucket = destination.storage_type != StorageType::Local;
+    Feature::VaultSettings.require_for("storage_type", is_bucket, storage.feature_level())?;
+    if is_bucket {
+        let location = BucketLocation {
+            destination,
+            file_prefix: schedule.file_prefix.clone(),
+        };
+        schedule.location = location.id();
+        schedule.revision = changed;
+        let user = user_of(core, &schedule.location).await?;
+        if let Some(other) = user.filter(|user| *user != name) {
+            return Err(bad(format!(
+                "the schedule {other:?} writes the same files; use another path_prefix or file_prefix"
+            )));
+        }
+        location.put(core, &mut batch).await?;
+        // The new settings are tried at once, and retention covers all files again.
+        batch.delete(format!("{OUTCOMES}/{name}"));
+    }
     let json =
         serde_json::to_vec(&schedule).map_err(|error| Failure::Internal(error.to_string()))?;
-    let mut batch = Batch::default();
-    batch.check(CHANGES, changed.map_or(Expect::Absent, Expect::ModIndex));
-    batch.put(CHANGES, Vec::new(), Layer::Barrier);
     batch.put(format!("{CONFIGS}/{name}"), json, Layer::Barrier);
     sys.commits(batch);
     Ok(())
+}
+
+/// A batch that conflicts with every other one from here, and the log index of the last. Of two at once, the second looks again.
+pub(super) async fn exclusive_batch(core: &Core) -> Result<(Batch, Option<u64>), Failure> {
+    let storage = core.storage();
+    let changes = storage.stored_key(CHANGES)?;
+    let changed = storage.mod_index(&changes).await?;
+    let mut batch = Batch::default();
+    batch.check(CHANGES, changed.map_or(Expect::Absent, Expect::ModIndex));
+    batch.put(CHANGES, Vec::new(), Layer::Barrier);
+    Ok((batch, changed))
+}
+
+/// The name of the schedule that writes to a location.
+pub(super) async fn user_of(core: &Core, location: &str) -> Result<Option<String>, StorageError> {
+    let storage = core.storage();
+    for name in storage.list(CONFIGS).await? {
+        let schedule: Option<Schedule> = get(storage, CONFIGS, &name).await?;
+        if schedule.is_some_and(|schedule| schedule.location == location) {
+            return Ok(Some(name));
+        }
+    }
+    Ok(None)
 }
 
 async fn delete(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
@@ -234,7 +294,7 @@ fn bad(why: impl Into<String>) -> Failure {
     Failure::BadRequest(why.into())
 }
 
-fn check_name(name: &str) -> Result<(), Failure> {
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.len() > MAX_NAME || !name.chars().all(plain) || name.starts_with('.') {
         return Err(bad(format!(
@@ -257,42 +317,25 @@ struct Parameters {
     /// The number of snapshots to keep. Older ones are deleted.
     #[schemars(extend("type" = "integer", "default" = 1))]
     retain: Value,
-    /// The absolute path of the directory that the leader writes snapshots to. It must be usable on every node. Required.
-    path_prefix: String,
     /// The prefix of the snapshot file names.
     #[schemars(extend("default" = "vault-snapshot"))]
     file_prefix: Option<String>,
-    /// Where snapshots are stored. Required. Only local directories are supported.
-    #[schemars(extend("enum" = ["local"]))]
-    storage_type: String,
-    /// The maximum total size of the schedule's snapshots, in bytes. 0 means no limit.
+    #[serde(flatten)]
+    destination: DestinationFields,
+    /// The maximum total size of the schedule's snapshots, in bytes, for `local` storage. 0 means no limit.
     #[schemars(extend("type" = "integer"))]
     local_max_space: Value,
     /// Must be false: loading snapshots automatically is not supported.
     autoload_enabled: bool,
 }
 
-fn checked(given: Parameters, fields: &Map<String, Value>) -> Result<Schedule, Failure> {
-    match given.storage_type.as_str() {
-        "local" => {}
-        "" => return Err(bad("storage_type must be set; \"local\" is supported")),
-        other => {
-            return Err(bad(format!(
-                "storage_type {other:?} is not supported; use \"local\" with a network mount, or copy the files from the directory"
-            )));
-        }
-    }
+fn checked(
+    given: Parameters,
+    fields: &Map<String, Value>,
+) -> Result<(Schedule, Destination), Failure> {
+    let destination = given.destination.checked(fields)?;
     if given.autoload_enabled {
         return Err(bad("autoload_enabled is not supported"));
-    }
-    let foreign = ["aws_", "azure_", "google_"];
-    if let Some(name) = fields
-        .keys()
-        .find(|name| foreign.iter().any(|prefix| name.starts_with(prefix)))
-    {
-        return Err(bad(format!(
-            "{name} cannot be used with storage_type \"local\""
-        )));
     }
     let interval = duration::seconds(&given.interval)
         .filter(|seconds| (SHORTEST_INTERVAL..=LONGEST_INTERVAL).contains(seconds))
@@ -303,9 +346,9 @@ fn checked(given: Parameters, fields: &Map<String, Value>) -> Result<Schedule, F
         .ok_or_else(|| bad("retain must be a number of at least 1"))?;
     let local_max_space = number(&given.local_max_space, 0)
         .ok_or_else(|| bad("local_max_space must be a number of bytes"))?;
-    let path_prefix = given.path_prefix.trim_end_matches('/');
-    if !path_prefix.starts_with('/') || path_prefix.split('/').any(|part| part == "..") {
-        return Err(bad("path_prefix must be an absolute directory"));
+    let is_bucket = destination.storage_type != StorageType::Local;
+    if is_bucket && local_max_space > 0 {
+        return Err(bad("local_max_space needs storage_type \"local\""));
     }
     let file_prefix = given
         .file_prefix
@@ -319,13 +362,19 @@ fn checked(given: Parameters, fields: &Map<String, Value>) -> Result<Schedule, F
             "file_prefix must be 1 to 128 bytes long, and must not start with '.' or contain '/'",
         ));
     }
-    Ok(Schedule {
+    if is_bucket && file_prefix.contains(char::is_control) {
+        return Err(bad("file_prefix must not contain control characters"));
+    }
+    let schedule = Schedule {
         interval,
         retain,
-        path_prefix: path_prefix.to_owned(),
+        path_prefix: destination.path_prefix.clone(),
         file_prefix,
         local_max_space,
-    })
+        location: String::new(),
+        revision: None,
+    };
+    Ok((schedule, destination))
 }
 
 /// A number, also as text as the command line sends it.
@@ -346,7 +395,9 @@ mod tests {
         let Value::Object(fields) = given.clone() else {
             panic!("an object");
         };
-        checked(serde_json::from_value(given).unwrap(), &fields).map_err(|error| error.to_string())
+        checked(serde_json::from_value(given).unwrap(), &fields)
+            .map(|(schedule, _)| schedule)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -361,11 +412,7 @@ mod tests {
         assert_eq!((schedule.interval, schedule.retain), (3600, 7));
         assert_eq!(schedule.file_prefix, "vault-snapshot");
         for (name, value, want) in [
-            (
-                "storage_type",
-                json!("aws-s3"),
-                "\"aws-s3\" is not supported",
-            ),
+            ("storage_type", json!("aws-s3"), "aws_s3_bucket must be set"),
             ("storage_type", json!(""), "storage_type must be set"),
             ("interval", json!("soon"), "interval must be"),
             ("interval", json!(0), "interval must be"),

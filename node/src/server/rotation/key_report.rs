@@ -246,7 +246,12 @@ async fn snapshots(
         .map(|(_, schedule, _)| schedule)
         .collect();
     let data_dir = &shared.config.storage.path;
-    running.retained.list(data_dir, &schedules, deadline).await
+    let (local, remote) = join(
+        running.retained.list(data_dir, &schedules, deadline),
+        running.retained.buckets.list(&core, deadline),
+    )
+    .await;
+    Ok([local?, remote?].concat())
 }
 
 /// `` `a`, `b` ``: the labels that a node's enabled seals name.

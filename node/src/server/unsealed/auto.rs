@@ -1,4 +1,4 @@
-//! Snapshots on a schedule: the leader writes them to a directory of its machine.
+//! Snapshots on a schedule: the leader writes them to a directory of its machine, or to a bucket.
 //!
 //! In: schedules and outcomes kept behind the barrier, the clock. Out: files, old ones removed, outcomes.
 //!
@@ -6,8 +6,10 @@
 //! - A file has its name only when it is whole and synced: written aside, then renamed.
 //! - Only files that a schedule's own names fit are counted or removed, and only after a new one is in place.
 //! - A failure is recorded and tried again later, sooner than the schedule says; it stops nothing else.
+//! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
 
 use std::{
+    collections::HashMap,
     fs,
     fs::{File, OpenOptions},
     io,
@@ -21,14 +23,18 @@ use strongroom_api::{
     snapshot_auto,
     snapshot_auto::{Outcome, Schedule},
 };
-use tokio::runtime::Handle;
+use tokio::{
+    runtime::Handle,
+    sync::Mutex,
+    task::{AbortHandle, JoinSet},
+};
 
 use crate::{
     clock,
     server::{
         process::{chain, files},
         shared::{Running, Shared},
-        unsealed::{retained, save::Snapshot},
+        unsealed::{auto_bucket, retained, save::Snapshot},
     },
 };
 
@@ -36,51 +42,142 @@ use crate::{
 const LOOK: Duration = Duration::from_secs(1);
 /// For recording an outcome.
 const STEP: Duration = Duration::from_secs(30);
-const ENDING: &str = ".snap";
+pub(super) const ENDING: &str = ".snap";
 const ASIDE: &str = ".snap.part";
 
 /// Takes snapshots whenever one is due and this node leads. Runs as long as the node.
 pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+    metrics::describe_gauge!(
+        "strongroom.snapshot_schedules_failing",
+        "Snapshot schedules whose last attempt failed"
+    );
+    let failing = metrics::gauge!("strongroom.snapshot_schedules_failing");
+    let turn = Arc::new(Mutex::new(()));
+    let mut tasks = JoinSet::new();
+    let mut active: HashMap<String, (Schedule, AbortHandle)> = HashMap::new();
     loop {
         tokio::time::sleep(LOOK).await;
-        if !running.raft.watch().borrow().is_ready_leader {
-            continue;
+        while let Some(ended) = tasks.try_join_next() {
+            if let Err(Ok(panic)) = ended.map_err(tokio::task::JoinError::try_into_panic) {
+                std::panic::resume_unwind(panic);
+            }
         }
-        let Some(core) = running.core() else {
-            continue;
+        // Before the outcomes are read, so that those of finished attempts are among them.
+        active.retain(|_, (_, task)| !task.is_finished());
+        let leads = running.raft.watch().borrow().is_ready_leader;
+        let schedules = match running.core().filter(|_| leads) {
+            Some(core) => snapshot_auto::schedules(&core).await,
+            None => Ok(Vec::new()),
         };
-        let schedules = match snapshot_auto::schedules(&core).await {
+        let schedules = match schedules {
             Ok(schedules) => schedules,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "the snapshot schedules could not be read");
                 continue;
             }
         };
+        let failed = schedules
+            .iter()
+            .filter(|(_, _, outcome)| outcome.consecutive_errors > 0);
+        failing.set(f64::from(u32::try_from(failed.count()).unwrap_or(u32::MAX)));
+        // An upload ends with its schedule, and with this node's leadership.
+        for (name, (started, task)) in &active {
+            let is_current = schedules
+                .iter()
+                .any(|(other, schedule, _)| other == name && schedule == started);
+            if !is_current && !started.location.is_empty() {
+                task.abort();
+            }
+        }
         for (name, schedule, outcome) in schedules {
-            let now = clock::now_ms();
-            if now < outcome.next_ms(&schedule) {
+            if active.contains_key(&name) || clock::now_ms() < outcome.next_ms(&schedule) {
                 continue;
             }
-            let outcome = attempt(&shared, &running, &name, &schedule, outcome).await;
-            let recorded = snapshot_auto::record(&core, &name, &outcome, Instant::now() + STEP);
-            if let Err(error) = recorded.await {
-                tracing::warn!(error = %chain(&error), "the outcome of a snapshot could not be recorded");
-                // Or it would be taken again at once.
-                break;
-            }
+            let job = Job {
+                shared: Arc::clone(&shared),
+                running: Arc::clone(&running),
+                turn: Arc::clone(&turn),
+                name: name.clone(),
+                schedule: schedule.clone(),
+            };
+            active.insert(name, (schedule, tasks.spawn(job.run(outcome))));
         }
     }
 }
 
-async fn attempt(
-    shared: &Shared,
-    running: &Running,
-    name: &str,
-    schedule: &Schedule,
-    before: Outcome,
-) -> Outcome {
+/// One attempt of one schedule.
+struct Job {
+    shared: Arc<Shared>,
+    running: Arc<Running>,
+    /// Held with a checkpoint.
+    turn: Arc<Mutex<()>>,
+    name: String,
+    schedule: Schedule,
+}
+
+impl Job {
+    async fn run(self, before: Outcome) {
+        if let Err(error) = Box::pin(self.attempt_and_record(before)).await {
+            tracing::warn!(%error, "the outcome of a snapshot could not be recorded");
+        }
+    }
+
+    async fn attempt_and_record(&self, mut before: Outcome) -> Result<(), String> {
+        let timeline = self.timeline();
+        if !self.schedule.location.is_empty() && before.timeline != timeline {
+            if !before.timeline.is_empty() {
+                before.restored_ms = Some(clock::now_ms());
+            }
+            before.timeline.clone_from(&timeline);
+            // First, so that every snapshot of the schedule contains it.
+            Box::pin(self.record(&before, &timeline)).await?;
+        }
+        let outcome = Box::pin(attempt(self, before)).await;
+        Box::pin(self.record(&outcome, &timeline)).await
+    }
+
+    /// Changes with every restore.
+    fn timeline(&self) -> String {
+        let restores = self.running.raft.state().restores();
+        format!("{}/{restores}", self.running.cluster_id)
+    }
+
+    /// Does nothing if the schedule was changed, deleted or restored since the attempt began.
+    async fn record(&self, outcome: &Outcome, timeline: &str) -> Result<(), String> {
+        let core = self.running.core().ok_or("the node is sealed")?;
+        let schedules = snapshot_auto::schedules(&core)
+            .await
+            .map_err(|error| chain(&error))?;
+        let is_current = schedules
+            .iter()
+            .any(|(name, schedule, _)| *name == self.name && *schedule == self.schedule);
+        if !is_current || self.timeline() != timeline {
+            return Ok(());
+        }
+        let recorded = snapshot_auto::record(&core, &self.name, outcome, Instant::now() + STEP);
+        recorded.await.map_err(|error| chain(&error))
+    }
+}
+
+async fn attempt(job: &Job, before: Outcome) -> Outcome {
+    let (shared, running, schedule) = (&job.shared, &job.running, &job.schedule);
+    let name = job.name.as_str();
     let started = clock::now_ms();
-    let taken = take(shared, running, schedule).await;
+    let taken = if schedule.location.is_empty() {
+        let _turn = job.turn.lock().await;
+        let path = take(shared, running, schedule).await;
+        path.map(|path| format!("file://{}", path.display()))
+    } else {
+        let spare_before_ms = before.restored_ms.unwrap_or_default();
+        Box::pin(auto_bucket::take(
+            shared,
+            running,
+            &job.turn,
+            schedule,
+            spare_before_ms,
+        ))
+        .await
+    };
     let outcome = Outcome {
         last_start_ms: started,
         last_end_ms: clock::now_ms(),
@@ -88,11 +185,12 @@ async fn attempt(
         ..before
     };
     match taken {
-        Ok(path) => {
-            tracing::info!(schedule = name, file = %path.display(), "saved a scheduled snapshot");
+        Ok(url) => {
+            let file = url.strip_prefix("file://").unwrap_or(&url);
+            tracing::info!(schedule = name, %file, "saved a scheduled snapshot");
             Outcome {
                 last_error: String::new(),
-                last_url: format!("file://{}", path.display()),
+                last_url: url,
                 consecutive_errors: 0,
                 ..outcome
             }
@@ -220,7 +318,7 @@ fn clear_aside(dir: &Path, prefix: &str) -> io::Result<()> {
 }
 
 /// The time in a snapshot's name, `None` if it is not one of this schedule.
-fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
+pub(super) fn taken_at(name: &str, prefix: &str, ending: &str) -> Option<u64> {
     let digits = name
         .strip_prefix(prefix)?
         .strip_prefix('-')?
@@ -243,7 +341,7 @@ fn check_space(schedule: &Schedule, there: &[Kept], size: u64) -> io::Result<()>
 }
 
 /// On the disk of the data directory: a snapshot must not take the room that the node itself needs.
-fn check_room(room: u64, size: u64) -> io::Result<()> {
+pub(super) fn check_room(room: u64, size: u64) -> io::Result<()> {
     if size > room {
         return Err(io::Error::other(format!(
             "the snapshot needs about {size} bytes, but the data directory's disk has only {room} free above its reserve (`disk_reserve`)"
@@ -285,6 +383,8 @@ mod tests {
             path_prefix: String::new(),
             file_prefix: String::new(),
             local_max_space,
+            location: String::new(),
+            revision: None,
         };
         let there = [Kept {
             path: PathBuf::new(),

@@ -1,6 +1,7 @@
 //! What a node does while its keys are open.
 
 pub(crate) mod auto;
+mod auto_bucket;
 pub(crate) mod autopilot;
 pub(crate) mod feature_level;
 pub(crate) mod key_proof;
@@ -11,6 +12,7 @@ pub(crate) mod readiness;
 pub(crate) mod restore;
 pub(crate) mod restore_checks;
 pub(crate) mod retained;
+mod retained_buckets;
 pub(crate) mod save;
 pub(crate) mod serving;
 mod startup_files;

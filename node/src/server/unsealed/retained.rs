@@ -14,10 +14,7 @@ use std::{
     io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -29,7 +26,7 @@ use tokio::sync::Mutex;
 use crate::{
     server::{
         process::{chain, files},
-        unsealed::auto::listed,
+        unsealed::{auto::listed, retained_buckets::RetainedInBuckets},
     },
     snapshot::{archive, needs::Collector},
 };
@@ -37,7 +34,7 @@ use crate::{
 /// In the data directory.
 const LOCATIONS: &str = "snapshot-locations.json";
 /// A file that could not be read is tried again after this time.
-const RETRY: Duration = Duration::from_secs(30);
+pub(super) const RETRY: Duration = Duration::from_secs(30);
 
 /// Where a schedule writes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -60,8 +57,9 @@ pub(crate) struct RetainedSnapshot {
 /// See the module's description.
 #[derive(Default)]
 pub(crate) struct Retained {
-    /// The applied index when the snapshot that is being written was started; 0: none is.
-    writing_since: AtomicU64,
+    /// The applied index at the start of each snapshot that is being written.
+    writing: std::sync::Mutex<Vec<u64>>,
+    pub(crate) buckets: RetainedInBuckets,
     scanned: Arc<Mutex<HashMap<PathBuf, Scanned>>>,
 }
 
@@ -73,24 +71,31 @@ struct Scanned {
 }
 
 /// Exists while a scheduled snapshot is being written.
-pub(crate) struct Writing<'r>(&'r AtomicU64);
+pub(crate) struct Writing<'r>(&'r Retained, u64);
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
-        self.0.store(0, Ordering::SeqCst);
+        let mut writing = self.0.writing();
+        if let Some(at) = writing.iter().position(|index| *index == self.1) {
+            writing.swap_remove(at);
+        }
     }
 }
 
 impl Retained {
-    /// To be called before the checkpoint is taken, and dropped after the file has its name.
-    pub(crate) fn begin_writing(&self, applied: u64) -> Writing<'_> {
-        self.writing_since.store(applied.max(1), Ordering::SeqCst);
-        Writing(&self.writing_since)
+    fn writing(&self) -> std::sync::MutexGuard<'_, Vec<u64>> {
+        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The snapshot that is being written holds at least this log index. To be read before [`Retained::list`].
+    /// To be called before the checkpoint is taken, and dropped after the file has its name.
+    pub(crate) fn begin_writing(&self, applied: u64) -> Writing<'_> {
+        self.writing().push(applied);
+        Writing(self, applied)
+    }
+
+    /// Every snapshot that is being written holds at least this log index. To be read before [`Retained::list`].
     pub(crate) fn writing_since(&self) -> Option<u64> {
-        Some(self.writing_since.load(Ordering::SeqCst)).filter(|index| *index != 0)
+        self.writing().iter().copied().min()
     }
 
     /// All files of `schedules` and of earlier ones. After `deadline`, reading goes on for the next call.
@@ -101,7 +106,11 @@ impl Retained {
         deadline: Instant,
     ) -> Result<Vec<RetainedSnapshot>, String> {
         let data_dir = data_dir.to_owned();
-        let current: Vec<_> = schedules.iter().map(Location::of).collect();
+        let current: Vec<_> = schedules
+            .iter()
+            .filter(|schedule| schedule.location.is_empty())
+            .map(Location::of)
+            .collect();
         let list = async {
             let mut scanned = Arc::clone(&self.scanned).lock_owned().await;
             let read = move || {
@@ -221,7 +230,7 @@ fn scan_file(path: &Path, earlier: Option<Scanned>) -> io::Result<Scanned> {
 }
 
 /// Every key that takes part, also where one of several seals would be enough.
-fn needed_keys(file: File) -> Result<Vec<KeyName>, String> {
+pub(super) fn needed_keys(file: impl io::Read) -> Result<Vec<KeyName>, String> {
     let mut collector = Collector::new();
     let whole = archive::read(file, |_, row| {
         collector.add(&row.key, &row.value);

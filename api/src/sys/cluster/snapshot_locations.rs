@@ -1,0 +1,114 @@
+//! `sys/storage/raft/snapshot-auto/location`: the buckets that schedules write to or have written to.
+//!
+//! Invariants
+//! - A location is stored seal-wrapped, with its credentials, in the transaction that writes its schedule.
+//! - It outlives its schedule until an operator deletes it, so that its snapshots still count for the seal keys.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use strongroom_kit::{
+    Data, Endpoint, Failure, Keys, Name, Where, crypto::Sha256, delete as removal, list as listing,
+    read as reading,
+};
+
+use super::{destination::Destination, snapshot_auto};
+use crate::{
+    state::core::Core,
+    storage::{Batch, Layer, StorageError},
+    sys::{At, Sys},
+};
+
+const LOCATIONS: &str = "core/snapshot-auto/location";
+const MAX_LOCATIONS: usize = 128;
+
+/// Where the snapshots of one schedule are in a bucket.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BucketLocation {
+    /// The bucket, prefix and credentials.
+    pub destination: Destination,
+    /// What the files' names start with.
+    pub file_prefix: String,
+}
+
+impl BucketLocation {
+    /// The same for the same files, whatever the credentials.
+    pub(super) fn id(&self) -> String {
+        let to = &self.destination;
+        let place = format!("{} {}", to.endpoint_url(), to.url(&self.file_prefix));
+        hex::encode(Sha256::digest(place.as_bytes()))
+            .chars()
+            .take(32)
+            .collect()
+    }
+
+    pub(super) async fn put(&self, core: &Core, batch: &mut Batch) -> Result<(), Failure> {
+        let (id, known) = (self.id(), ids(core).await?);
+        if known.len() >= MAX_LOCATIONS && !known.contains(&id) {
+            return Err(Failure::BadRequest(format!(
+                "cannot store more than {MAX_LOCATIONS} snapshot locations; delete one under sys/storage/raft/snapshot-auto/location first"
+            )));
+        }
+        let json =
+            serde_json::to_vec(self).map_err(|error| Failure::Internal(error.to_string()))?;
+        batch.put(format!("{LOCATIONS}/{id}"), json, Layer::SealWrapped);
+        Ok(())
+    }
+}
+
+/// The IDs of all locations.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
+    core.storage().list(LOCATIONS).await
+}
+
+/// One location, with its credentials.
+///
+/// # Errors
+/// When it cannot be read or unwrapped.
+pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, StorageError> {
+    let path = format!("{LOCATIONS}/{id}");
+    let Some(entry) = core.storage().get(&path, Layer::SealWrapped).await? else {
+        return Ok(None);
+    };
+    strongroom_kit::record::decode(&entry.value)
+        .map(Some)
+        .map_err(|_| StorageError::Malformed("snapshot location"))
+}
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        listing("storage/raft/snapshot-auto/location",        list,   "Lists the bucket locations of current and former snapshot schedules").sudo(),
+        reading("storage/raft/snapshot-auto/location/{name}", read,   "Reads a bucket location of scheduled snapshots").sudo(),
+        removal("storage/raft/snapshot-auto/location/{name}", delete, "Forgets a former schedule's bucket location and its credentials").runs(Where::Leader).sudo(),
+    ]
+}
+
+async fn list(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    Keys::of(ids(cx.engine.core()?).await?)
+}
+
+async fn read(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>>, Failure> {
+    snapshot_auto::check_name(&name)?;
+    let found = get(cx.engine.core()?, &name).await?;
+    let location = found.ok_or(Failure::NotFound)?;
+    let mut data = location.destination.redacted();
+    data.insert("file_prefix".to_owned(), location.file_prefix.into());
+    Ok(Data(data))
+}
+
+async fn delete(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
+    snapshot_auto::check_name(&name)?;
+    let core = cx.engine.core()?;
+    let (mut batch, _) = snapshot_auto::exclusive_batch(core).await?;
+    if let Some(user) = snapshot_auto::user_of(core, &name).await? {
+        return Err(Failure::BadRequest(format!(
+            "the schedule {user:?} writes to this location; change or delete it first"
+        )));
+    }
+    batch.delete(format!("{LOCATIONS}/{name}"));
+    cx.engine.commits(batch);
+    Ok(())
+}

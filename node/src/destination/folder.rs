@@ -1,0 +1,93 @@
+//! Files in a local directory.
+
+use std::{
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use tokio::{
+    fs,
+    io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
+};
+
+use super::{Content, Listed, MAX_LISTED, Reserve, too_many};
+
+const PIECE: u64 = 1 << 20;
+
+/// Removes a file that did not get its final name.
+struct Aside(PathBuf);
+
+impl Drop for Aside {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+async fn next_piece(content: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Bytes>> {
+    let mut piece = Vec::new();
+    let read = content.take(PIECE).read_to_end(&mut piece).await?;
+    Ok((read > 0).then(|| piece.into()))
+}
+
+pub(super) async fn write(
+    dir: &Path,
+    name: &str,
+    content: &mut (impl AsyncRead + Unpin),
+    reserve: Option<&Reserve>,
+) -> io::Result<()> {
+    let mut room = u64::MAX;
+    if let Some(reserve) = reserve
+        && fs::metadata(dir).await?.dev() == fs::metadata(&reserve.data_dir).await?.dev()
+    {
+        room = strongroom_raft::room_above_reserve(&reserve.data_dir, reserve.bytes)?;
+    }
+    let aside = Aside(dir.join(format!(".{name}.{:x}.part", rand::random::<u64>())));
+    let mut file = fs::OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&aside.0)
+        .await?;
+    while let Some(piece) = next_piece(content).await? {
+        room = room.checked_sub(piece.len() as u64).ok_or_else(|| {
+            io::Error::other("the file does not fit above the reserve of the data directory's disk (`disk_reserve`)")
+        })?;
+        file.write_all(&piece).await?;
+    }
+    file.flush().await?;
+    file.sync_all().await?;
+    fs::rename(&aside.0, dir.join(name)).await?;
+    fs::File::open(dir).await?.sync_all().await
+}
+
+pub(super) async fn read(path: &str) -> io::Result<Content> {
+    let next = |mut file: fs::File| async move {
+        let piece = next_piece(&mut file).await?;
+        io::Result::Ok(piece.map(|piece| (piece, file)))
+    };
+    Ok(futures_util::stream::try_unfold(fs::File::open(path).await?, next).boxed())
+}
+
+pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<Listed>> {
+    let (mut entries, mut found) = (fs::read_dir(dir).await?, Vec::new());
+    while let Some(entry) = entries.next_entry().await? {
+        let name = entry.file_name().into_string().ok();
+        let Some(name) = name.filter(|name| name.starts_with(prefix) && !name.starts_with('.'))
+        else {
+            continue;
+        };
+        let meta = match entry.metadata().await {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            meta => meta?,
+        };
+        if found.len() == MAX_LISTED {
+            return Err(too_many());
+        }
+        let version = format!("{} {}.{}", meta.len(), meta.ctime(), meta.ctime_nsec());
+        found.push(Listed { name, version });
+    }
+    Ok(found)
+}
