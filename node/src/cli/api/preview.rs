@@ -50,6 +50,8 @@ const SUDO: &[&str] = &[
     "sys/step-down",
     "sys/storage/raft/snapshot-auto/config",
     "sys/storage/raft/snapshot-auto/config/*",
+    "sys/storage/raft/snapshot-auto/location",
+    "sys/storage/raft/snapshot-auto/location/*",
     "sys/storage/raft/verify",
 ];
 /// Paths at which only changes need it.

@@ -139,7 +139,7 @@ impl Job {
     /// Changes with every restore.
     fn timeline(&self) -> String {
         let restores = self.running.raft.state().restores();
-        format!("{}/{restores}", self.running.cluster_id)
+        format!("{}/{restores}", hex::encode(self.running.cluster_id))
     }
 
     /// Does nothing if the schedule was changed, deleted or restored since the attempt began.
