@@ -36,6 +36,7 @@ mod revocation;
 mod rewrap;
 mod seal_report;
 mod snapshot;
+mod snapshot_buckets;
 mod stages;
 mod support;
 mod sys;
