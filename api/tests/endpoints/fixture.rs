@@ -198,6 +198,12 @@ impl Fixture {
         self.create_with("sys/policies/password/{name}", json!({ "policy": "length = 20\nrule \"charset\" { charset = \"abcdef\" }" })).await;
         self.create_with("sys/quotas/rate-limit/{name}", json!({ "path": "x", "rate": 1000 })).await;
         self.create_with("sys/quotas/lease-count/{name}", json!({ "path": "x", "max_leases": 1000 })).await;
+        let key = self.secret(&json!("the-secret-key-of-a-bucket"));
+        let bucket = json!({ "storage_type": "aws-s3", "interval": "1h", "path_prefix": "x", "aws_s3_bucket": "x", "aws_s3_endpoint": self.mocks.url(), "aws_access_key_id": "x", "aws_secret_access_key": key });
+        self.post("sys/storage/raft/snapshot-auto/config/x", bucket).await;
+        let location = self.get("sys/storage/raft/snapshot-auto/config/x").await["data"]["location"].take();
+        self.values("sys/storage/raft/snapshot-auto/location/", json!({ "name": location }));
+        self.values("sys/storage/raft/snapshot-auto/config/", json!({ "aws_s3_endpoint": null, "google_endpoint": null, "azure_endpoint": null }));
         self.create_with("sys/storage/raft/snapshot-auto/config/{name}", json!({ "storage_type": "local", "interval": "1h", "path_prefix": "/x" })).await;
         self.create_with("sys/config/ui/headers/{header}", json!({ "header": "x-test", "values": ["x"] })).await;
         self.values("sys/config/cors", json!({ "allowed_origins": ["*"] }));
