@@ -31,6 +31,7 @@ async fn a_location_keeps_its_credentials_to_itself_and_outlives_its_schedule() 
 
     let read = ask("GET", "config/a", Value::Null).await.json();
     assert_eq!(read["data"]["aws_s3_force_path_style"], true);
+    assert_eq!(read["data"]["path_prefix"], "prod/");
     assert!(!read.to_string().contains("hidden"), "{read}");
     let first = format!("location/{}", read["data"]["location"].as_str().unwrap());
     let twin = ask("PUT", "config/b", schedule()).await;
@@ -45,7 +46,12 @@ async fn a_location_keeps_its_credentials_to_itself_and_outlives_its_schedule() 
     let former = ask("GET", &first, Value::Null).await.json();
     assert_eq!(former["data"]["aws_s3_endpoint"], "http://127.0.0.1:1");
     assert!(!former.to_string().contains("hidden"), "{former}");
+    let id = read["data"]["location"].as_str().unwrap();
+    assert!(!snapshot_locations::is_used(&core, id).await.unwrap());
+    let deleted_at = async || snapshot_locations::deleted_at(&core, id).await.unwrap();
+    assert_eq!(deleted_at().await, None);
     assert_eq!(ask("DELETE", &first, Value::Null).await.status, 204);
+    assert!(deleted_at().await.is_some());
     let ids = snapshot_locations::ids(&core).await.unwrap();
     assert_eq!(ids.len(), 1);
     let second = snapshot_locations::get(&core, &ids[0])

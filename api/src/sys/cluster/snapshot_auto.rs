@@ -48,7 +48,7 @@ pub struct Schedule {
     pub interval: u64,
     /// Snapshots that are kept.
     pub retain: u32,
-    /// Directory, absolute; or the prefix in the bucket.
+    /// Directory, absolute; or the prefix in the bucket, as it was given.
     pub path_prefix: String,
     /// What the files' names start with.
     pub file_prefix: String,
@@ -184,6 +184,8 @@ async fn read(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>
     if !schedule.location.is_empty() {
         let location = snapshot_locations::get(core, &schedule.location).await?;
         data.extend(location.ok_or(Failure::NotFound)?.destination.redacted());
+        // With its slashes, or Terraform would plan a change each time.
+        data.insert("path_prefix".to_owned(), schedule.path_prefix.into());
         data.remove("revision");
     }
     data.insert("autoload_enabled".to_owned(), false.into());
@@ -365,10 +367,12 @@ fn checked(
     if is_bucket && file_prefix.contains(char::is_control) {
         return Err(bad("file_prefix must not contain control characters"));
     }
+    let path_prefix = fields.get("path_prefix").and_then(Value::as_str);
+    let path_prefix = path_prefix.filter(|_| is_bucket);
     let schedule = Schedule {
         interval,
         retain,
-        path_prefix: destination.path_prefix.clone(),
+        path_prefix: path_prefix.map_or_else(|| destination.path_prefix.clone(), str::to_owned),
         file_prefix,
         local_max_space,
         location: String::new(),

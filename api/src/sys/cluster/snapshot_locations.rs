@@ -3,22 +3,28 @@
 //! Invariants
 //! - A location is stored seal-wrapped, with its credentials, in the transaction that writes its schedule.
 //! - It outlives its schedule until an operator deletes it, so that its snapshots still count for the seal keys.
+//! - It is marked as used before its first upload. A deletion leaves its time, which tells it from a loss by a restore.
+
+use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Keys, Name, Where, crypto::Sha256, delete as removal, list as listing,
-    read as reading,
+    Data, Endpoint, Failure, Feature, Keys, Name, Where, crypto::Sha256, delete as removal,
+    list as listing, read as reading,
 };
 
 use super::{destination::Destination, snapshot_auto};
 use crate::{
+    ports::RequestId,
     state::core::Core,
     storage::{Batch, Layer, StorageError},
     sys::{At, Sys},
 };
 
 const LOCATIONS: &str = "core/snapshot-auto/location";
+const USED: &str = "core/snapshot-auto/used";
+const DELETED: &str = "core/snapshot-auto/deleted";
 const MAX_LOCATIONS: usize = 128;
 
 /// Where the snapshots of one schedule are in a bucket.
@@ -77,6 +83,44 @@ pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, Storag
         .map_err(|_| StorageError::Malformed("snapshot location"))
 }
 
+/// Whether an upload to the location was ever started.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
+    let path = format!("{USED}/{id}");
+    Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
+}
+
+/// To be called before each upload. Only the leader can.
+///
+/// # Errors
+/// See [`StorageError`].
+pub async fn mark_used(core: &Core, id: &str, deadline: Instant) -> Result<(), StorageError> {
+    if is_used(core, id).await? {
+        return Ok(());
+    }
+    let mut batch = Batch::default();
+    batch.put(format!("{USED}/{id}"), Vec::new(), Layer::Barrier);
+    let request = RequestId::random();
+    core.storage().commit(batch, &request, deadline).await?;
+    Ok(())
+}
+
+/// When an operator last deleted the location, in seconds since the Unix epoch.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageError> {
+    let path = format!("{DELETED}/{id}");
+    let Some(entry) = core.storage().get(&path, Layer::Barrier).await? else {
+        return Ok(None);
+    };
+    serde_json::from_slice::<u64>(&entry.value)
+        .map(Some)
+        .map_err(|_| StorageError::Malformed("snapshot location"))
+}
+
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
@@ -102,6 +146,7 @@ async fn read(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Value>
 async fn delete(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
     snapshot_auto::check_name(&name)?;
     let core = cx.engine.core()?;
+    Feature::VaultSettings.require_for("location", true, core.storage().feature_level())?;
     let (mut batch, _) = snapshot_auto::exclusive_batch(core).await?;
     if let Some(user) = snapshot_auto::user_of(core, &name).await? {
         return Err(Failure::BadRequest(format!(
@@ -109,6 +154,9 @@ async fn delete(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
         )));
     }
     batch.delete(format!("{LOCATIONS}/{name}"));
+    batch.delete(format!("{USED}/{name}"));
+    let now = cx.now().to_string().into_bytes();
+    batch.put(format!("{DELETED}/{name}"), now, Layer::Barrier);
     cx.engine.commits(batch);
     Ok(())
 }

@@ -248,7 +248,7 @@ async fn snapshots(
     let data_dir = &shared.config.storage.path;
     let (local, remote) = join(
         running.retained.list(data_dir, &schedules, deadline),
-        running.retained.buckets.list(&core, deadline),
+        running.retained.buckets.list(&core, data_dir, deadline),
     )
     .await;
     Ok([local?, remote?].concat())

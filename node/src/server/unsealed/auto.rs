@@ -7,6 +7,7 @@
 //! - Only files that a schedule's own names fit are counted or removed, and only after a new one is in place.
 //! - A failure is recorded and tried again later, sooner than the schedule says; it stops nothing else.
 //! - Each attempt is a task of its own. They take turns only while they hold a checkpoint.
+//! - A bucket schedule that was restored from another cluster fails until it is written again: that cluster may still use the bucket.
 
 use std::{
     collections::HashMap,
@@ -41,7 +42,7 @@ use crate::{
 /// How often schedules are looked at.
 const LOOK: Duration = Duration::from_secs(1);
 /// For recording an outcome.
-const STEP: Duration = Duration::from_secs(30);
+pub(super) const STEP: Duration = Duration::from_secs(30);
 pub(super) const ENDING: &str = ".snap";
 const ASIDE: &str = ".snap.part";
 
@@ -124,7 +125,10 @@ impl Job {
 
     async fn attempt_and_record(&self, mut before: Outcome) -> Result<(), String> {
         let timeline = self.timeline();
-        if !self.schedule.location.is_empty() && before.timeline != timeline {
+        if !self.schedule.location.is_empty()
+            && before.timeline != timeline
+            && !is_of_other_cluster(&before.timeline, &timeline)
+        {
             if !before.timeline.is_empty() {
                 before.restored_ms = Some(clock::now_ms());
             }
@@ -159,6 +163,10 @@ impl Job {
     }
 }
 
+fn is_of_other_cluster(recorded: &str, own: &str) -> bool {
+    !recorded.is_empty() && recorded.split('/').next() != own.split('/').next()
+}
+
 async fn attempt(job: &Job, before: Outcome) -> Outcome {
     let (shared, running, schedule) = (&job.shared, &job.running, &job.schedule);
     let name = job.name.as_str();
@@ -167,6 +175,10 @@ async fn attempt(job: &Job, before: Outcome) -> Outcome {
         let _turn = job.turn.lock().await;
         let path = take(shared, running, schedule).await;
         path.map(|path| format!("file://{}", path.display()))
+    } else if is_of_other_cluster(&before.timeline, &job.timeline()) {
+        Err("the schedule was restored from another cluster, which may still write the same files; \
+             write the schedule again, with another path_prefix if that cluster is running"
+            .to_owned())
     } else {
         let spare_before_ms = before.restored_ms.unwrap_or_default();
         Box::pin(auto_bucket::take(
@@ -373,6 +385,13 @@ mod tests {
             assert_eq!(taken_at(name, "auto", ENDING), want, "{name}");
         }
         assert_eq!(taken_at("auto-7.snap.part", "auto", ASIDE), Some(7));
+    }
+
+    #[test]
+    fn only_another_cluster_id_is_another_cluster() {
+        assert!(is_of_other_cluster("aa/1", "bb/1"));
+        assert!(!is_of_other_cluster("aa/0", "aa/1"));
+        assert!(!is_of_other_cluster("", "aa/1"));
     }
 
     #[test]

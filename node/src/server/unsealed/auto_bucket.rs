@@ -8,7 +8,7 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, Seek as _},
     os::unix::fs::OpenOptionsExt as _,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use strongroom_api::{snapshot_auto::Schedule, snapshot_locations};
@@ -21,7 +21,8 @@ use crate::{
         process::chain,
         shared::{Running, Shared},
         unsealed::{
-            auto::{ENDING, check_room, taken_at},
+            auto::{ENDING, STEP, check_room, taken_at},
+            retained_buckets,
             save::Snapshot,
         },
     },
@@ -54,6 +55,7 @@ pub(super) async fn take(
     let prefix = &schedule.file_prefix;
     // First, so that a bucket that is down costs no snapshot.
     let earlier = client.list(&format!("{prefix}-")).await.map_err(about)?;
+    Box::pin(announce(shared, running, &schedule.location, to.url(""))).await?;
 
     let my_turn = turn.lock().await;
     let _writing = running
@@ -82,6 +84,19 @@ pub(super) async fn take(
         })?;
     }
     Ok(to.url(&name))
+}
+
+/// Makes the location count for the seal keys: in the state, and on this node's disk, which a restore does not replace.
+async fn announce(shared: &Shared, running: &Running, id: &str, url: String) -> Result<(), String> {
+    let core = running.core().ok_or("the node is sealed")?;
+    let marked = snapshot_locations::mark_used(&core, id, Instant::now() + STEP);
+    marked.await.map_err(|error| chain(&error))?;
+    let (data, id) = (shared.config.storage.path.clone(), id.to_owned());
+    let remember = move || retained_buckets::remember(&data, id, url, clock::now_ms() / 1000);
+    let remembered = tokio::task::spawn_blocking(remember).await;
+    remembered
+        .map_err(|error| error.to_string())?
+        .map_err(|error| format!("the list of snapshot buckets: {error}"))
 }
 
 /// Those of the `earlier` files that one new snapshot replaces.

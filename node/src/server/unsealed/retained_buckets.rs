@@ -1,14 +1,16 @@
 //! The scheduled snapshots in buckets, and the seal keys that each needs.
 //!
 //! Invariants
-//! - A bucket that cannot be listed is unknown, not empty.
+//! - A bucket that cannot be listed is unknown, not empty, unless no upload to it was ever started.
+//! - So is one that this node has written to and that a restore has removed from the state.
 //! - The needs are read from the object itself, once for each version of it.
 //! - At most one task reads, however often it is asked and however long a bucket hangs.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     io::{self, Read},
-    sync::Arc,
+    path::Path,
+    sync::{Arc, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -24,7 +26,7 @@ use tokio::sync::{Mutex, mpsc};
 use crate::{
     destination::Client,
     server::{
-        process::chain,
+        process::{chain, files},
         unsealed::{
             auto::{ENDING, taken_at},
             retained::{RETRY, RetainedSnapshot, needed_keys},
@@ -33,6 +35,11 @@ use crate::{
 };
 
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// In the data directory.
+const UPLOADS: &str = "snapshot-buckets.json";
+
+/// By location ID: its URL, and when this node last started an upload there, in seconds since the Unix epoch.
+type Uploads = BTreeMap<String, (String, u64)>;
 
 struct Scanned {
     version: String,
@@ -52,17 +59,40 @@ impl RetainedInBuckets {
     pub(crate) async fn list(
         &self,
         core: &Core,
+        data_dir: &Path,
         deadline: Instant,
     ) -> Result<Vec<RetainedSnapshot>, String> {
         let list = async {
+            let data_dir = data_dir.to_owned();
+            let uploads = tokio::task::spawn_blocking(move || load(&data_dir)).await;
+            let uploads = uploads
+                .map_err(|error| chain(&error))?
+                .map_err(|error| format!("{UPLOADS}: {error}"))?;
             let mut locations = HashMap::new();
             for id in snapshot_locations::ids(core)
                 .await
                 .map_err(|error| chain(&error))?
             {
+                let is_used = Box::pin(snapshot_locations::is_used(core, &id)).await;
+                if !is_used.map_err(|error| chain(&error))? && !uploads.contains_key(&id) {
+                    continue;
+                }
                 let location = Box::pin(snapshot_locations::get(core, &id)).await;
                 if let Some(location) = location.map_err(|error| chain(&error))? {
                     locations.insert(id, location);
+                }
+            }
+            for (id, (url, uploaded)) in uploads {
+                if locations.contains_key(&id) {
+                    continue;
+                }
+                let deleted = Box::pin(snapshot_locations::deleted_at(core, &id)).await;
+                let deleted = deleted.map_err(|error| chain(&error))?;
+                if deleted.is_none_or(|deleted| deleted < uploaded) {
+                    return Err(format!(
+                        "a restore removed the location of those in {url}; write its schedule again, \
+                         or if those snapshots are gone, delete sys/storage/raft/snapshot-auto/location/{id}"
+                    ));
                 }
             }
             if locations.is_empty() {
@@ -88,6 +118,25 @@ impl RetainedInBuckets {
         listed.unwrap_or_else(|_| {
             Err("the buckets are still being read, or do not respond; try again".to_owned())
         })
+    }
+}
+
+/// Records that this node starts an upload to the location `id`. Blocks.
+pub(super) fn remember(data_dir: &Path, id: String, url: String, now: u64) -> io::Result<()> {
+    static WRITER: std::sync::Mutex<()> = std::sync::Mutex::new(());
+    let _turn = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut uploads = load(data_dir).unwrap_or_else(|error| {
+        tracing::warn!(%error, "the list of earlier snapshot buckets could not be read and was reset");
+        Uploads::new()
+    });
+    uploads.insert(id, (url, now));
+    files::write_atomically(data_dir, UPLOADS, &serde_json::to_vec_pretty(&uploads)?)
+}
+
+fn load(data_dir: &Path) -> io::Result<Uploads> {
+    match files::read_if_there(data_dir, UPLOADS)? {
+        Some(json) => Ok(serde_json::from_slice(&json)?),
+        None => Ok(Uploads::new()),
     }
 }
 
