@@ -21,6 +21,7 @@ VAULT_VERSION=2.0.1
 TERRAFORM_VERSION=1.15.5
 TERRAFORM_PROVIDER_VERSION=5.9.0
 KUBERNETES_VERSION=1.34
+SEAWEEDFS_VERSION=4.18
 # Oldest compiler that builds the workspace; the same as `rust-version` in Cargo.toml.
 RUST_MINIMUM=1.90
 # The one that is installed where there is none: the lints are those of this version.
@@ -221,6 +222,18 @@ ensure_vault() {
     micromamba create -q -y -p "$prefix" -c conda-forge "vault=$VAULT_VERSION" >&2 || return 1
   fi
   export STRONGROOM_TEST_VAULT=$prefix/bin/vault
+}
+
+# Exports $STRONGROOM_TEST_WEED, the path of SeaweedFS: the one that is set already, or conda-forge's. Fails if there is neither.
+ensure_seaweedfs() {
+  local prefix=$STRONGROOM_TOOLS/seaweedfs-$SEAWEEDFS_VERSION
+  [ -z "${STRONGROOM_TEST_WEED:-}" ] || return 0
+  if [ ! -x "$prefix/bin/weed" ]; then
+    command -v micromamba >/dev/null || return 1
+    say "installing SeaweedFS $SEAWEEDFS_VERSION into $prefix"
+    micromamba create -q -y -p "$prefix" -c conda-forge "seaweedfs=$SEAWEEDFS_VERSION" >&2 || return 1
+  fi
+  export STRONGROOM_TEST_WEED=$prefix/bin/weed
 }
 
 # Exports $STRONGROOM_TEST_TERRAFORM, a prefix with bin/terraform and a filesystem mirror of its Vault provider in plugins/: the one that is set

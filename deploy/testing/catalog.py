@@ -64,6 +64,7 @@ STAGES = (
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, full=True, alone=True),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, full=True),
     Stage("clients", CLIENTS, "Terraform and Vault's agent, proxy and CLI against three nodes; needs conda-forge", BUILD, full=True),
+    Stage("buckets", CLIENTS, "snapshots in SeaweedFS, an S3 server that checks signatures; needs conda-forge", BUILD, full=True),
     Stage("simulation", FAULTS, "the deterministic simulation of Raft, and Clippy on it", full=True, alone=True),
     Stage("modules", CLIENTS, "the PKCS#11 modules of p11-kit and NSS; needs root", BUILD, full=True),
     Stage("helm", DEPLOYMENT, "the Helm chart", BUILD, full=True),

@@ -97,6 +97,17 @@ run_peers() {
   python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=180 node/tests/peers
 }
 
+prepare_buckets() {
+  ensure_seaweedfs || skip "needs SeaweedFS $SEAWEEDFS_VERSION: micromamba and conda-forge, or the path of weed in STRONGROOM_TEST_WEED"
+  ensure_packages openssl
+  need_pytest
+  ensure_moto
+}
+run_buckets() {
+  ensure_seaweedfs
+  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 node/tests/peers/test_snapshot_buckets.py
+}
+
 prepare_clients() {
   ensure_vault || skip "needs Vault $VAULT_VERSION: micromamba and conda-forge, or its path in STRONGROOM_TEST_VAULT"
   ensure_terraform || skip 'needs Terraform and its Vault provider: micromamba and conda-forge, or their prefix in STRONGROOM_TEST_TERRAFORM'
