@@ -34,6 +34,8 @@ from servers import free_port, running, stand_in, wait_for
 
 REGION = "us-east-1"
 ACCESS_KEY, SECRET_KEY = "AKIASTRONGROOMTEST00", "the-secret-key-of-the-s3-server"
+# The tests' own identity. Only it may create buckets.
+ADMIN_KEY = "AKIASTRONGROOMADMIN0"
 
 Fields = dict[str, str | bool]
 Reply = tuple[int, bytes, dict[str, str]]
@@ -55,7 +57,7 @@ class S3:
         key = f"AWS4{SECRET_KEY}".encode()
         for part in [*scope.split("/"), f"AWS4-HMAC-SHA256\n{now}\n{scope}\n{sha256(canonical.encode()).hexdigest()}"]:
             key = hmac.digest(key, part.encode(), "sha256")
-        headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={ACCESS_KEY}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
+        headers["authorization"] = f"AWS4-HMAC-SHA256 Credential={ADMIN_KEY}/{scope}, SignedHeaders={names}, Signature={key.hex()}"
         return requests.request(method, f"{self.url}{path}?{encoded}", data=body, headers=headers, timeout=90)
 
     @contextmanager
@@ -132,8 +134,9 @@ def s3_server() -> Iterator[S3]:
             yield server
         return
     with TemporaryDirectory() as home:
-        identity = {"name": "test", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}], "actions": ["Admin", "Read", "Write", "List"]}
-        Path(home, "s3.json").write_text(json.dumps({"identities": [identity]}))
+        allowed = {ADMIN_KEY: ["Admin"], ACCESS_KEY: ["Read", "Write", "List"]}
+        identities = [{"name": key, "credentials": [{"accessKey": key, "secretKey": SECRET_KEY}], "actions": allowed[key]} for key in allowed]
+        Path(home, "s3.json").write_text(json.dumps({"identities": identities}))
         ports = ["master.port", "master.port.grpc", "volume.port", "volume.port.grpc", "filer.port", "filer.port.grpc", "s3.port.grpc"]
         command = [weed, "server", f"-dir={home}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.peers=none"]
         command += ["-master.volumeSizeLimitMB=256", "-volume.max=1000", "-volume.minFreeSpace=0", "-volume.preStopSeconds=0"]
@@ -333,7 +336,7 @@ class MockBucket:
 class GcsBucket(MockBucket):
     """The XML API of Google Cloud Storage."""
 
-    scheme = "Bearer ey"
+    scheme = "Bearer the-access-token"
 
     def __init__(self) -> None:
         super().__init__()
@@ -349,6 +352,14 @@ class GcsBucket(MockBucket):
             "google_disable_tls": True,
             "google_service_account_key": json.dumps(account | {"token_uri": f"{self.url}/token"}),
         }
+
+    def handle(self, client: Any) -> Reply:
+        if client.path != "/token":
+            return super().handle(client)
+        if "assertion" not in dict(parse_qsl(client.body.decode())):
+            return 400, b"", {}
+        token = {"access_token": self.scheme.removeprefix("Bearer "), "token_type": "Bearer", "expires_in": 3600}
+        return 200, json.dumps(token).encode(), {"Content-Type": "application/json"}
 
     def handle_bucket(self, request: Request, body: bytes) -> Reply:
         if request.query.get("list-type") != "2" or body:

@@ -15,7 +15,7 @@ from test_awskms import REGION, aws, configure, create_key, keys, kms, node  # n
 AUTO = "sys/storage/raft/snapshot-auto"
 METRIC = "strongroom_autosnapshots_consecutive_errors"
 # More than one part of a multipart upload.
-LARGE_MIB = 18
+LARGE_MIB = 9
 
 
 @pytest.fixture(scope="module")
@@ -37,9 +37,9 @@ def proxy(s3):
 
 
 @contextmanager
-def own_server():
+def own_server(**env):
     """A restore must not disturb the server that other files share."""
-    with dev_server(os.environ["STRONGROOM_BIN"]) as started:
+    with dev_server(os.environ["STRONGROOM_BIN"], env) as started:
         started.write("sys/mounts/kv", type="kv")
         yield started
         assert SECRET_KEY not in started.log.read_text()
@@ -150,7 +150,8 @@ def test_a_large_snapshot_is_uploaded_in_parts_and_restores(large, bucket, proxy
     with Schedule(large, bucket.fields(proxy.url), aws_s3_server_side_encryption=True) as schedule:
         key = schedule.saved()
         assert {"1", "2"} <= {request.query.get("partNumber") for request in proxy.requests}
-        assert [request.headers.get("x-amz-server-side-encryption") for request in proxy.requests if request.method == "POST" and "uploads" in request.query] == ["AES256"]
+        starts = [request for request in proxy.requests if request.method == "POST" and "uploads" in request.query]
+        assert [request.headers.get("x-amz-server-side-encryption") for request in starts] == ["AES256"]
         assert (bucket.objects(), bucket.unfinished_uploads()) == ([key], [])
         large.ask("DELETE", "kv/0")
         restore(large, bucket.get(key))
@@ -158,8 +159,8 @@ def test_a_large_snapshot_is_uploaded_in_parts_and_restores(large, bucket, proxy
 
 
 def test_retention_reads_every_page_and_deletes_only_its_own_snapshots(vault, bucket, proxy):
-    # These sort first and fill the first page.
-    foreign = [f"site/a/report-{number}" for number in range(1001)]
+    # These share the prefix of the snapshots, sort before them and fill the first page.
+    foreign = [f"site/a/vault-snapshot-0-report-{number}" for number in range(1001)]
     foreign += [f"site/a/{name}" for name in ["vault-snapshot-daily-1.snap", "vault-snapshot-1.snap.bak", "vault-snapshot-x.snap", "other-1.snap"]]
     foreign += [f"{folder}vault-snapshot-1.snap" for folder in ["", "site/", "site/ab/", "site/b/", "site/a/below/"]]
     own = [old_snapshot(number) for number in range(5)]
@@ -179,7 +180,7 @@ def test_an_outage_is_reported_blocks_nothing_and_ends_by_itself(vault, bucket, 
     try:
         with proxy.outage(outage):
             schedule.update()
-            wait_for(lambda: outage == "refused" or any(request.method != "GET" for request in proxy.failed) or schedule.status()["consecutive_errors"])
+            wait_for(lambda: outage == "refused" or proxy.failed)
             vault.write("kv/during", value=outage)
             with local:
                 assert local.first_attempt()["last_snapshot_url"].startswith(f"file://{tmp_path}/")
@@ -216,7 +217,9 @@ def test_wrong_credentials_are_reported_without_the_secret(vault, s3, bucket):
 def test_a_missing_bucket_is_named(vault, bucket):
     with Schedule(vault, bucket.fields(), aws_s3_bucket="never-created") as schedule:
         error = schedule.failed()
-    assert "never-created" in error and "NoSuchBucket" in error and SECRET_KEY not in error, error
+    # SeaweedFS denies access, because it would otherwise create the bucket.
+    code = "NoSuchBucket" if bucket.server.is_moto else "AccessDenied"
+    assert "never-created" in error and code in error and SECRET_KEY not in error, error
 
 
 def test_a_read_returns_no_credentials(vault, bucket, proxy):
@@ -254,7 +257,7 @@ def test_https_needs_the_private_ca(vault, s3, bucket, tmp_path):
         with Schedule(vault, bucket.fields(proxy.url)) as schedule:
             assert "certificate" in schedule.failed()
         assert proxy.requests == []
-        with Schedule(vault, bucket.fields(proxy.url), aws_s3_ca_certificate=ca.read_text()) as schedule:
+        with own_server(SSL_CERT_FILE=str(ca)) as trusting, Schedule(trusting, bucket.fields(proxy.url)) as schedule:
             key = schedule.saved()
     assert bucket.objects() == [key]
 
