@@ -13,7 +13,6 @@ from servers import Refused, dev_server, wait_for
 from test_awskms import REGION, aws, configure, create_key, keys, kms, node  # noqa: F401
 
 AUTO = "sys/storage/raft/snapshot-auto"
-METRIC = "strongroom_autosnapshots_consecutive_errors"
 # More than one part of a multipart upload.
 LARGE_MIB = 9
 
@@ -107,10 +106,11 @@ class Schedule:
         assert status["last_snapshot_error"] == ""
         return key_of(status)
 
-    def errors_in_metrics(self):
-        response = requests.get(f"{self.vault.address}/v1/sys/metrics?format=prometheus", headers={"X-Vault-Token": self.vault.token}, timeout=60)
-        found = re.search(rf'^{METRIC}\{{.*"{self.name}".*\}} (\S+)$', response.text, re.M)
-        return found and float(found[1])
+
+def failing_schedules(vault):
+    response = requests.get(f"{vault.address}/v1/sys/metrics?format=prometheus", headers={"X-Vault-Token": vault.token}, timeout=60)
+    found = re.search(r"^strongroom_snapshot_schedules_failing (\S+)$", response.text, re.M)
+    return found and float(found[1])
 
 
 def key_of(status):
@@ -189,10 +189,10 @@ def test_an_outage_is_reported_blocks_nothing_and_ends_by_itself(vault, bucket, 
                 assert schedule.status()["last_snapshot_end"] is None
             else:
                 assert bucket.name in schedule.failed()
-                wait_for(schedule.errors_in_metrics)
+                wait_for(lambda: failing_schedules(vault) == 1)
             assert bucket.objects() == [old_snapshot(0)]
         schedule.recovered()
-        wait_for(lambda: schedule.errors_in_metrics() == 0)
+        wait_for(lambda: failing_schedules(vault) == 0)
         assert old_snapshot(0) not in bucket.objects()
     finally:
         vault.ask("DELETE", schedule.path)
@@ -217,9 +217,9 @@ def test_wrong_credentials_are_reported_without_the_secret(vault, s3, bucket):
 def test_a_missing_bucket_is_named(vault, bucket):
     with Schedule(vault, bucket.fields(), aws_s3_bucket="never-created") as schedule:
         error = schedule.failed()
-    # SeaweedFS denies access, because it would otherwise create the bucket.
-    code = "NoSuchBucket" if bucket.server.is_moto else "AccessDenied"
-    assert "never-created" in error and code in error and SECRET_KEY not in error, error
+    # SeaweedFS denies an upload, which would create the bucket.
+    code = "NoSuchBucket" if bucket.server.is_moto else "NoSuchBucket|AccessDenied"
+    assert "never-created" in error and re.search(code, error) and SECRET_KEY not in error, error
 
 
 def test_a_read_returns_no_credentials(vault, bucket, proxy):
