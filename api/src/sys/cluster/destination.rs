@@ -10,7 +10,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use strongroom_kit::{Failure, Secret};
+use strongroom_kit::{Ask, Failure, Secret, fields::Sent};
 
 /// The kind of a destination.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,17 +81,13 @@ pub struct DestinationFields {
     /// The URL of an S3-compatible server.
     aws_s3_endpoint: String,
     /// Use plain HTTP if `aws_s3_endpoint` has no scheme.
-    #[schemars(extend("type" = "boolean"))]
-    aws_s3_disable_tls: Value,
+    aws_s3_disable_tls: bool,
     /// Put the S3 bucket in the URL's path instead of its host name.
-    #[schemars(extend("type" = "boolean"))]
-    aws_s3_force_path_style: Value,
+    aws_s3_force_path_style: bool,
     /// Have S3 encrypt the objects with AWS KMS.
-    #[schemars(extend("type" = "boolean"))]
-    aws_s3_enable_kms: Value,
+    aws_s3_enable_kms: bool,
     /// Have S3 encrypt the objects with its own AES-256 keys. Cannot be used with `aws_s3_enable_kms`.
-    #[schemars(extend("type" = "boolean"))]
-    aws_s3_server_side_encryption: Value,
+    aws_s3_server_side_encryption: bool,
     /// The KMS key for `aws_s3_enable_kms`. By default, the AWS managed key is used.
     aws_s3_kms_key: String,
     /// The Google Cloud Storage bucket. Required for `google-gcs`.
@@ -101,8 +97,7 @@ pub struct DestinationFields {
     /// The URL of a server that is compatible with the XML API of Google Cloud Storage.
     google_endpoint: String,
     /// Use plain HTTP if `google_endpoint` has no scheme.
-    #[schemars(extend("type" = "boolean"))]
-    google_disable_tls: Value,
+    google_disable_tls: bool,
     /// The Azure container. Required for `azure-blob`.
     azure_container_name: String,
     /// The Azure storage account. Required for `azure-blob`.
@@ -120,6 +115,29 @@ pub struct DestinationFields {
     azure_endpoint: String,
 }
 
+/// A request with the fields of `T` and those of a destination. Serde's `flatten` would bypass the lenient decoder, so it only shapes the
+/// schema.
+#[derive(JsonSchema)]
+#[schemars(description = "")]
+pub(crate) struct WithDestination<T> {
+    #[serde(flatten)]
+    pub(crate) own: T,
+    #[serde(flatten)]
+    pub(crate) destination: DestinationFields,
+}
+
+impl<T: Ask + JsonSchema> Ask for WithDestination<T> {
+    type Fields = Self;
+
+    fn take(sent: &[Sent<'_>], unknown: &mut Vec<String>) -> Result<Self, Failure> {
+        let mut foreign = Vec::new();
+        let own = T::take(sent, unknown)?;
+        let destination = DestinationFields::take(sent, &mut foreign)?;
+        unknown.retain(|name| foreign.contains(name));
+        Ok(Self { own, destination })
+    }
+}
+
 fn require(holds: bool, why: &str) -> Result<(), Failure> {
     if holds {
         return Ok(());
@@ -127,16 +145,12 @@ fn require(holds: bool, why: &str) -> Result<(), Failure> {
     Err(Failure::BadRequest(why.to_owned()))
 }
 
-/// A boolean, also as text as the command line sends it.
-fn flag(name: &str, value: &Value) -> Result<bool, Failure> {
+/// Whether `value` is what clients send for a setting that they do not use.
+fn is_unset(value: &Value) -> bool {
     let text = value
         .as_str()
         .map_or_else(|| value.to_string(), str::to_lowercase);
-    match text.as_str() {
-        "true" | "t" | "1" => Ok(true),
-        "false" | "f" | "0" | "" | "null" => Ok(false),
-        _ => Err(Failure::BadRequest(format!("{name} must be a boolean"))),
-    }
+    matches!(text.as_str(), "false" | "f" | "0" | "" | "null")
 }
 
 /// A name that becomes part of a URL.
@@ -200,9 +214,8 @@ impl DestinationFields {
                 && known
                     .get("properties")
                     .is_some_and(|all| all.get(name).is_some());
-            let is_unset = matches!(flag(name, value), Ok(false));
             require(
-                !is_cloud || applies || is_unset,
+                !is_cloud || applies || is_unset(value),
                 &format!("{name} cannot be used with storage_type {kind:?}"),
             )?;
         }
@@ -256,11 +269,8 @@ impl DestinationFields {
                 .all(|text| text.bytes().all(|byte| byte.is_ascii_graphic())),
             "aws_access_key_id, aws_session_token and aws_s3_kms_key must be printable ASCII without spaces",
         )?;
-        let kms = flag("aws_s3_enable_kms", &self.aws_s3_enable_kms)?;
-        let aes = flag(
-            "aws_s3_server_side_encryption",
-            &self.aws_s3_server_side_encryption,
-        )?;
+        let kms = self.aws_s3_enable_kms;
+        let aes = self.aws_s3_server_side_encryption;
         require(
             !(kms && aes),
             "aws_s3_server_side_encryption cannot be used with aws_s3_enable_kms",
@@ -278,9 +288,9 @@ impl DestinationFields {
             storage_type: StorageType::S3,
             bucket: self.aws_s3_bucket,
             endpoint: self.aws_s3_endpoint,
-            disable_tls: flag("aws_s3_disable_tls", &self.aws_s3_disable_tls)?,
+            disable_tls: self.aws_s3_disable_tls,
             region: self.aws_s3_region,
-            force_path_style: flag("aws_s3_force_path_style", &self.aws_s3_force_path_style)?,
+            force_path_style: self.aws_s3_force_path_style,
             encryption: encryption.to_owned(),
             kms_key: self.aws_s3_kms_key,
             account: self.aws_access_key_id,
@@ -303,7 +313,7 @@ impl DestinationFields {
             storage_type: StorageType::Gcs,
             bucket: self.google_gcs_bucket,
             endpoint: self.google_endpoint,
-            disable_tls: flag("google_disable_tls", &self.google_disable_tls)?,
+            disable_tls: self.google_disable_tls,
             secret: self.google_service_account_key,
             ..Destination::default()
         })

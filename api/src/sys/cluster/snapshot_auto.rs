@@ -18,7 +18,7 @@ use strongroom_kit::{
 };
 
 use super::{
-    destination::{Destination, DestinationFields, StorageType},
+    destination::{Destination, StorageType, WithDestination},
     snapshot_locations::{self, BucketLocation},
 };
 use crate::{
@@ -199,8 +199,8 @@ async fn find(core: &Core, name: &str) -> Result<Schedule, Failure> {
         .ok_or(Failure::NotFound)
 }
 
-async fn write(cx: At<'_>, given: Parameters) -> Result<(), Failure> {
-    let (sys, name) = (cx.engine, given.name.clone());
+async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Failure> {
+    let (sys, name) = (cx.engine, given.own.name.clone());
     let core = sys.core()?;
     let storage = core.storage();
     check_name(&name)?;
@@ -322,8 +322,6 @@ struct Parameters {
     /// The prefix of the snapshot file names.
     #[schemars(extend("default" = "vault-snapshot"))]
     file_prefix: Option<String>,
-    #[serde(flatten)]
-    destination: DestinationFields,
     /// The maximum total size of the schedule's snapshots, in bytes, for `local` storage. 0 means no limit.
     #[schemars(extend("type" = "integer"))]
     local_max_space: Value,
@@ -332,10 +330,10 @@ struct Parameters {
 }
 
 fn checked(
-    given: Parameters,
+    given: WithDestination<Parameters>,
     fields: &Map<String, Value>,
 ) -> Result<(Schedule, Destination), Failure> {
-    let destination = given.destination.checked(fields)?;
+    let (destination, given) = (given.destination.checked(fields)?, given.own);
     if given.autoload_enabled {
         return Err(bad("autoload_enabled is not supported"));
     }
@@ -399,7 +397,11 @@ mod tests {
         let Value::Object(fields) = given.clone() else {
             panic!("an object");
         };
-        checked(serde_json::from_value(given).unwrap(), &fields)
+        let given = WithDestination {
+            own: serde_json::from_value(given.clone()).unwrap(),
+            destination: serde_json::from_value(given).unwrap(),
+        };
+        checked(given, &fields)
             .map(|(schedule, _)| schedule)
             .map_err(|error| error.to_string())
     }
