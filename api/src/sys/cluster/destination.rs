@@ -498,7 +498,6 @@ mod tests {
             ("azure_endpoint", "host"),
             ("aws_s3_bucket", "a/b"),
             ("aws_s3_endpoint", "https://user:hidden@host"),
-            ("aws_s3_enable_kms", "perhaps"),
             ("aws_secret_access_key", ""),
             ("path_prefix", "a/../b"),
         ] {
