@@ -63,6 +63,7 @@ pub use crate::{
     recovery::{applied_peers_file, peers_file},
     types::{
         PeerInfo,
+        change::{Change, Changes, ChangesError, Effect},
         command::{Applied, Command, CommandError, Expect, Op, Outcome},
         damage::{Damage, DamageKind},
         error::{

@@ -67,7 +67,11 @@ pub(crate) const META_PUT_COUNT: &[u8] = b"put_count";
 pub(crate) const META_RESTORED: &[u8] = b"restored";
 /// State: the restore in progress, see [`crate::types::restore::Staging`].
 pub(crate) const META_STAGING: &[u8] = b"staging";
+/// State: `since u64 BE | through u64 BE`: the rows of [`void_at`] and [`restore_at`] are complete for `(since, through]`.
+pub(crate) const META_TRACKED: &[u8] = b"tracked";
 
+const VOID_AT: u8 = b'V';
+const RESTORE_AT: u8 = b'R';
 const REQUEST_AT: u8 = b'i';
 const ANSWERS_AT: u8 = b'B';
 const ANSWER_AT: u8 = b'A';
@@ -101,6 +105,16 @@ pub(crate) fn answers_at(index: u64) -> [u8; 9] {
 /// State meta CF: answer of the command at `index`, as earlier builds have written it.
 pub(crate) fn answer_at(index: u64) -> [u8; 9] {
     at(ANSWER_AT, index)
+}
+
+/// State meta CF: empty; the command at `index` had no effect.
+pub(crate) fn void_at(index: u64) -> [u8; 9] {
+    at(VOID_AT, index)
+}
+
+/// State meta CF: a restore was committed at `index`; the ID of the one before it.
+pub(crate) fn restore_at(index: u64) -> [u8; 9] {
+    at(RESTORE_AT, index)
 }
 
 fn at(kind: u8, index: u64) -> [u8; 9] {

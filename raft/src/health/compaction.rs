@@ -7,9 +7,16 @@
 //! - What is purged is covered by a snapshot on this disk (openraft checks that as well).
 //! - A member that answers and is behind does not lose the log it still needs, within [`MAX_HELD`]: otherwise one that
 //!   has just got a snapshot would need the next one, for ever.
+//! - Nor does a consumer of the change stream, within the same bound and while the disk has room.
 //! - A failure (a full disk) costs nothing but the snapshot; it is tried again.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::time::sleep;
 
@@ -32,6 +39,8 @@ use crate::{
 
 /// Log kept for members that are behind, bytes.
 const MAX_HELD: u64 = 1 << 30;
+/// The hold of a node whose change stream has no consumer.
+pub(crate) const NO_HOLD: u64 = u64::MAX;
 /// A member that has not answered for this many election time-outs catches up by snapshot, if need be.
 const AWAY: u32 = 5;
 /// At least this long between two snapshots that the amount of log asks for.
@@ -93,7 +102,7 @@ struct Facts {
     bytes_since: u64,
     /// The lowest index behind which there are at most `trailing_bytes`.
     by_bytes: u64,
-    /// The first entry that a member still needs is behind this one; `None`: no member needs any.
+    /// The first entry that a member or the change stream still needs is behind this one; `None`: nobody needs any.
     needed: Option<u64>,
     /// The lowest index behind which there are at most [`MAX_HELD`] bytes.
     held: u64,
@@ -126,6 +135,7 @@ pub(crate) async fn run(
     vitals: Arc<Vitals>,
     state: Arc<State>,
     log: LogStore,
+    hold: Arc<AtomicU64>,
     options: SnapshotOptions,
 ) {
     let mut task = Task {
@@ -138,6 +148,7 @@ pub(crate) async fn run(
         vitals,
         state,
         log,
+        hold,
         options,
     };
     let tick = (options.interval / 2).clamp(Duration::from_millis(20), Duration::from_millis(500));
@@ -169,6 +180,8 @@ struct Task {
     vitals: Arc<Vitals>,
     state: Arc<State>,
     log: LogStore,
+    /// See [`crate::Raft::hold_changes`].
+    hold: Arc<AtomicU64>,
     options: SnapshotOptions,
     /// When the threshold is looked at next.
     look_at: Instant,
@@ -234,9 +247,16 @@ impl Task {
             purged: self.log.purged().map_or(0, |id| id.index),
             bytes_since: self.log.bytes_after(snapshot.unwrap_or(0)),
             by_bytes: self.log.index_keeping(self.options.trailing_bytes),
-            needed: self.needed(),
+            needed: self.needed().into_iter().chain(self.consumer()).min(),
             held: self.log.index_keeping(MAX_HELD),
         }
+    }
+
+    /// How far the change stream's consumer is, if it can still continue and the disk has room for that.
+    fn consumer(&self) -> Option<u64> {
+        let purged = self.log.purged().map_or(0, |id| id.index);
+        let after = self.hold.load(Ordering::Relaxed);
+        ((purged..NO_HOLD).contains(&after) && self.vitals.room() == Room::Plenty).then_some(after)
     }
 
     /// How far the member is that is furthest behind, of those that can still be caught up by log.

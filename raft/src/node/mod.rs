@@ -8,6 +8,7 @@
 //! - Every wait ends at the caller's deadline, but for reads of the state, which wait for the disk and end when they are dropped.
 
 mod answers;
+mod changes;
 mod follow;
 mod integrity;
 mod restore;
@@ -164,6 +165,8 @@ struct Inner {
     dialer: Option<Arc<Dialer>>,
     role: watch::Receiver<Role>,
     leader_since_ms: Arc<AtomicU64>,
+    /// See [`Raft::hold_changes`].
+    hold: Arc<AtomicU64>,
     writes: Arc<Writes>,
     integrity: Arc<Integrity>,
     tasks: Tasks,

@@ -202,6 +202,7 @@ async fn start(
         dialer,
         role: role.subscribe(),
         leader_since_ms: Arc::clone(&leader_since_ms),
+        hold: Arc::new(compaction::NO_HOLD.into()),
         writes,
         integrity,
         tasks: tasks.clone(),
@@ -238,6 +239,7 @@ async fn start(
         vitals,
         raft.state(),
         cluster.log.clone(),
+        Arc::clone(&raft.0.hold),
         raft.0.options.snapshots,
     );
     tasks.spawn_critical("snapshots and purge", compaction);

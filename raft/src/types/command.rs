@@ -168,6 +168,9 @@ struct CommandProto {
     lost_puts: u64,
     #[prost(bytes = "bytes", tag = "7")]
     answer: Bytes,
+    /// Version 0.1.0 refuses it; 0 is not encoded.
+    #[prost(uint64, tag = "8")]
+    time_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -274,8 +277,14 @@ impl Command {
         Ok(())
     }
 
-    /// The bytes that travel in the log.
+    /// As [`Command::encode_timed`], without a time.
+    #[cfg(any(test, feature = "fuzz"))]
     pub(crate) fn encode(self) -> Encoded {
+        self.encode_timed(0)
+    }
+
+    /// The bytes that travel in the log. `time_ms`: the proposer's clock, or 0.
+    pub(crate) fn encode_timed(self, time_ms: u64) -> Encoded {
         let ops = self.ops.into_iter().map(|op| OpProto {
             kind: Some(match op {
                 Op::Put { key, value } => OpKind::Put(PutProto { key, value }),
@@ -298,15 +307,21 @@ impl Command {
             restores: self.restores,
             lost_puts: self.lost_puts,
             answer: self.answer,
+            time_ms,
         };
         Encoded(proto.encode_to_vec().into())
     }
 
-    /// Reads what [`Command::encode`] gave.
+    /// Reads what [`Command::encode_timed`] gave.
     ///
     /// # Errors
     /// `UnknownFormat` for a newer version's command, otherwise `Malformed` or `Decode`.
     pub(crate) fn decode(encoded: &Encoded) -> Result<Self, CommandError> {
+        Self::decode_timed(encoded).map(|(command, _)| command)
+    }
+
+    /// As [`Command::decode`], with the proposer's time.
+    pub(crate) fn decode_timed(encoded: &Encoded) -> Result<(Self, u64), CommandError> {
         let mut proto = CommandProto::default();
         // Few commands have more, and every node decodes every one.
         proto.ops.reserve(8);
@@ -331,14 +346,15 @@ impl Command {
                 "a restore step must be the first operation of its command",
             ));
         }
-        Ok(Self {
+        let command = Self {
             request_id,
             seen_at: proto.seen_at,
             restores: proto.restores,
             lost_puts: proto.lost_puts,
             answer: proto.answer,
             ops,
-        })
+        };
+        Ok((command, proto.time_ms))
     }
 }
 

@@ -4,6 +4,7 @@
 //! - A Raft id is never used twice, so `u64` without reuse is the node id.
 //! - The `Debug` and `Display` of application data print a length only: openraft logs entries at debug level.
 
+pub(crate) mod change;
 pub(crate) mod command;
 pub(crate) mod damage;
 pub(crate) mod epoch;

@@ -37,7 +37,7 @@ impl Writes {
         let (Some(leader), Some(links)) = (leader, &self.cluster.links) else {
             return Err(ProposeError::NotLeader { leader });
         };
-        let encoded = command.encode();
+        let encoded = self.encode(command);
         let (len, max) = (encoded.0.len(), self.max_entry_size);
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
@@ -69,10 +69,15 @@ impl Writes {
     pub(crate) async fn answer_propose(&self, call: ProposeCall) -> ProposeReply {
         let encoded = Encoded(call.command);
         let deadline = Instant::now() + Duration::from_millis(call.wait_ms).min(LONGEST);
-        let outcome = match Command::decode(&encoded) {
+        let outcome = match Command::decode_timed(&encoded) {
             // Of a newer version: it can wait until this node does not lead any more.
             Err(_) => Err(ProposeError::NotLeader { leader: None }),
-            Ok(_) => {
+            Ok((command, time_ms)) => {
+                let encoded = if time_ms == 0 {
+                    self.encode(command)
+                } else {
+                    encoded
+                };
                 let max = self.max_entry_size;
                 self.propose_encoded(encoded, max, deadline).await
             }

@@ -9,6 +9,7 @@ mod forward;
 
 use std::{sync::Arc, time::Duration};
 
+use arc_swap::ArcSwapOption;
 use openraft::errors::{ClientWriteError, ForwardReason};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
@@ -47,6 +48,7 @@ pub(crate) struct Writes {
     max_entry_size: usize,
     in_flight: Arc<Semaphore>,
     batcher: WriteBatcher,
+    clock: ArcSwapOption<fn() -> u64>,
     tasks: Tasks,
 }
 
@@ -76,8 +78,20 @@ impl Writes {
             max_entry_size,
             in_flight: Arc::new(Semaphore::new(ADMISSION)),
             batcher,
+            clock: ArcSwapOption::empty(),
             tasks,
         }
+    }
+
+    /// See [`crate::Raft::stamp_commands`].
+    pub(crate) fn set_clock(&self, clock: Option<fn() -> u64>) {
+        self.clock.store(clock.map(Arc::new));
+    }
+
+    /// With this node's time, if it stamps commands.
+    fn encode(&self, command: Command) -> Encoded {
+        let time_ms = self.clock.load().as_deref().map_or(0, |clock| clock());
+        command.encode_timed(time_ms)
     }
 
     /// Bytes of proposals that wait for their outcome.
@@ -97,7 +111,8 @@ impl Writes {
             Some(_) => MAX_ENTRY_SIZE,
             None => self.max_entry_size,
         };
-        self.propose_encoded(command.encode(), max, deadline).await
+        self.propose_encoded(self.encode(command), max, deadline)
+            .await
     }
 
     /// See [`crate::Raft::propose_maintenance`].
@@ -107,7 +122,7 @@ impl Writes {
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
         command.check_answer()?;
-        self.propose_encoded(command.encode(), MAX_ENTRY_SIZE, deadline)
+        self.propose_encoded(self.encode(command), MAX_ENTRY_SIZE, deadline)
             .await
     }
 

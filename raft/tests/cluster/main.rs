@@ -8,6 +8,7 @@
 )]
 
 mod ca;
+mod changes;
 mod crash;
 mod faults;
 mod harness;

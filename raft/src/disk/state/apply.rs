@@ -88,6 +88,8 @@ pub(crate) struct Changes {
     pub(crate) puts: u64,
     /// What the count of puts is at least, after the batch.
     pub(crate) puts_floor: u64,
+    /// Indexes of the commands that had no effect.
+    pub(crate) void: Vec<u64>,
     keys: HashMap<&'static str, Overlay>,
     restores: Option<u64>,
     staging: Option<Option<Staging>>,

@@ -36,6 +36,7 @@ pub struct Checkpoint {
     db: DB,
     _dir: HeldDir,
     position: Position,
+    cluster_id: [u8; 16],
     /// Of the generation whose files it shares.
     condition: Arc<Condition>,
 }
@@ -57,6 +58,12 @@ impl Checkpoint {
     #[must_use]
     pub fn term(&self) -> u64 {
         self.position.applied.map_or(0, |id| id.leader_id.term)
+    }
+
+    /// As [`State::timeline`].
+    #[must_use]
+    pub fn timeline(&self) -> [u8; 16] {
+        self.position.timeline(&self.cluster_id)
     }
 
     /// As [`State::put_count`].
@@ -137,6 +144,7 @@ impl State {
             let db = rocks::open_read_only(dir.path()).map_err(io::Error::other)?;
             Ok(Checkpoint {
                 position: read_position(&db)?,
+                cluster_id: self.identity.cluster_id,
                 db,
                 _dir: dir,
                 condition: Arc::clone(&generation.condition),

@@ -18,6 +18,7 @@ use super::{
     helpers::Helpers,
     outcomes,
     stored::{Position, flush, index_in, index_of, read_staging, stored, without_wal},
+    stream,
 };
 use crate::{
     disk::{
@@ -39,8 +40,8 @@ use crate::{
 const FLUSH_EVERY: u64 = 30_000;
 
 impl State {
-    /// Makes `changes` visible, all at once.
-    pub(super) fn commit(&self, changes: &Changes) -> io::Result<()> {
+    /// Makes `changes` visible, all at once. `purged`: the last index that the log has dropped.
+    pub(super) fn commit(&self, changes: &Changes, purged: u64) -> io::Result<()> {
         let live = self.live.load_full();
         let generation = live.ok_or_else(|| io::Error::other(StateError::Closed))?;
         let db = &generation.db;
@@ -59,6 +60,7 @@ impl State {
         let mut batch = batch_of(db, changes, &mut position, clean.then_some(unused))?;
         let (before, after) = (index_of(&old), index_of(&position));
         outcomes::sweep(db, &mut batch, before, after)?;
+        stream::track(db, &mut batch, changes, &old, &mut position, purged)?;
         let restored = position.restored != old.restored;
         let live = keys::live(old.restored.0);
         let clears =

@@ -194,7 +194,8 @@ impl Machine {
                 break;
             }
         }
-        self.state.commit(&changes)?;
+        let purged = self.log.purged().map_or(0, |id| id.index);
+        self.state.commit(&changes, purged)?;
         instruments().apply.record(seconds(began.elapsed()));
         instruments().apply_entries.record(count(applied_entries));
         for (responder, applied) in replies {
@@ -234,10 +235,15 @@ fn apply_command(
 ) -> io::Result<Applied> {
     let command = Command::decode(encoded)
         .map_err(|error| io::Error::other(format!("log entry {index}: {error}")))?;
-    changes.apply(view, index, command)
+    let applied = changes.apply(view, index, command)?;
+    // A repeated request gets its first copy's index.
+    if !applied.is_applied() || applied.index != index {
+        changes.void.push(index);
+    }
+    Ok(applied)
 }
 
-fn size(payload: &crate::types::Payload) -> usize {
+pub(super) fn size(payload: &crate::types::Payload) -> usize {
     match payload {
         EntryPayload::Normal(command) => command.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,

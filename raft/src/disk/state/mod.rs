@@ -24,6 +24,7 @@ mod rows;
 mod scrub;
 pub(crate) mod snapshot;
 mod stored;
+mod stream;
 mod watches;
 
 use std::{

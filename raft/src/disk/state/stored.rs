@@ -12,12 +12,13 @@ use crate::{
         identity::Identity,
         keys::{
             self, CF_KV, CF_KV_B, CF_META, META_APPLIED, META_FORMAT, META_MEMBERSHIP,
-            META_PUT_COUNT, META_RESTORED, META_STAGING, be_u64,
+            META_PUT_COUNT, META_RESTORED, META_STAGING, META_TRACKED, be_u64,
         },
         rocks::{self, cf},
     },
     types::{
         LogId, StoredMembership,
+        change::timeline,
         proto::{LogIdProto, StoredMembershipProto},
         restore::Staging,
     },
@@ -33,6 +34,27 @@ pub(crate) struct Position {
     pub(crate) restored: (u64, [u8; 16]),
     /// Id of the restore in progress.
     pub(crate) staging: Option<[u8; 16]>,
+    /// The change stream's rows are complete after this index; `None`: the last entry was applied without them.
+    pub(crate) tracked_since: Option<u64>,
+}
+
+impl Position {
+    pub(super) fn timeline(&self, cluster_id: &[u8; 16]) -> [u8; 16] {
+        let term = self.applied.map_or(0, |id| id.leader_id.term);
+        timeline(cluster_id, &self.restored.1, term)
+    }
+}
+
+/// [`Position::tracked_since`] from the value of [`META_TRACKED`].
+pub(super) fn tracked_since(stored: Option<&[u8]>, applied: u64) -> io::Result<Option<u64>> {
+    let Some(stored) = stored else {
+        return Ok(None);
+    };
+    let range = stored
+        .split_first_chunk()
+        .and_then(|(since, through)| Some((u64::from_be_bytes(*since), be_u64(through)?)));
+    let (since, through) = range.ok_or_else(|| damaged("the range of tracked changes"))?;
+    Ok((through == applied).then_some(since))
 }
 
 pub(super) fn index_of(position: &Position) -> u64 {
@@ -59,6 +81,11 @@ fn read_restored(db: &DB) -> io::Result<(u64, [u8; 16])> {
     let stored = db
         .get_pinned_cf(cf(db, CF_META)?, META_RESTORED)
         .map_err(io::Error::other)?;
+    restored_in(stored.as_deref())
+}
+
+/// The same from the value of [`META_RESTORED`].
+pub(super) fn restored_in(stored: Option<&[u8]>) -> io::Result<(u64, [u8; 16])> {
     let Some(stored) = stored else {
         return Ok((0, [0; 16]));
     };
@@ -102,6 +129,7 @@ pub(crate) fn read_position(db: &DB) -> io::Result<Position> {
     }
     position.restored = read_restored(db)?;
     position.staging = read_staging(db)?.map(|staging| staging.id);
+    position.tracked_since = tracked_since(read(META_TRACKED)?.as_deref(), index_of(&position))?;
     Ok(position)
 }
 

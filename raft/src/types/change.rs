@@ -1,0 +1,86 @@
+//! The change stream's types: what commands did to the key space, in a form that can be replayed elsewhere.
+//!
+//! Invariant: keys and values never appear in `Debug`.
+
+use std::fmt;
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+
+use crate::types::epoch::Epoch;
+
+/// What a command did to one key.
+#[derive(Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// `value` was stored under `key`.
+    Put {
+        /// Opaque key.
+        key: Bytes,
+        /// Opaque value.
+        value: Bytes,
+    },
+    /// `key` was removed, or was already absent.
+    Delete {
+        /// Opaque key.
+        key: Bytes,
+    },
+}
+
+impl fmt::Debug for Effect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Put { key, value } => write!(f, "Put({}B, {}B)", key.len(), value.len()),
+            Self::Delete { key } => write!(f, "Delete({}B)", key.len()),
+        }
+    }
+}
+
+/// One command that took effect.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// Its log index.
+    pub index: u64,
+    /// The proposer's clock, milliseconds since the Unix epoch; 0: unknown. Not monotonic.
+    pub time_ms: u64,
+    /// In order, and never empty.
+    pub effects: Vec<Effect>,
+}
+
+/// All changes in `(after, through]`; see [`crate::Raft::changes`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Changes {
+    /// In log order. May be empty although `through` has advanced.
+    pub changes: Vec<Change>,
+    /// The last log index that is covered.
+    pub through: u64,
+    /// Term of the entry at `through`.
+    pub term: u64,
+    /// The [timeline](crate::State::timeline) at `after` and at `through`. A consumer must compare it with its own.
+    pub timeline: [u8; 16],
+    /// No less than [`crate::State::put_count`] was at `through`.
+    pub put_count: u64,
+}
+
+/// Why the stream cannot be continued.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ChangesError {
+    /// They are purged, from before tracking began, or the index is ahead of this node.
+    #[error("this node does not have the changes after that log index")]
+    Unavailable,
+    /// The next entry begins another timeline.
+    #[error("a restore or a quorum recovery follows that log index")]
+    Forked,
+    /// The disk or the data failed, or the node is shutting down.
+    #[error("reading the changes failed: {0}")]
+    Failed(String),
+}
+
+/// `restore`: ID of the last restore, zeroes before the first. Backups store the result, so the derivation must not change.
+pub(crate) fn timeline(cluster_id: &[u8; 16], restore: &[u8; 16], term: u64) -> [u8; 16] {
+    let mut hash = Sha256::new_with_prefix(b"strongroom timeline");
+    hash.update(cluster_id);
+    hash.update(restore);
+    hash.update(Epoch::of(term).0.to_be_bytes());
+    let hash: [u8; 32] = hash.finalize().into();
+    hash.first_chunk().copied().unwrap_or_default()
+}
