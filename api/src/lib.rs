@@ -79,7 +79,7 @@ pub use self::{
         autopilot, core, engines, mounts, namespaces, policy, rotation, seal_keys, token, usage,
     },
     sys::{
-        cluster::{destination, snapshot_auto, snapshot_locations},
+        cluster::{backup, destination, snapshot_auto, snapshot_locations},
         reference,
         seal::shares::SharesSuffice,
     },

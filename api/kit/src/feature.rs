@@ -39,6 +39,8 @@ pub enum Feature {
     Import,
     /// The links from an identity group to its subgroups are rows instead of a list in its record.
     SubgroupRows,
+    /// Commands carry their proposer's time, and the configuration and status of continuous backup are stored.
+    ContinuousBackup,
 }
 
 impl Feature {
@@ -55,7 +57,8 @@ impl Feature {
             | Self::DirectSealWrap
             | Self::CloudSeals
             | Self::Import
-            | Self::SubgroupRows => 2,
+            | Self::SubgroupRows
+            | Self::ContinuousBackup => 2,
         }
     }
 
@@ -70,6 +73,7 @@ impl Feature {
             Self::CloudSeals => "a cloud seal",
             Self::Import => "importing a snapshot",
             Self::SubgroupRows => "storing subgroups as rows",
+            Self::ContinuousBackup => "continuous backup",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

@@ -73,6 +73,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         changing_mounts(access::audits::endpoints()),
         cluster::snapshot_auto::endpoints(),
         cluster::snapshot_locations::endpoints(),
+        cluster::backup::endpoints(),
         diagnostics::usage::endpoints(),
         diagnostics::host::endpoints(),
         diagnostics::loggers::endpoints(),

@@ -1,5 +1,6 @@
 //! Membership, autopilot, upgrades and snapshots.
 
+pub mod backup;
 pub mod destination;
 pub(super) mod feature_level;
 pub(super) mod import;

@@ -276,20 +276,22 @@ async fn status(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Valu
     let outcome: Outcome = get(core.storage(), OUTCOMES, &name)
         .await?
         .unwrap_or_default();
-    let time = |ms: u64| {
-        let ms = i64::try_from(ms).ok().filter(|ms| *ms > 0)?;
-        let time = jiff::Timestamp::from_millisecond(ms).ok()?;
-        Some(time.to_string())
-    };
     Ok(Data(object(&json!({
         "consecutive_errors": outcome.consecutive_errors,
-        "last_snapshot_start": time(outcome.last_start_ms),
-        "last_snapshot_end": time(outcome.last_end_ms),
+        "last_snapshot_start": rfc3339(outcome.last_start_ms),
+        "last_snapshot_end": rfc3339(outcome.last_end_ms),
         "last_snapshot_error": outcome.last_error,
         "last_snapshot_url": outcome.last_url,
         "last_snapshot_node": outcome.node,
-        "next_snapshot_start": time(outcome.next_ms(&schedule)),
+        "next_snapshot_start": rfc3339(outcome.next_ms(&schedule)),
     }))?))
+}
+
+/// Milliseconds since the Unix epoch as text; `None` for 0.
+pub(super) fn rfc3339(ms: u64) -> Option<String> {
+    let ms = i64::try_from(ms).ok().filter(|ms| *ms > 0)?;
+    let time = jiff::Timestamp::from_millisecond(ms).ok()?;
+    Some(time.to_string())
 }
 
 fn bad(why: impl Into<String>) -> Failure {
@@ -380,7 +382,7 @@ fn checked(
 }
 
 /// A number, also as text as the command line sends it.
-fn number(value: &Value, default: u64) -> Option<u64> {
+pub(super) fn number(value: &Value, default: u64) -> Option<u64> {
     match value {
         Value::Null => Some(default),
         Value::Number(number) => number.as_u64(),

@@ -48,15 +48,26 @@ impl BucketLocation {
     }
 
     pub(super) async fn put(&self, core: &Core, batch: &mut Batch) -> Result<(), Failure> {
-        let (id, known) = (self.id(), ids(core).await?);
+        self.put_in(core, LOCATIONS, "snapshot-auto", batch).await
+    }
+
+    /// Stores it in `folder`, which `sys/storage/raft/{api}/location` lists.
+    pub(super) async fn put_in(
+        &self,
+        core: &Core,
+        folder: &str,
+        api: &str,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        let (id, known) = (self.id(), core.storage().list(folder).await?);
         if known.len() >= MAX_LOCATIONS && !known.contains(&id) {
             return Err(Failure::BadRequest(format!(
-                "cannot store more than {MAX_LOCATIONS} snapshot locations; delete one under sys/storage/raft/snapshot-auto/location first"
+                "cannot store more than {MAX_LOCATIONS} snapshot locations; delete one under sys/storage/raft/{api}/location first"
             )));
         }
         let json =
             serde_json::to_vec(self).map_err(|error| Failure::Internal(error.to_string()))?;
-        batch.put(format!("{LOCATIONS}/{id}"), json, Layer::SealWrapped);
+        batch.put(format!("{folder}/{id}"), json, Layer::SealWrapped);
         Ok(())
     }
 }
@@ -74,7 +85,15 @@ pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
 /// # Errors
 /// When it cannot be read or unwrapped.
 pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, StorageError> {
-    let path = format!("{LOCATIONS}/{id}");
+    get_in(core, LOCATIONS, id).await
+}
+
+pub(super) async fn get_in(
+    core: &Core,
+    folder: &str,
+    id: &str,
+) -> Result<Option<BucketLocation>, StorageError> {
+    let path = format!("{folder}/{id}");
     let Some(entry) = core.storage().get(&path, Layer::SealWrapped).await? else {
         return Ok(None);
     };

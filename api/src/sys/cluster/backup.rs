@@ -1,0 +1,381 @@
+//! `sys/storage/raft/backup`: the configuration, status and destinations of continuous backup. The node does the work.
+//!
+//! Invariants
+//! - Credentials are stored seal-wrapped, and never returned.
+//! - A destination is stored with its configuration, and outlives it until an operator deletes it, so that its files still
+//!   count for the seal keys.
+//! - The status can be read without the seal.
+
+use std::time::Instant;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde_json::{Map, Value};
+use strongroom_kit::{
+    Data, Endpoint, Failure, Feature, Keys, Name, Where, delete as removal, duration,
+    list as listing, read as reading, write as writing,
+};
+
+use super::{
+    destination::{Destination, WithDestination},
+    snapshot_auto::{check_name, exclusive_batch, number, rfc3339},
+    snapshot_locations::{self, BucketLocation},
+};
+use crate::{
+    ports::RequestId,
+    state::core::Core,
+    storage::{Batch, Layer, StorageError},
+    sys::{At, Sys},
+};
+
+const CONFIG: &str = "core/backup/config";
+/// The configuration's revision again, outside the seal wrap.
+const REVISION: &str = "core/backup/revision";
+const STATUS: &str = "core/backup/status";
+const LOCATIONS: &str = "core/backup/location";
+const USED: &str = "core/backup/used";
+
+/// The configuration. It contains credentials.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Config {
+    /// Where the files go.
+    pub destination: Destination,
+    /// Seconds between change files.
+    pub interval: u64,
+    /// Seconds between base snapshots.
+    pub base_interval: u64,
+    /// Chains that are kept.
+    pub retain: u32,
+    /// Random, and new with each write.
+    pub revision: String,
+    /// The cluster that wrote it, as in `sys/seal-status`. A restored copy in another cluster must not use it.
+    pub cluster_id: String,
+}
+
+/// How far the backup is. Times are milliseconds since the Unix epoch; 0: never.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Status {
+    /// The revision of the configuration that it describes.
+    pub revision: String,
+    /// The name of the current chain.
+    pub chain: String,
+    /// The chain's timeline, in hex.
+    pub timeline: String,
+    /// The log index of the chain's base snapshot.
+    pub base_index: u64,
+    /// The time of that snapshot.
+    pub base_ms: u64,
+    /// The backup has all changes through this log index.
+    pub last_index: u64,
+    /// The time of the last change in the backup.
+    pub last_change_ms: u64,
+    /// When a file was last written.
+    pub last_write_ms: u64,
+    /// The earliest restorable time.
+    pub oldest_ms: u64,
+    /// Chains at the destination.
+    pub chains: u32,
+    /// Why the last attempt failed; empty: it did not.
+    pub last_error: String,
+    /// Attempts that have failed since one succeeded.
+    pub consecutive_errors: u32,
+    /// The node that made the last attempt.
+    pub node: String,
+}
+
+/// A number that changes whenever the configuration is stored; `None`: there is none. Nothing is decrypted.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn config_version(core: &Core) -> Result<Option<u64>, StorageError> {
+    let storage = core.storage();
+    storage.mod_index(&storage.stored_key(CONFIG)?).await
+}
+
+/// The configuration, with its credentials.
+///
+/// # Errors
+/// When it cannot be read or unwrapped.
+pub async fn config(core: &Core) -> Result<Option<Config>, StorageError> {
+    get(core, CONFIG, Layer::SealWrapped).await
+}
+
+/// The status that was last recorded, which may describe an earlier configuration.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn status(core: &Core) -> Result<Status, StorageError> {
+    Ok(get(core, STATUS, Layer::Barrier).await?.unwrap_or_default())
+}
+
+/// Records the status. Only the leader can.
+///
+/// # Errors
+/// See [`StorageError`].
+pub async fn record(core: &Core, status: &Status, deadline: Instant) -> Result<(), StorageError> {
+    let mut batch = Batch::default();
+    batch.put(STATUS, encode(status)?, Layer::Barrier);
+    let request = RequestId::random();
+    core.storage().commit(batch, &request, deadline).await?;
+    Ok(())
+}
+
+/// The stored key of the status.
+///
+/// # Errors
+/// When the barrier cannot name it.
+pub fn status_key(core: &Core) -> Result<Vec<u8>, StorageError> {
+    core.storage().stored_key(STATUS)
+}
+
+/// Every destination that backups were written to, the current one included, until an operator deletes it.
+///
+/// # Errors
+/// When one cannot be read or unwrapped.
+pub async fn destinations(core: &Core) -> Result<Vec<Destination>, StorageError> {
+    let mut found = Vec::new();
+    for id in core.storage().list(USED).await? {
+        let location = snapshot_locations::get_in(core, LOCATIONS, &id).await?;
+        found.extend(location.map(|location| location.destination));
+    }
+    Ok(found)
+}
+
+/// To be called before the first write to a destination. Only the leader can.
+///
+/// # Errors
+/// See [`StorageError`].
+pub async fn mark_used(
+    core: &Core,
+    destination: &Destination,
+    deadline: Instant,
+) -> Result<(), StorageError> {
+    let (storage, location) = (core.storage(), location_of(destination));
+    let id = location.id();
+    if is_used(core, &id).await? {
+        return Ok(());
+    }
+    let mut batch = Batch::default();
+    // An operator may have deleted it since the caller read the configuration.
+    let json = encode(&location)?;
+    batch.put(format!("{LOCATIONS}/{id}"), json, Layer::SealWrapped);
+    batch.put(format!("{USED}/{id}"), Vec::new(), Layer::Barrier);
+    let request = RequestId::random();
+    storage.commit(batch, &request, deadline).await?;
+    Ok(())
+}
+
+/// The last segment of the destination's path under `sys/storage/raft/backup/location`.
+#[must_use]
+pub fn location_id(destination: &Destination) -> String {
+    location_of(destination).id()
+}
+
+fn location_of(destination: &Destination) -> BucketLocation {
+    BucketLocation {
+        destination: destination.clone(),
+        file_prefix: String::new(),
+    }
+}
+
+async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
+    let path = format!("{USED}/{id}");
+    Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
+}
+
+async fn get<T: DeserializeOwned>(
+    core: &Core,
+    path: &str,
+    layer: Layer,
+) -> Result<Option<T>, StorageError> {
+    let Some(entry) = core.storage().get(path, layer).await? else {
+        return Ok(None);
+    };
+    strongroom_kit::record::decode(&entry.value)
+        .map(Some)
+        .map_err(|_| StorageError::Malformed("continuous backup"))
+}
+
+fn encode(record: &impl Serialize) -> Result<Vec<u8>, StorageError> {
+    serde_json::to_vec(record).map_err(|_| StorageError::Malformed("continuous backup"))
+}
+
+#[rustfmt::skip]
+pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    vec![
+        reading("storage/raft/backup/config",          read,            "Reads the continuous backup configuration").sudo(),
+        writing("storage/raft/backup/config",          write,           "Starts continuous backup, or replaces its configuration").runs(Where::Leader).sudo(),
+        removal("storage/raft/backup/config",          delete,          "Stops continuous backup and keeps its files").runs(Where::Leader).sudo(),
+        reading("storage/raft/backup/status",          read_status,     "Returns the restorable range and the last error of continuous backup"),
+        listing("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo(),
+        reading("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo(),
+        removal("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs(Where::Leader).sudo(),
+    ]
+}
+
+/// The continuous backup configuration.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(extend("required" = ["path_prefix", "storage_type"]))]
+struct BackupParameters {
+    /// The time between change files, from 1 second to 1 hour.
+    #[schemars(extend("format" = "duration", "default" = "2s"))]
+    interval: Value,
+    /// The time between base snapshots, from `interval` to 7 days. Each one starts a new chain.
+    #[schemars(extend("format" = "duration", "default" = "6h"))]
+    base_interval: Value,
+    /// The number of chains to keep, from 1 to 1,000. Older ones are deleted.
+    #[schemars(extend("type" = "integer", "default" = 4))]
+    retain: Value,
+}
+
+fn seconds(value: &Value, default: u64) -> Option<u64> {
+    if value.is_null() {
+        return Some(default);
+    }
+    duration::seconds(value)
+}
+
+fn bad(why: &str) -> Failure {
+    Failure::BadRequest(why.to_owned())
+}
+
+async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(), Failure> {
+    let core = cx.engine.core()?;
+    Feature::ContinuousBackup.require(core.storage().feature_level())?;
+    let (destination, given) = (given.destination.checked(cx.request.fields)?, given.own);
+    let interval = seconds(&given.interval, 2)
+        .filter(|seconds| (1..=3600).contains(seconds))
+        .ok_or_else(|| bad("interval must be a duration from 1s to 1h"))?;
+    let base_interval = seconds(&given.base_interval, 6 * 3600)
+        .filter(|seconds| (interval..=7 * 24 * 3600).contains(seconds))
+        .ok_or_else(|| bad("base_interval must be a duration from interval to 7 days"))?;
+    let retain = number(&given.retain, 4)
+        .and_then(|retain| u32::try_from(retain).ok())
+        .filter(|retain| (1..=1000).contains(retain))
+        .ok_or_else(|| bad("retain must be a number from 1 to 1000"))?;
+    let (mut batch, _) = exclusive_batch(core).await?;
+    let location = location_of(&destination);
+    location
+        .put_in(core, LOCATIONS, "backup", &mut batch)
+        .await?;
+    let config = Config {
+        destination,
+        interval,
+        base_interval,
+        retain,
+        revision: uuid::Uuid::new_v4().to_string(),
+        cluster_id: cx.engine.node.seal_status().cluster_id.unwrap_or_default(),
+    };
+    batch.put(CONFIG, encode(&config)?, Layer::SealWrapped);
+    batch.put(REVISION, config.revision.into_bytes(), Layer::Barrier);
+    cx.engine.commits(batch);
+    Ok(())
+}
+
+async fn read(cx: At<'_>, (): ()) -> Result<Data<Map<String, Value>>, Failure> {
+    let config = config(cx.engine.core()?).await?.ok_or(Failure::NotFound)?;
+    let mut data = config.destination.redacted();
+    let location = location_id(&config.destination);
+    data.insert("location".to_owned(), location.into());
+    data.insert("interval".to_owned(), config.interval.into());
+    data.insert("base_interval".to_owned(), config.base_interval.into());
+    data.insert("retain".to_owned(), config.retain.into());
+    Ok(Data(data))
+}
+
+async fn delete(cx: At<'_>, (): ()) -> Result<(), Failure> {
+    let mut batch = Batch::default();
+    for path in [CONFIG, REVISION, STATUS] {
+        batch.delete(path);
+    }
+    cx.engine.commits(batch);
+    Ok(())
+}
+
+/// The status of continuous backup.
+#[derive(Serialize, JsonSchema)]
+struct BackupStatus {
+    /// Whether the status describes the current configuration. False until the leader has tried it.
+    config_applied: bool,
+    /// The earliest time that can be restored, in RFC 3339 format. Null if there is no backup yet.
+    restorable_from: Option<String>,
+    /// The time of the latest state in the backup, in RFC 3339 format. Null if there is no backup yet.
+    restorable_until: Option<String>,
+    /// The name of the current chain: a base snapshot and the change files that follow it.
+    chain: String,
+    /// The number of chains at the destination.
+    chains: u32,
+    /// The ID of the cluster's history. It changes with each restore and quorum recovery.
+    timeline: String,
+    /// The log index of the current chain's base snapshot.
+    base_index: u64,
+    /// The time of the current chain's base snapshot, in RFC 3339 format.
+    base_time: Option<String>,
+    /// The backup has all changes through this log index.
+    last_index: u64,
+    /// When a file was last written, in RFC 3339 format.
+    last_write_time: Option<String>,
+    /// Why the last attempt failed. Empty if it succeeded.
+    last_error: String,
+    /// The number of attempts that have failed since one succeeded.
+    consecutive_errors: u32,
+    /// The node that made the last attempt.
+    node: String,
+}
+
+async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> {
+    let core = cx.engine.core()?;
+    let revision = core.storage().get(REVISION, Layer::Barrier).await?;
+    let revision = revision.ok_or(Failure::NotFound)?;
+    let status = status(core).await?;
+    Ok(Data(BackupStatus {
+        config_applied: revision.value.iter().eq(status.revision.as_bytes()),
+        restorable_from: rfc3339(status.oldest_ms),
+        restorable_until: rfc3339(status.last_change_ms.max(status.base_ms)),
+        chain: status.chain,
+        chains: status.chains,
+        timeline: status.timeline,
+        base_index: status.base_index,
+        base_time: rfc3339(status.base_ms),
+        last_index: status.last_index,
+        last_write_time: rfc3339(status.last_write_ms),
+        last_error: status.last_error,
+        consecutive_errors: status.consecutive_errors,
+        node: status.node,
+    }))
+}
+
+async fn list_locations(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
+    Keys::of(cx.engine.core()?.storage().list(LOCATIONS).await?)
+}
+
+async fn read_location(
+    cx: At<'_>,
+    Name { name }: Name,
+) -> Result<Data<Map<String, Value>>, Failure> {
+    check_name(&name).map_err(|_| Failure::NotFound)?;
+    let core = cx.engine.core()?;
+    let found = snapshot_locations::get_in(core, LOCATIONS, &name).await?;
+    let mut data = found.ok_or(Failure::NotFound)?.destination.redacted();
+    data.insert("used".to_owned(), is_used(core, &name).await?.into());
+    Ok(Data(data))
+}
+
+async fn delete_location(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
+    check_name(&name).map_err(|_| bad("name must be the ID of a location"))?;
+    let core = cx.engine.core()?;
+    Feature::ContinuousBackup.require(core.storage().feature_level())?;
+    let (mut batch, _) = exclusive_batch(core).await?;
+    let current = config(core).await?;
+    if current.is_some_and(|config| location_id(&config.destination) == name) {
+        return Err(bad(
+            "continuous backup writes to this location; change or delete its configuration first",
+        ));
+    }
+    batch.delete(format!("{LOCATIONS}/{name}"));
+    batch.delete(format!("{USED}/{name}"));
+    cx.engine.commits(batch);
+    Ok(())
+}
