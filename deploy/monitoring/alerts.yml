@@ -108,6 +108,26 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot save scheduled snapshots"
           description: "The status of the schedule has the cause."
+      - alert: StrongroomBackupBehind
+        expr: strongroom_backup_age_seconds > 300
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} has changes that are not in the continuous backup"
+          description: "They would be lost with the cluster. Read sys/storage/raft/backup/status."
+      - alert: StrongroomBackupFails
+        expr: strongroom_backup_failing > 0
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Continuous backup fails on {{ $labels.instance }}"
+          description: "sys/storage/raft/backup/status has the cause."
+      - alert: StrongroomBackupGap
+        expr: increase(strongroom_backup_gaps_total[1h]) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "The continuous backup of {{ $labels.instance }} has a gap"
+          description: "The times between the end of one chain and the start of the next cannot be restored. The server log has the cause."
       - alert: StrongroomKeyNotRotated
         expr: strongroom_barrier_key_encryptions > 3.9e9
         labels: { severity: page }

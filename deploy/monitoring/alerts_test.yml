@@ -93,3 +93,19 @@ tests:
           - { labels: '{alertname="StrongroomStorageRepaired",instance="b"}', value: 1 }
           - { labels: '{alertname="StrongroomStorageRepaired",instance="c"}', value: 1 }
           - { labels: '{alertname="StrongroomStatesDiffer",instance="a"}', value: 1 }
+  - name: the backup of a stops, b has a short outage, c has a gap
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_backup_age_seconds{instance="a"}', values: "0+60x20" }
+      - { series: 'strongroom_backup_failing{instance="a"}', values: "1x20" }
+      - { series: 'strongroom_backup_age_seconds{instance="b"}', values: "0x17 60 120 180" }
+      - { series: 'strongroom_backup_failing{instance="b"}', values: "0x17 1 1 1" }
+      - { series: 'strongroom_backup_gaps_total{instance="b"}', values: "0x20" }
+      - { series: 'strongroom_backup_gaps_total{instance="c"}', values: "0x9 1x10" }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="StrongroomBackupBehind",instance="a"}', value: 1 }
+          - { labels: '{alertname="StrongroomBackupFails",instance="a"}', value: 1 }
+          - { labels: '{alertname="StrongroomBackupGap",instance="c"}', value: 1 }

@@ -10,6 +10,7 @@
 )]
 
 mod audit;
+mod backup;
 mod bulk;
 mod cluster;
 mod deposed;

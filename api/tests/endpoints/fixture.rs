@@ -205,6 +205,13 @@ impl Fixture {
         self.values("sys/storage/raft/snapshot-auto/location/", json!({ "name": location }));
         self.values("sys/storage/raft/snapshot-auto/config/", json!({ "aws_s3_endpoint": null, "google_endpoint": null, "azure_endpoint": null }));
         self.create_with("sys/storage/raft/snapshot-auto/config/{name}", json!({ "storage_type": "local", "interval": "1h", "path_prefix": "/x" })).await;
+        let key = self.secret(&json!("the-secret-key-of-a-backup"));
+        let bucket = json!({ "storage_type": "aws-s3", "path_prefix": "x", "aws_s3_bucket": "x", "aws_s3_endpoint": self.mocks.url(), "aws_access_key_id": "x", "aws_secret_access_key": key });
+        self.post("sys/storage/raft/backup/config", bucket).await;
+        let location = self.get("sys/storage/raft/backup/config").await["data"]["location"].take();
+        self.values("sys/storage/raft/backup/location/", json!({ "name": location }));
+        self.values("sys/storage/raft/backup/config", json!({ "aws_s3_endpoint": null, "google_endpoint": null, "azure_endpoint": null }));
+        self.create_with("sys/storage/raft/backup/config", json!({ "storage_type": "local", "path_prefix": "/x" })).await;
         self.create_with("sys/config/ui/headers/{header}", json!({ "header": "x-test", "values": ["x"] })).await;
         self.values("sys/config/cors", json!({ "allowed_origins": ["*"] }));
         self.values("sys/loggers", json!({ "name": "api", "level": "debug" }));

@@ -90,7 +90,8 @@ pub struct Status {
 /// When the state cannot be read.
 pub async fn config_version(core: &Core) -> Result<Option<u64>, StorageError> {
     let storage = core.storage();
-    storage.mod_index(&storage.stored_key(CONFIG)?).await
+    let key = storage.stored_key(CONFIG)?;
+    storage.mod_index(&key).await
 }
 
 /// The configuration, with its credentials.
@@ -158,8 +159,11 @@ pub async fn mark_used(
     }
     let mut batch = Batch::default();
     // An operator may have deleted it since the caller read the configuration.
-    let json = encode(&location)?;
-    batch.put(format!("{LOCATIONS}/{id}"), json, Layer::SealWrapped);
+    let path = format!("{LOCATIONS}/{id}");
+    let key = storage.stored_key(&path)?;
+    if storage.mod_index(&key).await?.is_none() {
+        batch.put(path, encode(&location)?, Layer::SealWrapped);
+    }
     batch.put(format!("{USED}/{id}"), Vec::new(), Layer::Barrier);
     let request = RequestId::random();
     storage.commit(batch, &request, deadline).await?;

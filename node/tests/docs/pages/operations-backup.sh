@@ -7,6 +7,11 @@ strongroom write sys/storage/raft/snapshot-auto/config/often storage_type=local 
 wait_for compgen -G '/run/host-*/var/backups/strongroom/often*.snap'
 strongroom delete sys/storage/raft/snapshot-auto/config/often
 
+enter backup/status; prints restorable_until
+has_chain() { [[ -n $(strongroom read -field=chain sys/storage/raft/backup/status) ]]; }
+wait_for has_chain
+strongroom delete sys/storage/raft/backup/config
+
 strongroom write kv/app value=after
 enter -verify-only
 has_secret after

@@ -1,0 +1,146 @@
+"""Continuous backup to a bucket."""
+
+import re
+from uuid import uuid4
+
+import pytest
+import requests
+from object_stores import SECRET_KEY
+from servers import wait_for
+from test_awskms import REGION, aws, configure, create_key, keys, kms, node  # noqa: F401
+from test_snapshot_buckets import bucket, own_server, proxy, s3  # noqa: F401
+
+# Fixtures are imported.
+# ruff: noqa: F811
+
+BACKUP = "sys/storage/raft/backup"
+
+
+@pytest.fixture
+def vault():
+    with own_server() as started:
+        yield started
+
+
+def status(vault):
+    return vault.read(f"{BACKUP}/status")
+
+
+def start(vault, fields, **more):
+    vault.write(f"{BACKUP}/config", **{"interval": "1s", "path_prefix": "site/a", **fields, **more})
+    wait_for(lambda: (now := status(vault))["config_applied"] and now["chain"])
+
+
+def metric(vault, name):
+    response = requests.get(f"{vault.address}/v1/sys/metrics?format=prometheus", headers={"X-Vault-Token": vault.token}, timeout=60)
+    found = re.search(rf"^strongroom_backup_{name} (\S+)$", response.text, re.M)
+    return float(found[1]) if found else -1
+
+
+def applied(vault):
+    return vault.ask("GET", "sys/leader")["raft_applied_index"]
+
+
+def keep_writing_until(vault, condition):
+    def step():
+        vault.write("kv/filler", value=uuid4().hex)
+        return condition()
+
+    wait_for(step)
+
+
+def catch_up(vault):
+    """The last entry may be the status itself, which causes no file, so more writes follow it."""
+    index = applied(vault)
+    keep_writing_until(vault, lambda: status(vault)["last_index"] >= index)
+    return status(vault)
+
+
+def test_files_arrive_and_contain_no_secret_or_name(vault, bucket):
+    vault.write("kv/name-in-the-base", value="value-in-the-base")
+    start(vault, bucket.fields())
+    base = bucket.objects()
+    vault.write("kv/name-in-a-change", value="value-in-a-change")
+    now = catch_up(vault)
+    assert (now["last_error"], now["chains"]) == ("", 1)
+    assert now["restorable_from"] and now["restorable_until"]
+    assert set() < set(base) < set(bucket.objects())
+    for key in bucket.objects():
+        assert key.startswith("site/a/")
+        content = key.encode() + bucket.get(key)
+        assert [text for text in ["name-in-", "value-in-", SECRET_KEY, vault.token] if text.encode() in content] == []
+    wait_for(lambda: metric(vault, "enabled") == 1)
+    vault.ask("DELETE", f"{BACKUP}/config")
+    wait_for(lambda: metric(vault, "enabled") == 0)
+
+
+def test_an_idle_cluster_writes_nothing(vault, bucket, s3):
+    start(vault, bucket.fields())
+    catch_up(vault)
+    # The files of a busy server with the same interval count the turns that the idle one has had.
+    with own_server() as busy, s3.bucket() as clock:
+        start(busy, clock.fields())
+
+        def pass_turns():
+            count = len(clock.objects())
+            keep_writing_until(busy, lambda: len(clock.objects()) >= count + 4)
+
+        pass_turns()
+        wait_for(lambda: metric(vault, "age_seconds") == 0)
+        before = bucket.objects()
+        pass_turns()
+        assert bucket.objects() == before
+        assert metric(vault, "age_seconds") == 0
+
+
+@pytest.mark.parametrize("kind", ["refused", "503"])
+def test_an_outage_blocks_no_write_and_leaves_no_gap(vault, bucket, proxy, kind):
+    start(vault, bucket.fields(proxy.url))
+    before = catch_up(vault)
+    with proxy.outage(kind):
+        keep_writing_until(vault, lambda: metric(vault, "failing") == 1 and metric(vault, "age_seconds") > 0)
+        wait_for(lambda: status(vault)["consecutive_errors"])
+        assert status(vault)["last_error"] and SECRET_KEY not in status(vault)["last_error"]
+    after = catch_up(vault)
+    assert (after["chain"], after["base_index"], after["last_error"]) == (before["chain"], before["base_index"], "")
+    wait_for(lambda: metric(vault, "failing") == 0 and metric(vault, "age_seconds") == 0)
+    assert metric(vault, "gaps_total") == 0
+
+
+def test_retention_deletes_whole_chains_and_nothing_else(vault, bucket):
+    foreign = {"site/a/report", "site/a/vault-snapshot-1.snap", "site/ab/report"}
+    for key in foreign:
+        bucket.put(key, b"foreign")
+    start(vault, bucket.fields(), base_interval="4s", retain=2)
+    first, oldest = set(bucket.objects()) - foreign, status(vault)["restorable_from"]
+    assert first
+    keep_writing_until(vault, lambda: first.isdisjoint(bucket.objects()))
+    keep_writing_until(vault, lambda: (now := status(vault))["chains"] == 2 and now["restorable_from"] != oldest)
+    assert foreign < set(bucket.objects())
+
+
+def test_a_former_location_keeps_a_seal_key_from_being_destroyed(aws, bucket, tmp_path):
+    old, new = create_key(aws), create_key(aws)
+    alias = f"alias/{uuid4().hex}"
+    kms(aws, "CreateAlias", AliasName=alias, TargetKeyId=old.rpartition("/")[2])
+    settings = {"kms_key_id": alias, "region": REGION, "endpoint": aws.url, "access_key": aws.own[0], "secret_key": aws.own[1]}
+    config = configure(tmp_path, 'seal "awskms" {\n' + "".join(f'{name} = "{value}"\n' for name, value in settings.items()) + "}")
+
+    def only_the_backup_needs_it():
+        reasons = [reason for key in vault.read("sys/sealwrap/keys")["keys"] if key["label"] == old for reason in key["reasons"]]
+        return reasons and all(bucket.name in str(reason) for reason in reasons)
+
+    with node(*config, {}) as vault:
+        vault.token = vault.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        wait_for(lambda: keys(vault))
+        start(vault, bucket.fields())
+        location = vault.read(f"{BACKUP}/config")["location"]
+        vault.ask("DELETE", f"{BACKUP}/config")
+        kms(aws, "UpdateAlias", AliasName=alias, TargetKeyId=new.rpartition("/")[2])
+        vault.write("sys/rotate/seal")
+        wait_for(only_the_backup_needs_it)
+        assert keys(vault)[old] == ("awskms", "decrypt-only", False)
+        for key in bucket.objects():
+            bucket.delete(key)
+        vault.ask("DELETE", f"{BACKUP}/location/{location}")
+        wait_for(lambda: keys(vault)[old] == ("awskms", "decrypt-only", True))
