@@ -105,7 +105,7 @@ prepare_buckets() {
 }
 run_buckets() {
   ensure_seaweedfs
-  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 node/tests/peers/test_snapshot_buckets.py
+  python_tests pytest STRONGROOM_TEST_MOTO="$STRONGROOM_MOTO/bin/moto_server" -- -p no:warnings --timeout=300 node/tests/peers/test_snapshot_buckets.py node/tests/peers/test_continuous_backup.py
 }
 
 prepare_clients() {
