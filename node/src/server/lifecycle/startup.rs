@@ -38,8 +38,8 @@ use crate::{
         rotation::{cluster_ca, key_report::BriefSurveys, seal_key},
         shared::{Running, Shared},
         unsealed::{
-            auto, autopilot, feature_level, measure, readiness, readiness::Readiness, restore,
-            retained::Retained, save, serving, sweep, unseal_trial,
+            auto, autopilot, backup, feature_level, measure, readiness, readiness::Readiness,
+            restore, retained::Retained, save, serving, sweep, unseal_trial,
         },
     },
 };
@@ -162,6 +162,8 @@ pub(crate) async fn start(
     running.spawn_critical("expiration sweep", stop, sweep::sweep(Arc::clone(&running)));
     let snapshots = auto::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("scheduled snapshots", stop, snapshots);
+    let backups = backup::run(Arc::clone(shared), Arc::clone(&running));
+    running.spawn_critical("continuous backup", stop, backups);
     let trials = unseal_trial::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("unseal checks", stop, trials);
     running.spawn_critical(

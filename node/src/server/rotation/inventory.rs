@@ -267,6 +267,7 @@ impl Inventory {
                 if let Some(details) = &report.details {
                     self.add_details(name, details);
                     self.add_snapshots(name, details, view.index.max(counts.since));
+                    self.add_backups(name, details, view.index.max(counts.since));
                 }
             }
             Err(CallError::Unsupported) => self.keep_all(
@@ -343,6 +344,47 @@ impl Inventory {
                 let why = format!(
                     "{count} scheduled snapshot(s) on {node} need it: {}; only the leader prunes, so delete them if you no longer need them",
                     paths.join(", ")
+                );
+                entry.keep(ReasonCode::Snapshot, why);
+            }
+        }
+    }
+
+    /// `settled`: changes after this log index need no more than the stored values do.
+    fn add_backups(&mut self, node: &str, details: &Details, settled: u64) {
+        if details
+            .backups_through
+            .is_some_and(|through| through < settled)
+        {
+            let why =
+                format!("{node} has changes that are not in the backup yet and may need this key");
+            self.keep_all(ReasonCode::SnapshotUnknown, why);
+        }
+        if let Some(why) = &details.backups_error {
+            let why = format!("the backups on {node} may need this key: {why}");
+            self.keep_all(ReasonCode::SnapshotUnknown, why);
+        }
+        let chains = details.backups.iter();
+        let unreadable = chains.filter_map(|chain| Some((&chain.path, chain.error.as_ref()?)));
+        for (path, why) in unreadable.take(NAMED_SNAPSHOTS) {
+            let why = format!(
+                "the backup chain of {path} on {node} cannot be read ({why}); repair or delete it"
+            );
+            self.keep_all(ReasonCode::SnapshotUnknown, why);
+        }
+        for name in details.backups.iter().flat_map(|chain| &chain.keys) {
+            self.with(name, |_| {});
+        }
+        for entry in &mut self.entries {
+            let chains = details.backups.iter();
+            let needing: Vec<_> = chains
+                .filter(|chain| chain.keys.iter().any(|key| key.is_same_key(&entry.name)))
+                .collect();
+            if let Some(oldest) = needing.first() {
+                let why = format!(
+                    "{} backup chain(s) on {node} need it; the oldest starts with {}",
+                    needing.len(),
+                    oldest.path
                 );
                 entry.keep(ReasonCode::Snapshot, why);
             }

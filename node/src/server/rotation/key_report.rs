@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join, join_all, join3};
 use serde::{Deserialize, Serialize};
 use strongroom_api::snapshot_auto;
 use strongroom_raft::MemberStatus;
@@ -79,6 +79,15 @@ pub(super) struct Details {
     pub(super) snapshots: Vec<RetainedSnapshot>,
     /// Why `snapshots` is unknown.
     pub(super) snapshots_error: Option<String>,
+    /// The chains of continuous backups, oldest first.
+    #[serde(default)]
+    pub(super) backups: Vec<RetainedSnapshot>,
+    /// Changes after this log index may still be added to them.
+    #[serde(default)]
+    pub(super) backups_through: Option<u64>,
+    /// Why `backups` is unknown.
+    #[serde(default)]
+    pub(super) backups_error: Option<String>,
 }
 
 /// One member of a survey.
@@ -207,12 +216,29 @@ async fn details(shared: &Shared, running: &Running, index: u64) -> Details {
     // Before the files are listed: a snapshot that is finished in between is then among them.
     let writing_since = running.retained.writing_since();
     let deadline = Instant::now() + DETAILS_TIMEOUT;
-    let (unseal_error, snapshots) = join(
+    let backups = async {
+        let core = running
+            .core()
+            .ok_or("the node cannot read the backup configuration yet")?;
+        let node = &shared.config.storage.node_id;
+        running
+            .retained
+            .chains
+            .list(running, &core, node, deadline)
+            .await
+    };
+    let (unseal_error, snapshots, backups) = join3(
         unseal_error(shared, running),
         snapshots(shared, running, deadline),
+        Box::pin(backups),
     )
     .await;
+    let backups_error = backups.as_ref().err().cloned();
+    let (backups, backups_through) = backups.unwrap_or_default();
     Details {
+        backups,
+        backups_through,
+        backups_error,
         has_caught_up,
         unseal_error,
         is_restoring,

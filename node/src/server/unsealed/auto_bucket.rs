@@ -61,7 +61,7 @@ pub(super) async fn take(
     let _writing = running
         .retained
         .begin_writing(running.raft.state().applied());
-    let file = Box::pin(spool(shared, running)).await?;
+    let (file, _, _) = Box::pin(spool(shared, running)).await?;
     let name = format!("{prefix}-{}000000{ENDING}", clock::now_ms());
     drop(my_turn);
     let upload = Box::pin(client.write(&name, tokio::fs::File::from_std(file)));
@@ -112,10 +112,12 @@ fn expired(earlier: Vec<String>, prefix: &str, retain: u32, spare_before_ms: u64
     own.into_iter().map(|(_, name)| name).collect()
 }
 
-async fn spool(shared: &Shared, running: &Running) -> Result<File, String> {
+/// A snapshot in an unnamed file, its log index, and a time that none of its changes is later than.
+pub(super) async fn spool(shared: &Shared, running: &Running) -> Result<(File, u64, u64), String> {
     let snapshot = Snapshot::take(shared, running)
         .await
         .map_err(|error| chain(&error))?;
+    let (index, taken_ms) = (snapshot.meta().index, clock::now_ms());
     let storage = &shared.config.storage;
     let (data, reserve, runtime) = (
         storage.path.clone(),
@@ -143,6 +145,7 @@ async fn spool(shared: &Shared, running: &Running) -> Result<File, String> {
     let written = tokio::task::spawn_blocking(write).await;
     written
         .map_err(|error| error.to_string())?
+        .map(|file| (file, index, taken_ms))
         .map_err(|error| format!("the local copy for the upload: {error}"))
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod auto;
 mod auto_bucket;
 pub(crate) mod autopilot;
+pub(crate) mod backup;
 pub(crate) mod feature_level;
 pub(crate) mod key_proof;
 pub(crate) mod keyring;

@@ -26,7 +26,9 @@ use tokio::sync::Mutex;
 use crate::{
     server::{
         process::{chain, files},
-        unsealed::{auto::listed, retained_buckets::RetainedInBuckets},
+        unsealed::{
+            auto::listed, backup::needs::RetainedChains, retained_buckets::RetainedInBuckets,
+        },
     },
     snapshot::{archive, needs::Collector},
 };
@@ -60,6 +62,7 @@ pub(crate) struct Retained {
     /// The applied index at the start of each snapshot that is being written.
     writing: std::sync::Mutex<Vec<u64>>,
     pub(crate) buckets: RetainedInBuckets,
+    pub(crate) chains: RetainedChains,
     scanned: Arc<Mutex<HashMap<PathBuf, Scanned>>>,
 }
 

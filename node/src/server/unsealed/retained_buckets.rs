@@ -178,7 +178,7 @@ async fn scan(location: &BucketLocation, known: &mut Files) -> io::Result<Vec<Re
     Ok(snapshots)
 }
 
-async fn read_keys(client: &Client, name: &str) -> io::Result<Vec<KeyName>> {
+pub(super) async fn read_keys(client: &Client, name: &str) -> io::Result<Vec<KeyName>> {
     let mut content = client.read(name).await?;
     let (sender, pieces) = mpsc::channel(4);
     let keys = tokio::task::spawn_blocking(move || {

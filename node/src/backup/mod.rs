@@ -1,0 +1,4 @@
+//! The files of a continuous backup: chains of a base snapshot and change files. See `DESIGN.md`.
+
+pub(crate) mod file;
+pub(crate) mod names;

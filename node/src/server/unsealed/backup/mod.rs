@@ -1,0 +1,205 @@
+//! Continuous backup: starts and stops the leader's writer, holds the log on every node, and sets the metrics.
+//!
+//! Invariant: this loop never waits for a destination or the seal.
+
+pub(crate) mod needs;
+mod store;
+mod tail;
+mod writer;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use strongroom_api::{
+    backup::{self, Config},
+    core::Core,
+    storage::StorageError,
+};
+use strongroom_kit::Feature;
+use strongroom_raft::{Change, Effect};
+use tokio::task::JoinSet;
+
+use crate::{
+    clock,
+    server::{
+        process::{chain, options::cluster_uuid},
+        shared::{Running, Shared},
+    },
+};
+
+const LOOK: Duration = Duration::from_millis(500);
+/// How much of the log is read to find the oldest change that is not in the backup.
+const PEEK_BYTES: usize = 64 << 10;
+
+/// What the writer publishes. 0 stands for none.
+#[derive(Default)]
+struct Progress {
+    /// The last index in the current chain.
+    shipped: AtomicU64,
+    /// The next chain starts at this index or later.
+    next_base: AtomicU64,
+    errors: AtomicU64,
+}
+
+/// A running writer. Dropping it stops the writer.
+struct Active {
+    /// The configuration's version, and the timeline.
+    of: (u64, [u8; 16]),
+    progress: Arc<Progress>,
+    task: JoinSet<()>,
+    /// The last index in the backup when a later change was first seen, and that change's time.
+    behind: Option<(u64, u64)>,
+}
+
+/// Runs as long as the node.
+pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
+    metrics::describe_gauge!(
+        "strongroom.backup.enabled",
+        "1 on the leader if continuous backup is configured"
+    );
+    metrics::describe_gauge!(
+        "strongroom.backup.age_seconds",
+        "Age of the oldest change that is not in the backup yet"
+    );
+    metrics::describe_gauge!(
+        "strongroom.backup.failing",
+        "1 on the leader if the last backup attempt failed"
+    );
+    metrics::describe_counter!(
+        "strongroom.backup.gaps",
+        "Times that the log lacked changes that the backup needed"
+    );
+    metrics::counter!("strongroom.backup.gaps").increment(0);
+    let mut active: Option<Active> = None;
+    let mut was_unreadable = false;
+    loop {
+        let looked = Box::pin(look(&shared, &running, &mut active)).await;
+        if let Err(error) = &looked
+            && !was_unreadable
+        {
+            tracing::warn!(error = %chain(error), "the backup configuration could not be read");
+        }
+        was_unreadable = looked.is_err();
+        let leads = running.raft.watch().borrow().is_ready_leader;
+        let (mut failing, mut age_ms) = (leads && was_unreadable, 0);
+        if let Some(active) = &mut active {
+            if let Some(Err(error)) = active.task.try_join_next()
+                && let Ok(panic) = error.try_into_panic()
+            {
+                std::panic::resume_unwind(panic);
+            }
+            failing |= active.progress.errors.load(Ordering::Relaxed) > 0;
+            age_ms = Box::pin(active.age_ms(&running)).await;
+        }
+        metrics::gauge!("strongroom.backup.enabled").set(f64::from(u8::from(active.is_some())));
+        metrics::gauge!("strongroom.backup.failing").set(f64::from(u8::from(failing)));
+        metrics::gauge!("strongroom.backup.age_seconds")
+            .set(Duration::from_millis(age_ms).as_secs_f64());
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+async fn look(
+    shared: &Arc<Shared>,
+    running: &Arc<Running>,
+    active: &mut Option<Active>,
+) -> Result<(), StorageError> {
+    let leads = running.raft.watch().borrow().is_ready_leader;
+    let timeline = running.raft.state().timeline();
+    drop(active.take_if(|active| !leads || active.of.1 != timeline));
+    let Some(core) = running.core() else {
+        return Ok(());
+    };
+    let is_allowed = Feature::ContinuousBackup
+        .require(core.storage().feature_level())
+        .is_ok();
+    let now: fn() -> u64 = clock::now_ms;
+    running.raft.stamp_commands(is_allowed.then_some(now));
+    let Some(version) = backup::config_version(&core).await? else {
+        *active = None;
+        running.raft.hold_changes(None);
+        return Ok(());
+    };
+    drop(active.take_if(|active| active.of.0 != version));
+    let recorded = recorded_index(running, &core).await?;
+    let next_base = active
+        .as_ref()
+        .map(|active| active.progress.next_base.load(Ordering::Relaxed));
+    let held = [recorded, next_base.unwrap_or_default()];
+    running
+        .raft
+        .hold_changes(held.into_iter().filter(|index| *index > 0).min());
+    if leads
+        && active.is_none()
+        && let Some(config) = Box::pin(backup::config(&core)).await?
+    {
+        let status = backup::status(&core).await?;
+        let progress = Arc::new(Progress::default());
+        progress.shipped.store(recorded, Ordering::Relaxed);
+        let writer = writer::Writer::new(
+            Arc::clone(shared),
+            Arc::clone(running),
+            config,
+            (timeline, status),
+            Arc::clone(&progress),
+        );
+        let mut task = JoinSet::new();
+        task.spawn(Box::pin(writer.run()));
+        *active = Some(Active {
+            of: (version, timeline),
+            progress,
+            task,
+            behind: None,
+        });
+    }
+    Ok(())
+}
+
+/// The backup of this timeline has all changes through this index, according to the replicated status.
+async fn recorded_index(running: &Running, core: &Core) -> Result<u64, StorageError> {
+    let status = Box::pin(backup::status(core)).await?;
+    let is_current = status.timeline == hex::encode(running.raft.state().timeline());
+    Ok(if is_current { status.last_index } else { 0 })
+}
+
+fn is_own(running: &Running, config: &Config) -> bool {
+    config.cluster_id == cluster_uuid(&running.cluster_id)
+}
+
+/// The first change that is more than a write of the backup's status.
+fn first_news<'c>(changes: &'c [Change], status_key: &[u8]) -> Option<&'c Change> {
+    changes.iter().find(|change| {
+        change.effects.iter().any(|effect| {
+            let (Effect::Put { key, .. } | Effect::Delete { key }) = effect;
+            key.as_ref() != status_key
+        })
+    })
+}
+
+impl Active {
+    async fn age_ms(&mut self, running: &Running) -> u64 {
+        let (shipped, now) = (
+            self.progress.shipped.load(Ordering::Relaxed),
+            clock::now_ms(),
+        );
+        if self.behind.is_none_or(|(index, _)| index != shipped) {
+            let key = running
+                .core()
+                .and_then(|core| backup::status_key(&core).ok());
+            let since = match (running.raft.changes(shipped, PEEK_BYTES).await, key) {
+                (Ok(found), Some(key)) if shipped > 0 => {
+                    first_news(&found.changes, &key).map(|change| change.time_ms)
+                }
+                _ => Some(now),
+            };
+            self.behind = since.map(|ms| (shipped, if ms == 0 { now } else { ms.min(now) }));
+        }
+        self.behind
+            .map_or(0, |(_, since)| now.saturating_sub(since))
+    }
+}

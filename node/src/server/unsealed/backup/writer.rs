@@ -1,0 +1,380 @@
+//! The leader's writer, for one configuration and one timeline.
+//!
+//! Invariants
+//! - A chain is extended until it reaches the next chain's base. Bases and retention are tasks of their own, and end with the writer.
+//! - A chain that ends before the recorded status is not continued: its missing changes may need a destroyed seal key.
+
+use std::{
+    io,
+    sync::{Arc, atomic::Ordering},
+    time::{Duration, Instant},
+};
+
+use strongroom_api::{
+    backup::{self, Config, Status},
+    core::Core,
+    rewrap,
+};
+use strongroom_raft::ChangesError;
+use tokio::task::JoinSet;
+
+use super::{Progress, first_news, is_own, store, tail::Tail};
+use crate::{
+    backup::names::Base,
+    clock,
+    destination::{Client, Reserve},
+    server::{
+        process::chain,
+        shared::{Running, Shared},
+        unsealed::auto::STEP,
+    },
+};
+
+const FILE_BYTES: usize = 4 << 20;
+/// A chain with this many change files gets a successor.
+const FULL: usize = 20_000;
+/// It is not extended beyond this many, so that it can still be listed.
+const MAX_FILES: usize = 90_000;
+const TICK: Duration = Duration::from_millis(250);
+const RECORD_EVERY: Duration = Duration::from_secs(3);
+const MAX_BACKOFF_SECS: u64 = 30;
+
+/// When one kind of work is due, and how it has failed.
+#[derive(Default)]
+struct Attempts {
+    /// The start and length of the pause.
+    pause: Option<(Instant, Duration)>,
+    errors: u32,
+    error: String,
+}
+
+impl Attempts {
+    fn is_due(&self) -> bool {
+        self.pause
+            .is_none_or(|(since, length)| since.elapsed() >= length)
+    }
+
+    fn note<T>(&mut self, result: io::Result<T>) -> Option<T> {
+        match result {
+            Ok(value) => {
+                *self = Self::default();
+                Some(value)
+            }
+            Err(error) => {
+                let error = chain(&error);
+                if error != self.error {
+                    tracing::error!(%error, "continuous backup failed");
+                }
+                let secs = 2_u64.saturating_pow(self.errors).min(MAX_BACKOFF_SECS);
+                *self = Self {
+                    pause: Some((Instant::now(), Duration::from_secs(secs))),
+                    errors: self.errors.saturating_add(1),
+                    error,
+                };
+                None
+            }
+        }
+    }
+}
+
+pub(super) struct Writer {
+    shared: Arc<Shared>,
+    running: Arc<Running>,
+    config: Config,
+    timeline: [u8; 16],
+    progress: Arc<Progress>,
+    status: Status,
+    /// The status differs from the recorded one.
+    is_dirty: bool,
+    recorded_at: Option<Instant>,
+    /// `None`: the destination has not been read yet.
+    client: Option<Arc<Client>>,
+    tail: Option<Tail>,
+    /// A chain whose base is whole, and that `tail` has not reached yet.
+    next: Option<Tail>,
+    needs_pruning: bool,
+    uploads: JoinSet<io::Result<Tail>>,
+    prunings: JoinSet<io::Result<Vec<Base>>>,
+    shipping: Attempts,
+    uploading: Attempts,
+    pruning: Attempts,
+}
+
+fn finished<T: 'static>(tasks: &mut JoinSet<io::Result<T>>) -> Option<io::Result<T>> {
+    Some(
+        tasks
+            .try_join_next()?
+            .unwrap_or_else(|error| Err(error.into())),
+    )
+}
+
+impl Writer {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        running: Arc<Running>,
+        config: Config,
+        (timeline, mut status): ([u8; 16], Status),
+        progress: Arc<Progress>,
+    ) -> Self {
+        if status.timeline != hex::encode(timeline) {
+            status = Status::default();
+        }
+        status.timeline = hex::encode(timeline);
+        status.revision.clone_from(&config.revision);
+        status.node.clone_from(&shared.config.storage.node_id);
+        Self {
+            shared,
+            running,
+            config,
+            timeline,
+            progress,
+            status,
+            is_dirty: true,
+            recorded_at: None,
+            client: None,
+            tail: None,
+            next: None,
+            needs_pruning: false,
+            uploads: JoinSet::new(),
+            prunings: JoinSet::new(),
+            shipping: Attempts::default(),
+            uploading: Attempts::default(),
+            pruning: Attempts::default(),
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        loop {
+            let mut is_behind = false;
+            let leads = self.running.raft.watch().borrow().is_ready_leader;
+            let is_current = leads && self.running.raft.state().timeline() == self.timeline;
+            if let Some(core) = self.running.core().filter(|_| is_current) {
+                if self.shipping.is_due() {
+                    let began = Instant::now();
+                    let shipped = Box::pin(self.ship(&core)).await;
+                    match self.shipping.note(shipped) {
+                        Some(true) => is_behind = true,
+                        Some(false) => {
+                            self.shipping.pause =
+                                Some((began, Duration::from_secs(self.config.interval)))
+                        }
+                        None => {}
+                    }
+                }
+                Box::pin(self.renew(&core)).await;
+                self.prune();
+                Box::pin(self.record(&core)).await;
+            }
+            if !is_behind {
+                tokio::time::sleep(TICK).await;
+            }
+        }
+    }
+
+    /// Finds the chain to continue.
+    async fn resume(&mut self, core: &Core) -> io::Result<Arc<Client>> {
+        if !is_own(&self.running, &self.config) {
+            return Err(io::Error::other(
+                "the backup configuration was restored from another cluster and is not used; write it again",
+            ));
+        }
+        let storage = &self.shared.config.storage;
+        let reserve = Reserve {
+            data_dir: storage.path.clone(),
+            bytes: storage.disk_reserve,
+        };
+        let client = Client::open(&self.config.destination, Some(reserve)).await?;
+        let mut bases = store::bases(&client, &hex::encode(self.running.cluster_id)).await?;
+        let marked = backup::mark_used(core, &self.config.destination, Instant::now() + STEP);
+        Box::pin(marked).await.map_err(io::Error::other)?;
+        let newest = bases
+            .pop()
+            .filter(|base| base.timeline == self.status.timeline);
+        if let Some(base) = newest {
+            let found = Box::pin(Tail::find(&client, base)).await?;
+            let usable = self.status.last_index..=self.running.raft.state().applied();
+            if let Some(tail) = found.filter(|tail| usable.contains(&tail.through)) {
+                self.adopt(tail);
+            }
+        }
+        Ok(Arc::new(client))
+    }
+
+    fn adopt(&mut self, tail: Tail) {
+        self.status.chain = tail.base.chain();
+        (self.status.base_index, self.status.base_ms) = (tail.base.index, tail.base.time_ms);
+        self.tail = Some(tail);
+        self.needs_pruning = true;
+        self.publish();
+    }
+
+    fn publish(&mut self) {
+        if let Some(tail) = &self.tail {
+            (self.status.last_index, self.status.last_change_ms) = (tail.through, tail.last_ms);
+            self.progress.shipped.store(tail.through, Ordering::Relaxed);
+            self.is_dirty = true;
+        }
+    }
+
+    /// Writes one change file, if there are changes. Returns whether more are waiting.
+    async fn ship(&mut self, core: &Core) -> io::Result<bool> {
+        let Some(client) = self.client.clone() else {
+            self.client = Some(Box::pin(self.resume(core)).await?);
+            return Ok(true);
+        };
+        let has_reached = |next: &mut Tail| {
+            self.tail
+                .as_ref()
+                .is_none_or(|tail| tail.through >= next.through || tail.files >= MAX_FILES)
+        };
+        if let Some(next) = self.next.take_if(has_reached) {
+            self.adopt(next);
+            self.status.last_write_ms = clock::now_ms();
+        }
+        let Some(tail) = &mut self.tail else {
+            return Ok(false);
+        };
+        if tail.files >= MAX_FILES {
+            return Err(io::Error::other(
+                "the chain is full and needs a new base snapshot",
+            ));
+        }
+        let applied = self.running.raft.state().applied();
+        let found = match self.running.raft.changes(tail.through, FILE_BYTES).await {
+            Ok(found) => found,
+            Err(ChangesError::Failed(why)) => {
+                // A new base gets past a log that cannot be read.
+                self.tail = None;
+                metrics::counter!("strongroom.backup.gaps").increment(1);
+                return Err(io::Error::other(why));
+            }
+            Err(ChangesError::Unavailable) => {
+                tracing::warn!(
+                    after = tail.through,
+                    "the log lacks changes that the backup needs; starting a new chain"
+                );
+                metrics::counter!("strongroom.backup.gaps").increment(1);
+                self.tail = None;
+                return Ok(true);
+            }
+            Err(ChangesError::Forked) => {
+                self.tail = None;
+                return Ok(true);
+            }
+        };
+        let is_behind = found.through < applied;
+        let status_key = backup::status_key(core).map_err(io::Error::other)?;
+        let has_news = first_news(&found.changes, &status_key).is_some();
+        if found.through == tail.through || !(has_news || is_behind) {
+            // The chain lacks nothing that the next base has.
+            if self.next.is_some() {
+                self.tail = None;
+            }
+            return Ok(self.next.is_some());
+        }
+        Box::pin(tail.extend(&self.running, &client, found)).await?;
+        self.status.last_write_ms = clock::now_ms();
+        self.publish();
+        Ok(is_behind || self.next.is_some())
+    }
+
+    /// Starts the upload of a base when one is due, and collects it.
+    async fn renew(&mut self, core: &Core) {
+        if let Some(result) = finished(&mut self.uploads) {
+            self.next = self.uploading.note(result);
+            if self.next.is_some() {
+                self.shipping.pause = None;
+            }
+        }
+        if !self.uploads.is_empty() || self.next.is_some() {
+            return;
+        }
+        let Some(client) = self.client.clone().filter(|_| self.uploading.is_due()) else {
+            return;
+        };
+        if let Some(tail) = &self.tail {
+            let age_ms = clock::now_ms().saturating_sub(tail.base.time_ms);
+            let is_due = tail.files >= FULL || age_ms / 1000 >= self.config.base_interval;
+            if !is_due && !is_rewrapped_since(core, tail.base.index).await {
+                return;
+            }
+        }
+        self.progress
+            .next_base
+            .store(self.running.raft.state().applied(), Ordering::Relaxed);
+        let (shared, running, timeline) = (
+            Arc::clone(&self.shared),
+            Arc::clone(&self.running),
+            self.timeline,
+        );
+        self.uploads.spawn(async move {
+            Box::pin(Tail::start(&shared, &running, &client, timeline)).await
+        });
+    }
+
+    /// Starts retention after a change of chain, and collects it.
+    fn prune(&mut self) {
+        if let Some(result) = finished(&mut self.prunings) {
+            match self.pruning.note(result) {
+                Some(kept) => {
+                    self.status.chains = u32::try_from(kept.len()).unwrap_or(u32::MAX);
+                    self.status.oldest_ms = kept.first().map_or(0, |base| base.time_ms);
+                    self.is_dirty = true;
+                }
+                None => self.needs_pruning = true,
+            }
+        }
+        if self.needs_pruning
+            && self.prunings.is_empty()
+            && self.pruning.is_due()
+            && let (Some(client), Some(tail)) = (self.client.clone(), &self.tail)
+        {
+            let (base, retain) = (tail.base.clone(), self.config.retain);
+            self.needs_pruning = false;
+            self.prunings
+                .spawn(async move { Box::pin(store::prune(&client, &base, retain)).await });
+        }
+    }
+
+    async fn record(&mut self, core: &Core) {
+        let all = [&self.shipping, &self.uploading, &self.pruning];
+        let failed = all.into_iter().find(|attempts| attempts.errors > 0);
+        let (errors, error) = failed
+            .map(|failed| (failed.errors, failed.error.clone()))
+            .unwrap_or_default();
+        self.progress
+            .errors
+            .store(u64::from(errors), Ordering::Relaxed);
+        let is_urgent = error != self.status.last_error;
+        self.is_dirty |= is_urgent || errors != self.status.consecutive_errors;
+        (self.status.consecutive_errors, self.status.last_error) = (errors, error);
+        let is_due = is_urgent
+            || self
+                .recorded_at
+                .is_none_or(|at| at.elapsed() >= RECORD_EVERY);
+        if !self.is_dirty || !is_due {
+            return;
+        }
+        let recorded = Box::pin(backup::record(core, &self.status, Instant::now() + STEP)).await;
+        self.recorded_at = Some(Instant::now());
+        match recorded {
+            Ok(()) => {
+                self.is_dirty = false;
+                // The status holds the log for the current chain.
+                if self.uploads.is_empty() && self.next.is_none() {
+                    self.progress.next_base.store(0, Ordering::Relaxed);
+                }
+            }
+            Err(error) => {
+                tracing::warn!(error = %chain(&error), "the backup status could not be recorded")
+            }
+        }
+    }
+}
+
+async fn is_rewrapped_since(core: &Core, index: u64) -> bool {
+    let counts = Box::pin(rewrap::value_counts(core.storage())).await;
+    counts.is_ok_and(|counts| {
+        counts.since > index && counts.of_version(counts.keys.seal_key).is_some()
+    })
+}
