@@ -127,7 +127,8 @@ pub(crate) async fn write(
         let sealed = Box::pin(wrapper.wrap(&bound, &body))
             .await
             .map_err(io::Error::other)?;
-        let version = wrapped_by(&sealed).filter(|version| header.seal.key(*version).is_some());
+        let version = wrapped_by(&sealed)
+            .filter(|version| header.seal.keys().iter().any(|key| key.version == *version));
         let Some(version) = version else { break };
         if !versions.insert(version) {
             file.extend(sealed);

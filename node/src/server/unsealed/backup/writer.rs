@@ -187,14 +187,15 @@ impl Writer {
         let mut bases = store::bases(&client, &hex::encode(self.running.cluster_id)).await?;
         let marked = backup::mark_used(core, &self.config.destination, Instant::now() + STEP);
         Box::pin(marked).await.map_err(io::Error::other)?;
-        let newest = bases
-            .pop()
-            .filter(|base| base.timeline == self.status.timeline);
-        if let Some(base) = newest {
+        bases.retain(|base| base.timeline == self.status.timeline);
+        // The newest chain may not have caught up with the one before it yet.
+        for _ in 0..2 {
+            let Some(base) = bases.pop() else { break };
             let found = Box::pin(Tail::find(&client, base)).await?;
             let usable = self.status.last_index..=self.running.raft.state().applied();
             if let Some(tail) = found.filter(|tail| usable.contains(&tail.through)) {
                 self.adopt(tail);
+                break;
             }
         }
         Ok(Arc::new(client))
@@ -243,9 +244,10 @@ impl Writer {
         let found = match self.running.raft.changes(tail.through, FILE_BYTES).await {
             Ok(found) => found,
             Err(ChangesError::Failed(why)) => {
-                // A new base gets past a log that cannot be read.
-                self.tail = None;
-                metrics::counter!("strongroom.backup.gaps").increment(1);
+                // Only a base that is due anyway gets past it: one for each failure would soon replace all retained chains.
+                if self.next.is_some() {
+                    self.tail = None;
+                }
                 return Err(io::Error::other(why));
             }
             Err(ChangesError::Unavailable) => {
