@@ -171,6 +171,8 @@ pub(crate) const ENCODINGS: &[&str] = &[
     "engines VersionsProto::versions",
     "node proof",
     "node sums",
+    "raft Command::decode_timed",
+    "raft Command::encode_timed",
     "raft Kind::number",
     "raft Purpose::number",
     "seal Barrier::encrypt",
