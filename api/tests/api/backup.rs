@@ -132,4 +132,6 @@ async fn a_used_destination_counts_until_an_operator_deletes_it() {
     assert!(!former.to_string().contains("hidden"), "{former}");
     assert_eq!(ask("DELETE").await.status, 204);
     assert!(backup::destinations(&core).await.unwrap().is_empty());
+    let id = path.rsplit('/').next().unwrap();
+    assert!(backup::deleted_at(&core, id).await.unwrap().is_some());
 }

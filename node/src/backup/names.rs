@@ -82,6 +82,19 @@ impl Base {
         format!("backup-changes-{}-{}-", self.cluster, self.chain())
     }
 
+    /// What the names of the change files of all the cluster's chains start with.
+    pub(crate) fn all_changes_prefix(&self) -> String {
+        format!("backup-changes-{}-", self.cluster)
+    }
+
+    /// Whether `name` is a change file of an older chain of the same cluster.
+    pub(crate) fn is_newer_than(&self, name: &str) -> bool {
+        let rest = name.strip_prefix(self.all_changes_prefix().as_str());
+        let rest = rest.and_then(|rest| rest.strip_suffix(".changes"));
+        let time_ms = rest.and_then(|rest| rest.split('-').next()?.parse::<u64>().ok());
+        time_ms.is_some_and(|time_ms| time_ms < self.time_ms)
+    }
+
     pub(crate) fn name_of(&self, link: &Link) -> String {
         let Link {
             after,
@@ -173,6 +186,17 @@ mod tests {
         let name = base.name_of(&link);
         assert_eq!(base.parse_link(&name), Some(link));
         assert_eq!(Base { time_ms: 6, ..base }.parse_link(&name), None);
+    }
+
+    #[test]
+    fn only_the_same_clusters_older_chains_are_older() {
+        let name = base().name_of(&link(10, 12, "0", "a"));
+        let mut other = base();
+        assert!(!other.is_newer_than(&name));
+        other.time_ms += 1;
+        assert!(other.is_newer_than(&name));
+        other.cluster = "3".repeat(32);
+        assert!(!other.is_newer_than(&name));
     }
 
     #[test]

@@ -36,7 +36,7 @@ use crate::{
         keys::{Keys, attempt::Unsealing, bundle::SealBundle},
         net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
         rotation::key_report::BriefSurveys,
-        unsealed::{readiness::Readiness, retained::Retained},
+        unsealed::{backup::Flush, readiness::Readiness, retained::Retained},
     },
 };
 
@@ -117,6 +117,7 @@ pub(crate) struct Running {
     pub(crate) key_surveys: BriefSurveys,
     /// The scheduled snapshots on this node's disks.
     pub(crate) retained: Retained,
+    pub(crate) backup_flush: Flush,
     /// There are newer keys than those in use, and they do not open: reads are better answered by others.
     pub(crate) keys_are_old: AtomicBool,
     pub(crate) forwarder: SharedForwarder,

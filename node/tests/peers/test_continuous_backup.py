@@ -119,6 +119,17 @@ def test_retention_deletes_whole_chains_and_nothing_else(vault, bucket):
     assert foreign < set(bucket.objects())
 
 
+def test_a_restore_waits_for_the_last_changes(vault, bucket):
+    start(vault, bucket.fields(), interval="1h")
+    url, headers = f"{vault.address}/v1/sys/storage/raft/snapshot", {"X-Vault-Token": vault.token}
+    snapshot = requests.get(url, headers=headers, timeout=60).content
+    vault.write("kv/last", value="just before the restore")
+    index = applied(vault)
+    requests.post(url, data=snapshot, headers=headers, timeout=60).raise_for_status()
+    ranges = [re.search(r"-(\d{20})-(\d{20})-", key) for key in bucket.objects() if key.endswith(".changes")]
+    assert any(int(found[1]) < index <= int(found[2]) for found in ranges)
+
+
 def test_a_former_location_keeps_a_seal_key_from_being_destroyed(aws, bucket, tmp_path):
     old, new = create_key(aws), create_key(aws)
     alias = f"alias/{uuid4().hex}"

@@ -441,6 +441,17 @@ fn step_of(proto: RestoreProto) -> Result<RestoreStep, CommandError> {
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Encoded(pub(crate) Bytes);
 
+impl Encoded {
+    /// The size that limits apply to: without `time_ms`, the time that it carries.
+    pub(crate) fn len_without(&self, time_ms: u64) -> usize {
+        let time = CommandProto {
+            time_ms,
+            ..CommandProto::default()
+        };
+        self.0.len().saturating_sub(time.encoded_len())
+    }
+}
+
 impl fmt::Debug for Encoded {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "command[{}B]", self.0.len())
@@ -511,6 +522,15 @@ pub(crate) mod tests {
         fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             // Either outcome is fine; the property is that it returns.
             let _ = Command::decode(&Encoded(bytes.into()));
+        }
+    }
+
+    #[test]
+    fn the_time_does_not_count_for_the_size_limit() {
+        let plain = Command::default().encode().0.len();
+        for time_ms in [0, 1, 1_795_455_635_159, u64::MAX] {
+            let timed = Command::default().encode_timed(time_ms);
+            assert_eq!(timed.len_without(time_ms), plain);
         }
     }
 

@@ -37,8 +37,8 @@ impl Writes {
         let (Some(leader), Some(links)) = (leader, &self.cluster.links) else {
             return Err(ProposeError::NotLeader { leader });
         };
-        let encoded = self.encode(command);
-        let (len, max) = (encoded.0.len(), self.max_entry_size);
+        let (encoded, time_ms) = self.encode(command);
+        let (len, max) = (encoded.len_without(time_ms), self.max_entry_size);
         if len > max {
             return Err(ProposeError::TooLarge { len, max });
         }
@@ -76,7 +76,7 @@ impl Writes {
                 let encoded = if time_ms == 0 {
                     self.encode(command)
                 } else {
-                    encoded
+                    (encoded, time_ms)
                 };
                 let max = self.max_entry_size;
                 self.propose_encoded(encoded, max, deadline).await

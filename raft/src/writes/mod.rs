@@ -88,10 +88,10 @@ impl Writes {
         self.clock.store(clock.map(Arc::new));
     }
 
-    /// With this node's time, if it stamps commands.
-    fn encode(&self, command: Command) -> Encoded {
+    /// With this node's time, if it stamps commands. Returns that time too.
+    fn encode(&self, command: Command) -> (Encoded, u64) {
         let time_ms = self.clock.load().as_deref().map_or(0, |clock| clock());
-        command.encode_timed(time_ms)
+        (command.encode_timed(time_ms), time_ms)
     }
 
     /// Bytes of proposals that wait for their outcome.
@@ -129,11 +129,11 @@ impl Writes {
     /// See [`crate::Raft::propose`]; `max`: largest size, bytes.
     pub(crate) async fn propose_encoded(
         &self,
-        encoded: Encoded,
+        (encoded, time_ms): (Encoded, u64),
         max: usize,
         deadline: Instant,
     ) -> Result<Applied, ProposeError> {
-        let len = encoded.0.len();
+        let len = encoded.len_without(time_ms);
         if len > max {
             instruments().refused_size.increment(1);
             return Err(ProposeError::TooLarge { len, max });

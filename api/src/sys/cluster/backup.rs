@@ -34,6 +34,8 @@ const REVISION: &str = "core/backup/revision";
 const STATUS: &str = "core/backup/status";
 const LOCATIONS: &str = "core/backup/location";
 const USED: &str = "core/backup/used";
+/// When a location was deleted, which tells that from its loss by a restore.
+const DELETED: &str = "core/backup/deleted";
 
 /// The configuration. It contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -170,6 +172,20 @@ pub async fn mark_used(
     Ok(())
 }
 
+/// When an operator last deleted the location `id`, in seconds since the Unix epoch.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageError> {
+    let path = format!("{DELETED}/{id}");
+    let Some(entry) = core.storage().get(&path, Layer::Barrier).await? else {
+        return Ok(None);
+    };
+    serde_json::from_slice::<u64>(&entry.value)
+        .map(Some)
+        .map_err(|_| StorageError::Malformed("continuous backup"))
+}
+
 /// The last segment of the destination's path under `sys/storage/raft/backup/location`.
 #[must_use]
 pub fn location_id(destination: &Destination) -> String {
@@ -272,6 +288,10 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
         revision: uuid::Uuid::new_v4().to_string(),
         cluster_id: cx.engine.node.seal_status().cluster_id.unwrap_or_default(),
     };
+    // The leader may have recorded a status just after the previous configuration was deleted.
+    if config_version(core).await?.is_none() {
+        batch.delete(STATUS);
+    }
     batch.put(CONFIG, encode(&config)?, Layer::SealWrapped);
     batch.put(REVISION, config.revision.into_bytes(), Layer::Barrier);
     cx.engine.commits(batch);
@@ -333,7 +353,11 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
     let core = cx.engine.core()?;
     let revision = core.storage().get(REVISION, Layer::Barrier).await?;
     let revision = revision.ok_or(Failure::NotFound)?;
-    let status = status(core).await?;
+    let mut status = status(core).await?;
+    // Without a chain, the index is that of another destination, and only holds the log.
+    if status.chain.is_empty() {
+        status.last_index = 0;
+    }
     Ok(Data(BackupStatus {
         config_applied: revision.value.iter().eq(status.revision.as_bytes()),
         restorable_from: rfc3339(status.oldest_ms),
@@ -380,6 +404,8 @@ async fn delete_location(cx: At<'_>, Name { name }: Name) -> Result<(), Failure>
     }
     batch.delete(format!("{LOCATIONS}/{name}"));
     batch.delete(format!("{USED}/{name}"));
+    let now = cx.now().to_string().into_bytes();
+    batch.put(format!("{DELETED}/{name}"), now, Layer::Barrier);
     cx.engine.commits(batch);
     Ok(())
 }

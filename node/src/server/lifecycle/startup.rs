@@ -136,6 +136,7 @@ pub(crate) async fn start(
         seal_key_trouble: ArcSwapOption::empty(),
         key_surveys: BriefSurveys::default(),
         retained: Retained::default(),
+        backup_flush: backup::Flush::default(),
         keys_are_old: AtomicBool::new(false),
         forwarder: Arc::new(Forwarder::new(raft.clone())),
         gate: JoinGate::default(),

@@ -459,10 +459,12 @@ impl Node for NodePort {
         let running = self.leading()?;
         join::check_name(&request.server_id)?;
         let (term, bundle) = (running.raft.role().term, running.bundle.load_full());
-        let challenge =
-            running
-                .gate
-                .challenge(&self.0.hsm, &bundle.config, term, &request.server_id);
+        // After a restore of a lower level, the log still holds commands of the recorded one.
+        let level = bundle.config.level().max(running.raft.recorded_level());
+        let config = bundle.config.at_level(level);
+        let challenge = running
+            .gate
+            .challenge(&self.0.hsm, &config, term, &request.server_id);
         challenge.await
     }
 
@@ -478,7 +480,7 @@ impl Node for NodePort {
         })?;
         // The joiner supports the level of its challenge, and perhaps no higher one.
         let check_level = || match Rows::read(&running).and_then(|rows| rows.config()) {
-            Ok(config) if config.level() == proved.feature_level() => Ok(()),
+            Ok(config) if config.level() <= proved.feature_level() => Ok(()),
             Ok(_) => Err(JoinError::Unavailable(
                 "the feature level has changed; request a new challenge".to_owned(),
             )),

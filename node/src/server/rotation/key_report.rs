@@ -220,11 +220,11 @@ async fn details(shared: &Shared, running: &Running, index: u64) -> Details {
         let core = running
             .core()
             .ok_or("the node cannot read the backup configuration yet")?;
-        let node = &shared.config.storage.node_id;
+        let data_dir = &shared.config.storage.path;
         running
             .retained
             .chains
-            .list(running, &core, node, deadline)
+            .list(running, &core, data_dir, deadline)
             .await
     };
     let (unseal_error, snapshots, backups) = join3(

@@ -34,7 +34,7 @@ use crate::server::{
     process::jittered,
     rotation::feature_level::Agreement,
     shared::{Order, Running, Shared},
-    unsealed::restore_checks,
+    unsealed::{backup, restore_checks},
 };
 
 /// How long the answer waits for this node to serve the new data.
@@ -71,6 +71,7 @@ pub(crate) async fn restore(
     let before = raft.state().restores();
     let steps = Box::pin(async {
         staging::stage(raft, turn.id, &candidate).await?;
+        Box::pin(backup::flush(running)).await;
         report = commit(shared, running, turn.id, &candidate, force).await?;
         Ok(())
     });

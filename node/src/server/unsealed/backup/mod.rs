@@ -6,13 +6,14 @@ pub(crate) mod needs;
 mod store;
 mod tail;
 mod writer;
+mod written;
 
 use std::{
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use strongroom_api::{
@@ -33,6 +34,8 @@ use crate::{
 };
 
 const LOOK: Duration = Duration::from_millis(500);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
+const FLUSH_POLL: Duration = Duration::from_millis(20);
 /// How much of the log is read to find the oldest change that is not in the backup.
 const PEEK_BYTES: usize = 64 << 10;
 
@@ -44,6 +47,39 @@ struct Progress {
     /// The next chain starts at this index or later.
     next_base: AtomicU64,
     errors: AtomicU64,
+}
+
+/// Lets a restore wait for the writer.
+#[derive(Default)]
+pub(crate) struct Flush {
+    wanted: AtomicU64,
+    /// The backup lacks no change through this log index.
+    reached: AtomicU64,
+}
+
+impl Flush {
+    fn is_awaited(&self) -> bool {
+        self.reached.load(Ordering::Relaxed) < self.wanted.load(Ordering::Relaxed)
+    }
+}
+
+/// Has the changes so far written to the backup, if there is one, and waits a limited time for that. Only on the leader.
+pub(crate) async fn flush(running: &Running) {
+    let Some(core) = running.core() else { return };
+    if !matches!(backup::config_version(&core).await, Ok(Some(_))) {
+        return;
+    }
+    drop(core);
+    let (state, deadline) = (&running.backup_flush, Instant::now() + FLUSH_TIMEOUT);
+    let applied = running.raft.state().applied();
+    state.wanted.store(applied, Ordering::Relaxed);
+    while state.is_awaited() {
+        if Instant::now() >= deadline {
+            tracing::warn!("the continuous backup may lack the last changes before this restore");
+            return;
+        }
+        tokio::time::sleep(FLUSH_POLL).await;
+    }
 }
 
 /// A running writer. Dropping it stops the writer.
@@ -113,6 +149,8 @@ async fn look(
     let timeline = running.raft.state().timeline();
     drop(active.take_if(|active| !leads || active.of.1 != timeline));
     let Some(core) = running.core() else {
+        // A restore may have lowered the feature level.
+        running.raft.stamp_commands(None);
         return Ok(());
     };
     let is_allowed = Feature::ContinuousBackup

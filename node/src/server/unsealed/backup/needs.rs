@@ -5,7 +5,7 @@
 //! - A file's name contains its digest, so its keys are read once.
 //! - At most one task reads, however often it is asked and however long a destination hangs.
 
-use std::{collections::HashMap, io, sync::Arc, time::Instant};
+use std::{collections::HashMap, io, path::Path, sync::Arc, time::Instant};
 
 use strongroom_api::{
     backup,
@@ -15,7 +15,10 @@ use strongroom_api::{
 use strongroom_seal::physical::KeyName;
 use tokio::sync::Mutex;
 
-use super::{is_own, recorded_index, store};
+use super::{
+    is_own, recorded_index, store,
+    written::{self, Directory},
+};
 use crate::{
     backup::names::{self, Base},
     destination::Client,
@@ -47,12 +50,12 @@ struct Cache {
 pub(crate) struct RetainedChains(Arc<Mutex<Cache>>);
 
 impl RetainedChains {
-    /// After `deadline`, reading goes on for the next call. `node`: this node's ID.
+    /// After `deadline`, reading goes on for the next call.
     pub(crate) async fn list(
         &self,
         running: &Running,
         core: &Core,
-        node: &str,
+        data_dir: &Path,
         deadline: Instant,
     ) -> Result<Chains, String> {
         let list = async {
@@ -72,11 +75,8 @@ impl RetainedChains {
                 let shipped = recorded_index(running, core).await.map_err(failed)?;
                 since = Some(shipped.min(since.unwrap_or(u64::MAX)));
             }
-            let status = Box::pin(backup::status(core)).await.map_err(failed)?;
-            let written = config
-                .map(|config| config.destination)
-                .filter(|_| status.node == node);
             let destinations = Box::pin(backup::destinations(core)).await.map_err(failed)?;
+            let written = Box::pin(written::directories(core, data_dir, &destinations)).await?;
             let cluster = hex::encode(running.cluster_id);
             let read = tokio::spawn(async move {
                 let found = Box::pin(scan(destinations, written, cluster, &mut cache.known)).await;
@@ -97,21 +97,23 @@ impl RetainedChains {
     }
 }
 
-/// `written`: the destination that this node is known to write to.
+/// `written`: the directories that this node has written to.
 async fn scan(
     destinations: Vec<Destination>,
-    written: Option<Destination>,
+    written: Vec<Directory>,
     cluster: String,
     known: &mut Known,
 ) -> Result<Vec<RetainedSnapshot>, String> {
+    for directory in written {
+        directory.check().await?;
+    }
     let (mut chains, mut current) = (Vec::new(), Known::new());
     for to in destinations {
         let about =
             |error: io::Error| format!("the backups in {} cannot be listed: {error}", to.url(""));
         let client = Client::open(&to, None).await.map_err(about)?;
         // A folder need not exist on every node.
-        let may_be_absent =
-            matches!(to.storage_type, StorageType::Local) && written.as_ref() != Some(&to);
+        let may_be_absent = matches!(to.storage_type, StorageType::Local);
         let bases = match store::bases(&client, &cluster).await {
             Err(error) if may_be_absent && error.kind() == io::ErrorKind::NotFound => continue,
             bases => bases.map_err(about)?,

@@ -82,12 +82,15 @@ pub(super) async fn header(
 }
 
 /// Deletes the oldest chains beyond `retain`, but none from `current` on. Returns the remaining ones.
+/// If `current` is missing, nothing is deleted.
 pub(super) async fn prune(client: &Client, current: &Base, retain: u32) -> io::Result<Vec<Base>> {
     let mut all = bases(client, &current.cluster).await?;
-    let position = all.iter().position(|base| base == current);
-    let older = position.ok_or_else(|| io::Error::other("the current base snapshot is missing"))?;
+    let Some(older) = all.iter().position(|base| base == current) else {
+        return Ok(all);
+    };
     let retain = usize::try_from(retain).unwrap_or(usize::MAX);
     let kept = all.split_off(all.len().saturating_sub(retain).min(older));
+    let oldest = kept.first().filter(|_| !all.is_empty());
     for base in all {
         let mut files = links(client, &base).await?;
         // From the end, so that an interrupted deletion leaves a usable chain.
@@ -101,7 +104,24 @@ pub(super) async fn prune(client: &Client, current: &Base, retain: u32) -> io::R
         }
         delete(client, base.name()).await?;
     }
+    if let Some(oldest) = oldest
+        && let Err(error) = Box::pin(delete_orphans(client, oldest)).await
+    {
+        tracing::warn!(%error, "change files without a base snapshot may remain in the backup");
+    }
     Ok(kept)
+}
+
+/// Deletes the change files of chains before `oldest`: a deposed leader's, or those whose base an operator has deleted.
+async fn delete_orphans(client: &Client, oldest: &Base) -> io::Result<()> {
+    let prefix = oldest.all_changes_prefix();
+    let files = within(TIMEOUT, Box::pin(client.list(&prefix))).await?;
+    for file in files {
+        if oldest.is_newer_than(&file.name) {
+            delete(client, file.name).await?;
+        }
+    }
+    Ok(())
 }
 
 async fn delete(client: &Client, name: String) -> io::Result<()> {

@@ -3,6 +3,8 @@
 //! Invariants
 //! - A chain is extended until it reaches the next chain's base. Bases and retention are tasks of their own, and end with the writer.
 //! - A chain that ends before the recorded status is not continued: its missing changes may need a destroyed seal key.
+//!   Nor is any chain without a recorded status.
+//! - Retention waits until the current chain has caught up, because the one before it may reach further.
 
 use std::{
     io,
@@ -18,7 +20,7 @@ use strongroom_api::{
 use strongroom_raft::ChangesError;
 use tokio::task::JoinSet;
 
-use super::{Progress, first_news, is_own, store, tail::Tail};
+use super::{Progress, first_news, is_own, store, tail::Tail, written};
 use crate::{
     backup::names::Base,
     clock,
@@ -37,6 +39,8 @@ const FULL: usize = 20_000;
 const MAX_FILES: usize = 90_000;
 const TICK: Duration = Duration::from_millis(250);
 const RECORD_EVERY: Duration = Duration::from_secs(3);
+/// How often retention runs without a new chain, to notice that the current base is gone.
+const PRUNE_EVERY: Duration = Duration::from_secs(300);
 const MAX_BACKOFF_SECS: u64 = 30;
 
 /// When one kind of work is due, and how it has failed.
@@ -93,6 +97,10 @@ pub(super) struct Writer {
     /// A chain whose base is whole, and that `tail` has not reached yet.
     next: Option<Tail>,
     needs_pruning: bool,
+    /// The chain has caught up at this log index.
+    caught_up_at: u64,
+    /// The base for which retention was last started, and when.
+    pruned: Option<(Base, Instant)>,
     uploads: JoinSet<io::Result<Tail>>,
     prunings: JoinSet<io::Result<Vec<Base>>>,
     shipping: Attempts,
@@ -108,6 +116,14 @@ fn finished<T: 'static>(tasks: &mut JoinSet<io::Result<T>>) -> Option<io::Result
     )
 }
 
+/// Removes what describes a destination's files. `last_index` stays, since it holds the log.
+fn forget_files(status: &mut Status) {
+    status.chain.clear();
+    (status.base_index, status.base_ms) = (0, 0);
+    (status.last_change_ms, status.last_write_ms) = (0, 0);
+    (status.oldest_ms, status.chains) = (0, 0);
+}
+
 impl Writer {
     pub(super) fn new(
         shared: Arc<Shared>,
@@ -118,6 +134,9 @@ impl Writer {
     ) -> Self {
         if status.timeline != hex::encode(timeline) {
             status = Status::default();
+        }
+        if status.revision != config.revision {
+            forget_files(&mut status);
         }
         status.timeline = hex::encode(timeline);
         status.revision.clone_from(&config.revision);
@@ -135,6 +154,8 @@ impl Writer {
             tail: None,
             next: None,
             needs_pruning: false,
+            caught_up_at: 0,
+            pruned: None,
             uploads: JoinSet::new(),
             prunings: JoinSet::new(),
             shipping: Attempts::default(),
@@ -149,12 +170,18 @@ impl Writer {
             let leads = self.running.raft.watch().borrow().is_ready_leader;
             let is_current = leads && self.running.raft.state().timeline() == self.timeline;
             if let Some(core) = self.running.core().filter(|_| is_current) {
-                if self.shipping.is_due() {
-                    let began = Instant::now();
+                let is_awaited = self.running.backup_flush.is_awaited();
+                if self.shipping.is_due() || (is_awaited && self.shipping.errors == 0) {
+                    let (began, applied) = (Instant::now(), self.running.raft.state().applied());
                     let shipped = Box::pin(self.ship(&core)).await;
                     match self.shipping.note(shipped) {
                         Some(true) => is_behind = true,
                         Some(false) => {
+                            if self.tail.is_some() {
+                                self.caught_up_at = 0;
+                                let reached = &self.running.backup_flush.reached;
+                                reached.store(applied, Ordering::Relaxed);
+                            }
                             self.shipping.pause =
                                 Some((began, Duration::from_secs(self.config.interval)))
                         }
@@ -187,7 +214,9 @@ impl Writer {
         let mut bases = store::bases(&client, &hex::encode(self.running.cluster_id)).await?;
         let marked = backup::mark_used(core, &self.config.destination, Instant::now() + STEP);
         Box::pin(marked).await.map_err(io::Error::other)?;
-        bases.retain(|base| base.timeline == self.status.timeline);
+        let remembered = written::remember(&storage.path, &self.config.destination);
+        store::within(store::TIMEOUT, Box::pin(remembered)).await?;
+        bases.retain(|base| base.timeline == self.status.timeline && self.status.last_index > 0);
         // The newest chain may not have caught up with the one before it yet.
         for _ in 0..2 {
             let Some(base) = bases.pop() else { break };
@@ -198,7 +227,21 @@ impl Writer {
                 break;
             }
         }
+        if self.tail.is_none() && !self.status.chain.is_empty() {
+            self.lose_chain();
+        }
         Ok(Arc::new(client))
+    }
+
+    fn lose_chain(&mut self) {
+        tracing::warn!(
+            chain = %self.status.chain,
+            "the backup chain is missing from the destination or incomplete; starting a new chain"
+        );
+        metrics::counter!("strongroom.backup.gaps").increment(1);
+        forget_files(&mut self.status);
+        self.tail = None;
+        self.is_dirty = true;
     }
 
     fn adopt(&mut self, tail: Tail) {
@@ -206,6 +249,7 @@ impl Writer {
         (self.status.base_index, self.status.base_ms) = (tail.base.index, tail.base.time_ms);
         self.tail = Some(tail);
         self.needs_pruning = true;
+        self.caught_up_at = self.running.raft.state().applied();
         self.publish();
     }
 
@@ -264,6 +308,9 @@ impl Writer {
                 return Ok(true);
             }
         };
+        if found.timeline != self.timeline {
+            return Err(io::Error::other("a restore has replaced the data"));
+        }
         let is_behind = found.through < applied;
         let status_key = backup::status_key(core).map_err(io::Error::other)?;
         let has_news = first_news(&found.changes, &status_key).is_some();
@@ -319,6 +366,12 @@ impl Writer {
         if let Some(result) = finished(&mut self.prunings) {
             match self.pruning.note(result) {
                 Some(kept) => {
+                    if let (Some((base, _)), Some(tail)) = (&self.pruned, &self.tail)
+                        && *base == tail.base
+                        && !kept.contains(base)
+                    {
+                        self.lose_chain();
+                    }
                     self.status.chains = u32::try_from(kept.len()).unwrap_or(u32::MAX);
                     self.status.oldest_ms = kept.first().map_or(0, |base| base.time_ms);
                     self.is_dirty = true;
@@ -326,13 +379,17 @@ impl Writer {
                 None => self.needs_pruning = true,
             }
         }
+        let pruned = self.pruned.as_ref();
+        self.needs_pruning |= pruned.is_some_and(|(_, at)| at.elapsed() >= PRUNE_EVERY);
         if self.needs_pruning
             && self.prunings.is_empty()
             && self.pruning.is_due()
             && let (Some(client), Some(tail)) = (self.client.clone(), &self.tail)
+            && tail.through >= self.caught_up_at
         {
             let (base, retain) = (tail.base.clone(), self.config.retain);
             self.needs_pruning = false;
+            self.pruned = Some((base.clone(), Instant::now()));
             self.prunings
                 .spawn(async move { Box::pin(store::prune(&client, &base, retain)).await });
         }
