@@ -107,10 +107,10 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
         "1 on the leader if the last backup attempt failed"
     );
     metrics::describe_counter!(
-        "strongroom.backup.gaps",
+        "strongroom.backup.gaps_total",
         "Times that the log lacked changes that the backup needed"
     );
-    metrics::counter!("strongroom.backup.gaps").increment(0);
+    metrics::counter!("strongroom.backup.gaps_total").increment(0);
     let mut active: Option<Active> = None;
     let mut was_unreadable = false;
     loop {

@@ -238,7 +238,7 @@ impl Writer {
             chain = %self.status.chain,
             "the backup chain is missing from the destination or incomplete; starting a new chain"
         );
-        metrics::counter!("strongroom.backup.gaps").increment(1);
+        metrics::counter!("strongroom.backup.gaps_total").increment(1);
         forget_files(&mut self.status);
         self.tail = None;
         self.is_dirty = true;
@@ -299,7 +299,7 @@ impl Writer {
                     after = tail.through,
                     "the log lacks changes that the backup needs; starting a new chain"
                 );
-                metrics::counter!("strongroom.backup.gaps").increment(1);
+                metrics::counter!("strongroom.backup.gaps_total").increment(1);
                 self.tail = None;
                 return Ok(true);
             }
