@@ -27,9 +27,25 @@ pub struct SnapshotReport {
     pub keys: Vec<SnapshotKey>,
     /// The result of every member.
     pub nodes: Vec<NodeProof>,
+    /// The point that a continuous backup is restored to. Absent for an ordinary snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub point_in_time: Option<PointInTime>,
     /// What an operator should know before restoring.
     #[serde(skip)]
     pub warnings: Vec<String>,
+}
+
+/// The point that the restore of a continuous backup reaches.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct PointInTime {
+    /// The log index of the restored state.
+    pub index: u64,
+    /// The time of the last applied change, or of the base snapshot, in RFC 3339 format.
+    pub time: String,
+    /// The number of changes applied to the base snapshot.
+    pub changes: u64,
+    /// The number of change files used.
+    pub files: u64,
 }
 
 /// A seal key that opens values of a snapshot.

@@ -175,8 +175,12 @@ impl ChangeFile {
         })
     }
 
+    /// The encrypted body.
+    pub(crate) fn sealed(&self) -> &[u8] {
+        &self.sealed
+    }
+
     /// Decrypts the changes, which authenticates the header. `wrapper` must know the keys of [`Header::seal`].
-    #[cfg_attr(not(test), expect(dead_code))]
     pub(crate) async fn open(&self, wrapper: &SealWrapper) -> io::Result<Vec<Change>> {
         let body = Box::pin(wrapper.unwrap(&self.bound, &self.sealed)).await;
         let mut body = body.map_err(io::Error::other)?;

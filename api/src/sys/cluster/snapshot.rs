@@ -85,7 +85,7 @@ async fn restore_with(
     options: RestoreOptions,
 ) -> Result<Answer, Failure> {
     let report = node.restore_with(upload.take(), options).await?;
-    if options.verify_only {
+    if options.verify_only || report.point_in_time.is_some() {
         let mut answer = Answer::of(&report)?;
         answer.warnings = report.warnings;
         return Ok(answer);

@@ -8,6 +8,7 @@ use hyper::body::Body as _;
 use strongroom_api::{
     drain,
     ports::{SnapshotError, Stream},
+    restore::PointInTime,
 };
 use strongroom_seal::{
     barrier::core_key,
@@ -52,26 +53,27 @@ pub(crate) struct Candidate {
     pub(super) core: HashMap<&'static str, Bytes>,
     pub(crate) bundle: SealBundle,
     pub(crate) needs: SnapshotNeeds,
+    /// Set if it was merged from a backup chain.
+    pub(crate) point_in_time: Option<PointInTime>,
+    /// For the report.
+    pub(crate) warnings: Vec<String>,
+}
+
+/// Spools an upload in the data directory.
+pub(crate) async fn receive(
+    mut upload: Stream,
+    storage: &RaftStorage,
+) -> Result<File, SnapshotError> {
+    let (dir, reserve) = (storage.path.clone(), storage.disk_reserve);
+    let room = move || strongroom_raft::room_above_reserve(&dir, reserve);
+    let spooled = spool(&mut upload, &storage.path, room).await;
+    if spooled.is_err() {
+        drain(&mut upload).await;
+    }
+    spooled
 }
 
 impl Candidate {
-    /// Spools an upload in the data directory and verifies it.
-    pub(crate) async fn receive(
-        mut upload: Stream,
-        storage: &RaftStorage,
-    ) -> Result<Self, SnapshotError> {
-        let (dir, reserve) = (storage.path.clone(), storage.disk_reserve);
-        let room = move || strongroom_raft::room_above_reserve(&dir, reserve);
-        let spooled = spool(&mut upload, &storage.path, room).await;
-        if spooled.is_err() {
-            drain(&mut upload).await;
-        }
-        let file = spooled?;
-        tokio::task::spawn_blocking(move || Self::verify(file))
-            .await
-            .map_err(|error| unavailable(error.to_string()))?
-    }
-
     pub(crate) fn verify(mut file: File) -> Result<Self, SnapshotError> {
         file.rewind().map_err(spool_error)?;
         let names: HashMap<Vec<u8>, &'static str> = [SEAL_CONFIG, ROOT_KEY, RECOVERY_KEY, KEYRING]
@@ -102,6 +104,8 @@ impl Candidate {
             core,
             bundle,
             needs,
+            point_in_time: None,
+            warnings: Vec::new(),
         })
     }
 
@@ -130,6 +134,10 @@ impl Candidate {
 
     /// Whether the HSM, with the keys it is known to have now, opens the sealed checksums and they are the right ones.
     pub(crate) async fn check_seal(&self, hsm: &Hsm) -> Result<(), SnapshotError> {
+        if self.point_in_time.is_some() {
+            // This node has made it, of files that passed this check and their own.
+            return Ok(());
+        }
         match hsm.unwrap_core(SUMS_PATH, &self.whole.sealed).await {
             Ok(sums) if *sums.as_ref() == *self.whole.sums => Ok(()),
             Ok(_) | Err(HsmError::Rejected | HsmError::KeyUnknown { .. }) => {
@@ -262,6 +270,10 @@ async fn look_for_room(
         .await
         .map_err(|error| unavailable(error.to_string()))?
         .map_err(spool_error)?;
+    require_room(found, wanted)
+}
+
+pub(super) fn require_room(found: u64, wanted: u64) -> Result<(), SnapshotError> {
     if found >= wanted {
         return Ok(());
     }
@@ -276,7 +288,7 @@ async fn look_for_room(
     )))
 }
 
-fn unnamed(dir: &Path) -> io::Result<File> {
+pub(super) fn unnamed(dir: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
     // A restore and a verification may begin at once.
     static NAME: std::sync::Mutex<()> = std::sync::Mutex::new(());

@@ -1,5 +1,6 @@
 //! Into a cluster and out of it: created anew or from a snapshot, joined, left.
 
+pub(crate) mod backup_chain;
 pub(crate) mod candidate;
 pub(crate) mod format0;
 pub(crate) mod gate;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use strongroom_raft::is_safeguard_disabled;
 use strongroom_seal::{
+    config::SealConfig,
     hsm::{Hsm, HsmConfig, HsmError, KeyFailure},
     needs::Wrapping,
 };
@@ -92,7 +93,7 @@ pub(crate) async fn prove(
 ) -> Result<Hsm, Vec<ProofFailure>> {
     let proof = async {
         let _alone = shared.restorer.proofs.lock().await;
-        let hsm = open(shared, bundle, needs).await?;
+        let hsm = open(shared, &bundle.config, needs).await?;
         match bundle.try_open(&hsm).await {
             Ok(()) => Ok(hsm),
             Err(error) => Err(vec![keyring_failure(&error)]),
@@ -102,12 +103,25 @@ pub(crate) async fn prove(
     proof.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
 }
 
-async fn open(
+/// As [`prove`], without a keyring.
+pub(crate) async fn open_keys(
     shared: &Shared,
-    bundle: &SealBundle,
+    config: &SealConfig,
     needs: &[Wrapping],
 ) -> Result<Hsm, Vec<ProofFailure>> {
-    let config = &bundle.config;
+    let opened = async {
+        let _alone = shared.restorer.proofs.lock().await;
+        open(shared, config, needs).await
+    };
+    let opened = tokio::time::timeout(TIMEOUT, Box::pin(opened)).await;
+    opened.unwrap_or_else(|_| Err(vec![keyring_failure(&HsmError::Timeout.into())]))
+}
+
+async fn open(
+    shared: &Shared,
+    config: &SealConfig,
+    needs: &[Wrapping],
+) -> Result<Hsm, Vec<ProofFailure>> {
     if is_disabled() {
         let opened = shared.hsm.open_warm(config).await;
         return opened.map_err(|error| vec![keyring_failure(&error.into())]);

@@ -12,6 +12,7 @@ pub(crate) mod member_proofs;
 pub(crate) mod readiness;
 pub(crate) mod restore;
 pub(crate) mod restore_checks;
+pub(crate) mod restore_upload;
 pub(crate) mod retained;
 mod retained_buckets;
 pub(crate) mod save;

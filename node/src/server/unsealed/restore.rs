@@ -34,7 +34,10 @@ use crate::server::{
     process::jittered,
     rotation::feature_level::Agreement,
     shared::{Order, Running, Shared},
-    unsealed::{backup, restore_checks},
+    unsealed::{
+        backup, restore_checks,
+        restore_upload::{self, Received},
+    },
 };
 
 /// How long the answer waits for this node to serve the new data.
@@ -55,7 +58,14 @@ pub(crate) async fn restore(
 ) -> Result<SnapshotReport, SnapshotError> {
     let force = options.force;
     let turn = shared.restorer.turn(options.verify_only)?;
-    let candidate = Candidate::receive(upload, &shared.config.storage).await?;
+    let options = RestoreOptions {
+        creates_cluster: false,
+        ..options
+    };
+    let received = Box::pin(restore_upload::receive(shared, upload, options)).await?;
+    let Received::Ready(candidate) = received else {
+        return Err(changed("the backup needs unseal keys"));
+    };
     let checked = check(shared, running, &candidate, force).await;
     if options.verify_only {
         return checked;
@@ -184,11 +194,34 @@ pub(crate) async fn create_cluster(
     options: RestoreOptions,
 ) -> Result<SnapshotReport, SnapshotError> {
     let turn = shared.restorer.turn(options.verify_only)?;
-    let candidate = Candidate::receive(upload, &shared.config.storage).await?;
+    let options = RestoreOptions {
+        creates_cluster: true,
+        ..options
+    };
+    match Box::pin(restore_upload::receive(shared, upload, options)).await? {
+        Received::Ready(candidate) => order(shared, candidate, turn.id, options).await,
+        Received::Locked(base) => {
+            // A verification makes the node ask for the unseal keys.
+            let options = RestoreOptions {
+                verify_only: true,
+                ..options
+            };
+            order(shared, base, turn.id, options).await?;
+            Err(changed("the node was unlocked during the upload"))
+        }
+    }
+}
+
+async fn order(
+    shared: &Shared,
+    candidate: Box<Candidate>,
+    id: Id,
+    options: RestoreOptions,
+) -> Result<SnapshotReport, SnapshotError> {
     let (reply, answer) = oneshot::channel();
     let order = Order::Restore {
-        candidate: Box::new(candidate),
-        id: turn.id,
+        candidate,
+        id,
         options,
         reply,
     };

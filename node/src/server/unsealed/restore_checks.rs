@@ -204,6 +204,7 @@ fn report(candidate: &Candidate, members: &[MemberProof], warnings: Vec<String>)
         snapshot_id: candidate.whole.meta.id.clone(),
         keys: candidate.needs.report(),
         nodes: members.iter().map(MemberProof::report).collect(),
-        warnings,
+        point_in_time: candidate.point_in_time.clone(),
+        warnings: [candidate.warnings.clone(), warnings].concat(),
     }
 }
