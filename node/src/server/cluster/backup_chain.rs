@@ -34,7 +34,7 @@ const BATCH_BYTES: usize = 16 << 20;
 #[derive(Clone)]
 pub(crate) struct Disk {
     pub(crate) dir: PathBuf,
-    pub(crate) reserve: u64,
+    pub(crate) reserve: Option<u64>,
 }
 
 impl Disk {

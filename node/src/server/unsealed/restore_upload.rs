@@ -12,8 +12,7 @@ use strongroom_api::{
 };
 use strongroom_seal::{
     config::{SealConfig, SealKey},
-    hsm::{Health, Hsm, HsmError},
-    mechanism::Mechanism,
+    hsm::{Health, Hsm, HsmError, Mechanism},
     needs::Wrapping,
     wrap::{SealWrapper, wrapped_by},
 };
