@@ -13,7 +13,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header::CONTENT_TYPE};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
-use tokio::runtime::Runtime;
+use tokio::{runtime::Runtime, sync::mpsc::Receiver};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
@@ -28,6 +28,9 @@ use crate::{
 
 const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
 const WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
+
+/// How often an upload reports its progress.
+const TICK: Duration = Duration::from_millis(200);
 
 /// What may stand in a path as it is (RFC 3986 `pchar`, and the slash).
 const PATH: &AsciiSet = &NON_ALPHANUMERIC
@@ -399,6 +402,34 @@ impl Api {
         succeeded(Method::POST, url.clone(), response.clone()).map(|()| response)
     }
 
+    /// As [`Api::upload`], for a stream that `open` starts on the runtime. Calls `tick` regularly and at the end.
+    pub(crate) fn upload_stream(
+        &mut self,
+        target: &str,
+        open: &(dyn Fn() -> Receiver<std::io::Result<Bytes>> + Sync),
+        tick: &mut dyn FnMut(),
+    ) -> Result<http::Response<Bytes>, ApiError> {
+        let url = self.url(target);
+        let failed = |source| ApiError::Client {
+            method: Method::POST,
+            url: url.clone(),
+            source,
+        };
+        let headers = self.request_headers(&Method::POST).map_err(failed)?;
+        let mut sending = Box::pin(self.client.upload_stream(&url, &headers, open));
+        let response = self.runtime.block_on(async {
+            loop {
+                let outcome = tokio::time::timeout(TICK, &mut sending).await;
+                tick();
+                if let Ok(response) = outcome {
+                    break response;
+                }
+            }
+        });
+        let response = response.map_err(failed)?;
+        succeeded(Method::POST, url.clone(), response.clone()).map(|()| response)
+    }
+
     /// `POST`s `body` as it is, without copying it, and returns the body of the response.
     pub(crate) fn post_bytes(&mut self, path: &str, body: &Bytes) -> Result<Bytes, ApiError> {
         let url = self.url(&encode(path));
@@ -430,7 +461,7 @@ impl Api {
     }
 }
 
-fn runtime() -> Result<Runtime, Failure> {
+pub(super) fn runtime() -> Result<Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

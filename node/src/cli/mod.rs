@@ -35,6 +35,7 @@ mod operator;
 mod options;
 mod output;
 mod pgp;
+mod point_in_time;
 mod policy;
 mod raft;
 mod rekey;

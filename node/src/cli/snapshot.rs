@@ -7,14 +7,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use strongroom_seal::inspect::{KeyName, describe_key};
 
 use super::{
     Context, Failure,
+    api::ApiError,
     options::{OnServer, Run, WithFormat},
     output::{Format, columns, plain},
+    point_in_time::PointInTime,
     secret,
 };
 use crate::{
@@ -43,7 +46,7 @@ pub(crate) enum Snapshot {
     /// Secrets, mounts and tokens are replaced; membership, addresses and the cluster ID are kept. On an uninitialized server, the command
     /// creates a new cluster. Every node must first prove that it can use the seal keys that the snapshot requires.
     #[command(
-        after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap"
+        after_help = "Example:\n  $ strongroom operator raft snapshot restore -verify-only cluster.snap\n  $ strongroom operator raft snapshot restore cluster.snap\n  $ strongroom operator raft snapshot restore -from=/var/backups/strongroom -until=2026-01-31T14:05:00Z"
     )]
     Restore(OnServer<WithFormat<Restore>>),
     /// Save a snapshot of the cluster's data to a file.
@@ -178,14 +181,29 @@ pub(crate) struct Restore {
     /// Restore even if the seal key of some values is lost; those values stay unreadable. Requires an uninitialized node.
     #[arg(long)]
     allow_data_loss: bool,
-    /// Snapshot file.
-    file: PathBuf,
+    #[command(flatten)]
+    point: PointInTime,
+    /// Snapshot file. Required without -from.
+    #[arg(required_unless_present = "from")]
+    file: Option<PathBuf>,
 }
 
 impl Run for Restore {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        File::open(&self.file)
-            .map_err(|error| Failure::Remote(format!("Error opening source file: {error}")))?;
+        match &self.file {
+            Some(file) => {
+                File::open(file).map_err(|error| {
+                    Failure::Remote(format!("Error opening source file: {error}"))
+                })?;
+            }
+            None if self.point.from.is_none() => {
+                return Err(Failure::Local(
+                    "A snapshot file or -from is required.".to_owned(),
+                ));
+            }
+            None if self.point.list => return self.list(cx),
+            None => {}
+        }
         if self.verify_only {
             return self.verify(cx);
         }
@@ -195,7 +213,7 @@ impl Run for Restore {
         } else {
             ""
         };
-        let response = cx.api()?.upload(&format!("{path}{query}"), &self.file);
+        let response = self.upload(cx, &format!("{path}{query}"))?;
         let response = response.map_err(|error| error.during("Error installing the snapshot"))?;
         let warnings = response
             .headers()
@@ -205,18 +223,57 @@ impl Run for Restore {
             .map(|text| String::from_utf8_lossy(text.as_bytes()))
             .collect();
         secret::print_warnings(cx, &serde_json::json!({ "warnings": warnings }));
-        Ok(())
+        if self.file.is_some() {
+            return Ok(());
+        }
+        let report: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+        if cx.format != Format::Table {
+            return secret::print_structured(cx, &report);
+        }
+        cx.print(&format!(
+            "{}Success! The backup was restored.\n",
+            point_table(&report)
+        ))
     }
 }
 
 impl Restore {
+    /// The inner error is the request's.
+    fn upload(
+        &self,
+        cx: &mut Context<'_>,
+        target: &str,
+    ) -> Result<Result<http::Response<Bytes>, ApiError>, Failure> {
+        match &self.file {
+            Some(file) => Ok(cx.api()?.upload(target, file)),
+            None => self.point.upload(cx, target),
+        }
+    }
+
+    fn list(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        let chains = self.point.chains()?;
+        if cx.format != Format::Table {
+            return secret::print_structured(cx, &chains);
+        }
+        let fields = [
+            ("Cluster ID", "cluster_id"),
+            ("Timeline", "timeline"),
+            ("From Index", "from_index"),
+            ("From Time", "from_time"),
+            ("Until Index", "until_index"),
+            ("Until Time", "until_time"),
+            ("Gap", "gap"),
+        ];
+        cx.print(&table(&chains, &fields))
+    }
+
     fn verify(&self, cx: &mut Context<'_>) -> Result<(), Failure> {
         const FAILED: &str = "Error verifying the snapshot";
         let target = format!(
             "{VERIFY}?force={}&allow_data_loss={}",
             self.force, self.allow_data_loss
         );
-        let response = cx.api()?.upload(&target, &self.file);
+        let response = self.upload(cx, &target)?;
         let response = response.map_err(|error| {
             // Version 0.1.0 takes the file for the JSON body of an unknown endpoint.
             if error.to_string().contains("JSON input") {
@@ -237,10 +294,25 @@ impl Restore {
         secret::print_warnings(cx, &response);
         let keys = key_table(response.pointer("/data/keys").unwrap_or(&Value::Null));
         let nodes = table(nodes, &[("Node", "node_id"), ("Status", "status")]);
+        let point = point_table(&response);
         cx.print(&format!(
-            "{keys}\n{nodes}\nSuccess! The snapshot can be restored. Nothing was changed.\n"
+            "{keys}\n{nodes}\n{point}Success! The snapshot can be restored. Nothing was changed.\n"
         ))
     }
+}
+
+/// The point that a restore reaches; empty for an ordinary snapshot.
+fn point_table(report: &Value) -> String {
+    let Some(point) = report.pointer("/data/point_in_time") else {
+        return String::new();
+    };
+    let fields = [
+        ("Index", "index"),
+        ("Time", "time"),
+        ("Changes", "changes"),
+        ("Files", "files"),
+    ];
+    format!("{}\n", table(&json!([point]), &fields))
 }
 
 fn key_table(keys: &Value) -> String {

@@ -16,7 +16,7 @@ use http::{HeaderMap, HeaderValue, Method, Response, header::CONTENT_LENGTH};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use reqwest::Body;
-use tokio::io::AsyncReadExt as _;
+use tokio::{io::AsyncReadExt as _, sync::mpsc::Receiver};
 
 use super::{Client, ClientError, MAX_REDIRECTS, collect, parse};
 
@@ -65,6 +65,33 @@ impl Client {
             let (body, len) = content(file).await.map_err(ClientError::Sink)?;
             headers.insert(CONTENT_LENGTH, HeaderValue::from(len));
             let sending = self.transport.send(&Method::POST, &url, &headers, body);
+            let response = within(self.timeout, collect(sending.await?)).await??;
+            match self.next(&url, &Method::POST, &response)? {
+                Some(next) => url = next,
+                None => return Ok(response),
+            }
+        }
+        Err(ClientError::Redirects)
+    }
+
+    /// As [`Client::upload`], for a body of unknown length. `open` starts it again after a redirect. An error in it aborts the request.
+    ///
+    /// # Errors
+    /// See [`ClientError`].
+    pub(crate) async fn upload_stream(
+        &mut self,
+        url: &str,
+        headers: &HeaderMap,
+        open: &(dyn Fn() -> Receiver<io::Result<Bytes>> + Sync),
+    ) -> Result<Response<Bytes>, ClientError> {
+        let mut url = parse(url)?;
+        for _ in 0..=MAX_REDIRECTS {
+            let pieces = stream::unfold(open(), |mut pieces| async move {
+                let piece = pieces.recv().await?;
+                Some((piece.map(Frame::data), pieces))
+            });
+            let body = Body::wrap(StreamBody::new(pieces));
+            let sending = self.transport.send(&Method::POST, &url, headers, body);
             let response = within(self.timeout, collect(sending.await?)).await??;
             match self.next(&url, &Method::POST, &response)? {
                 Some(next) => url = next,

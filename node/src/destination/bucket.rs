@@ -163,6 +163,7 @@ impl Bucket {
                     let version = format!("{} {}", object.size, object.last_modified);
                     found.push(Listed {
                         name: name.to_owned(),
+                        size: object.size,
                         version,
                     });
                 }

@@ -87,7 +87,11 @@ pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<Listed>> {
             return Err(too_many());
         }
         let version = format!("{} {}.{}", meta.len(), meta.ctime(), meta.ctime_nsec());
-        found.push(Listed { name, version });
+        found.push(Listed {
+            name,
+            size: meta.len(),
+            version,
+        });
     }
     Ok(found)
 }

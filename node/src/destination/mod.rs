@@ -27,6 +27,8 @@ pub(crate) type Content = BoxStream<'static, io::Result<Bytes>>;
 /// A file in a listing.
 pub(crate) struct Listed {
     pub(crate) name: String,
+    /// In bytes.
+    pub(crate) size: u64,
     /// Changes when the file is replaced.
     pub(crate) version: String,
 }

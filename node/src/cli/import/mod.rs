@@ -6,7 +6,7 @@
 
 mod cluster;
 mod dry_run;
-mod progress;
+pub(super) mod progress;
 mod report;
 mod unlock;
 mod upload;

@@ -8,7 +8,7 @@ use std::{
 /// Between two lines that are not overwritten.
 const LINE_EVERY: Duration = Duration::from_secs(5);
 
-pub(super) struct Progress<'a> {
+pub(crate) struct Progress<'a> {
     out: &'a mut dyn Write,
     is_terminal: bool,
     /// The last stage and percentage, and when they were shown.
@@ -18,7 +18,7 @@ pub(super) struct Progress<'a> {
 }
 
 impl<'a> Progress<'a> {
-    pub(super) fn new(out: &'a mut dyn Write) -> Self {
+    pub(crate) fn new(out: &'a mut dyn Write) -> Self {
         Self {
             out,
             is_terminal: std::io::stderr().is_terminal(),
@@ -28,7 +28,7 @@ impl<'a> Progress<'a> {
     }
 
     /// Cheap unless the percentage has changed.
-    pub(super) fn show(&mut self, stage: &'static str, done: u64, total: u64) {
+    pub(crate) fn show(&mut self, stage: &'static str, done: u64, total: u64) {
         let percent = done.saturating_mul(100).checked_div(total);
         let percent = percent.unwrap_or(100).min(100);
         match self.shown {
@@ -42,7 +42,7 @@ impl<'a> Progress<'a> {
         }
         self.shown = Some((stage, percent, Instant::now()));
         let start = if self.is_terminal { "\r" } else { "" };
-        // An import does not fail because nobody reads this.
+        // A command does not fail because nobody reads this.
         let _ = write!(self.out, "{start}{stage}: {percent}%");
         self.is_line_open = true;
         if !self.is_terminal || percent == 100 {

@@ -26,3 +26,40 @@ VAULT_TOKEN='' enter restore
 start 2 3
 voters 3
 has_secret before
+
+# The hosts share no storage, so the files are collected from whichever node leads.
+rm -f /run/host-*/var/backups/strongroom/backup-*
+strongroom write sys/storage/raft/backup/config storage_type=local path_prefix=/var/backups/strongroom
+mkdir /run/collected
+collect() { find /run/host-*/var/backups/strongroom -name 'backup-*' -exec cp -t /run/collected {} +; }
+is_backed_up() {
+  collect
+  strongroom operator raft snapshot restore -from=/run/collected -list -format=json | jq -e "any(.until_index >= $1)"
+}
+write_backed_up() {
+  local index
+  index=$(strongroom status -format=json | jq .raft_applied_index)
+  strongroom write kv/app "value=$1"
+  wait_for is_backed_up $((index + 1))
+}
+wait_for has_chain
+write_backed_up earlier
+point=$(date -u +%FT%T.%3NZ)
+write_backed_up later
+write_backed_up later
+enter -list /var/backups/strongroom /run/collected; prints Timeline
+enter -verify-only /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
+has_secret later
+enter -until /var/backups/strongroom /run/collected 2026-01-31T14:05:00Z "$point"
+has_secret earlier
+
+crash 1 2 3
+wipe 1 2 3
+start 1
+wait_for api 1 sys/init
+VAULT_TOKEN='' enter -from /var/backups/strongroom /run/collected
+start 2 3
+voters 3
+has_secret later
+enter backup/config
+wait_for has_chain
