@@ -228,8 +228,9 @@ impl Run for Restore {
         }
         let report: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         if cx.format != Format::Table {
-            return secret::print_structured(cx, &report);
+            return secret::print(cx, &report);
         }
+        secret::print_warnings(cx, &report);
         cx.print(&format!(
             "{}Success! The backup was restored.\n",
             point_table(&report)
