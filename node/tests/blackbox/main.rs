@@ -42,6 +42,7 @@ mod members;
 mod misconfigured;
 mod multiseal;
 mod namespaces;
+mod point_in_time;
 mod recovery;
 mod rekey;
 mod replace;

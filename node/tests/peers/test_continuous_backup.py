@@ -1,12 +1,13 @@
 """Continuous backup to a bucket."""
 
 import re
+from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
 import pytest
 import requests
 from object_stores import SECRET_KEY
-from servers import wait_for
+from servers import free_port, wait_for
 from test_awskms import REGION, aws, configure, create_key, keys, kms, node  # noqa: F401
 from test_snapshot_buckets import bucket, own_server, proxy, s3  # noqa: F401
 
@@ -155,3 +156,71 @@ def test_a_former_location_keeps_a_seal_key_from_being_destroyed(aws, bucket, tm
             bucket.delete(key)
         vault.ask("DELETE", f"{BACKUP}/location/{location}")
         wait_for(lambda: keys(vault)[old] == ("awskms", "decrypt-only", True))
+
+
+def restore(vault, bucket, *flags, **env):
+    options = [f"-from-option={name}={str(value).lower() if isinstance(value, bool) else value}" for name, value in bucket.fields().items()]
+    options = [option for option in options if "=storage_type=" not in option and "=aws_s3_bucket=" not in option]
+    command = ["operator", "raft", "snapshot", "restore", f"-from=s3://{bucket.name}/site/a", *options, *flags]
+    done = vault.cli(*command, AWS_EC2_METADATA_DISABLED="true", **env)
+    assert SECRET_KEY not in done.stdout + done.stderr
+    return done
+
+
+def succeeded(done):
+    assert done.returncode == 0, done.stderr
+    return done.stdout + done.stderr
+
+
+def write_and_tell_time(vault, name):
+    """Returns a time after this write and before the next. The backup counts in milliseconds."""
+    vault.write(f"kv/events/{name}", value=name)
+    moment = datetime.now(UTC) + timedelta(milliseconds=1)
+    wait_for(lambda: datetime.now(UTC) > moment + timedelta(milliseconds=2))
+    return moment.isoformat(timespec="milliseconds")
+
+
+def events(vault):
+    return vault.read("kv/events?list=true")["keys"]
+
+
+def test_a_restore_by_time_keeps_exactly_the_earlier_writes(vault, bucket):
+    start(vault, bucket.fields())
+    times = [write_and_tell_time(vault, name) for name in "abc"]
+    catch_up(vault)
+    succeeded(restore(vault, bucket, f"-until={times[0]}", "-verify-only"))
+    assert restore(vault, bucket, "-until=2001-01-01T00:00:00Z").returncode in (1, 2)
+    assert events(vault) == ["a", "b", "c"]
+    succeeded(restore(vault, bucket, f"-until={times[1]}"))
+    assert events(vault) == ["a", "b"]
+    assert vault.read("kv/events/b") == {"value": "b"}
+
+
+def test_a_time_after_the_last_change_restores_everything(vault, bucket):
+    start(vault, bucket.fields())
+    vault.write("kv/events/a", value="a")
+    catch_up(vault)
+    vault.ask("DELETE", f"{BACKUP}/config")
+    assert "warning" in succeeded(restore(vault, bucket, "-until=2100-01-01T00:00:00Z")).lower()
+    assert events(vault) == ["a"]
+
+
+def test_each_timeline_is_listed_and_can_be_restored(vault, bucket):
+    start(vault, bucket.fields())
+    after_a, after_b = (write_and_tell_time(vault, name) for name in "ab")
+    first = catch_up(vault)["timeline"]
+    succeeded(restore(vault, bucket, f"-until={after_a}"))
+    keep_writing_until(vault, lambda: status(vault)["timeline"] not in ("", None, first))
+    after_c, _ = (write_and_tell_time(vault, name) for name in "cd")
+    second = catch_up(vault)["timeline"]
+    assert events(vault) == ["a", "c", "d"]
+
+    # Nothing listens at this address.
+    listed = succeeded(restore(vault, bucket, "-list", VAULT_ADDR=f"http://127.0.0.1:{free_port()}", VAULT_TOKEN=""))
+    assert first in listed and second in listed
+
+    succeeded(restore(vault, bucket, f"-until={after_c}", f"-timeline={second}"))
+    assert events(vault) == ["a", "c"]
+    # The first restore discarded this write.
+    succeeded(restore(vault, bucket, f"-until={after_b}", f"-timeline={first}"))
+    assert events(vault) == ["a", "b"]
