@@ -256,7 +256,9 @@ fn eventful_cluster() -> (Cluster, History, PathBuf) {
 
     for node in 1..=3 {
         cluster.configure(node, |config| NEXT_LABEL.clone_into(&mut config.key_label));
-        assert!(cluster.reload(node).contains("done"));
+        assert!(cluster.terminate(node).success());
+        cluster.start_node(node);
+        cluster.wait_all();
     }
     wait_fully_wrapped(&cluster, 2);
     let client = cluster.client(cluster.leader());
