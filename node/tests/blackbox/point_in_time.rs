@@ -22,8 +22,7 @@ const AT_THE_START: usize = 0;
 const AFTER_THE_CRASH: usize = 1;
 const AFTER_THE_FREEZE: usize = 2;
 const AFTER_THE_BARRIER_ROTATION: usize = 3;
-const BEFORE_THE_SEAL_ROTATION: usize = 4;
-const AFTER_THE_SEAL_ROTATION: usize = 5;
+const AFTER_THE_SEAL_ROTATION: usize = 4;
 
 #[derive(Clone, Default)]
 struct Model {
@@ -40,6 +39,8 @@ struct History {
     tokens: Vec<String>,
     /// Log indexes, and the state at each.
     points: Vec<(u64, Model)>,
+    /// For each rotation, the chain whose change files contain it, and the state at its end.
+    rotations: Vec<(String, Model)>,
 }
 
 impl History {
@@ -78,6 +79,15 @@ impl History {
         self.points.push((applied(client), self.latest.clone()));
         (0..4).for_each(|_| self.operate(client));
         catch_up(client);
+    }
+
+    /// A new chain starts when the rewrap after a rotation is complete.
+    fn await_next_chain(&mut self, client: &Client, former: String) {
+        wait_for("a new chain", TIMEOUT, || {
+            write(client, "filler/a", "a value");
+            (chain(client) != former).then_some(())
+        });
+        self.rotations.push((former, self.latest.clone()));
     }
 
     #[track_caller]
@@ -141,6 +151,10 @@ fn status(client: &Client) -> Value {
     response.expect(200).json()["data"].take()
 }
 
+fn chain(client: &Client) -> String {
+    status(client)["chain"].as_str().unwrap().to_owned()
+}
+
 fn catch_up(client: &Client) {
     let index = applied(client);
     wait_for("the backup to catch up", TIMEOUT, || {
@@ -165,6 +179,19 @@ fn copy_backup(cluster: &Cluster, from: &Path, name: &str) -> PathBuf {
         fs::copy(&file, to.join(file.file_name().unwrap())).unwrap();
     }
     to
+}
+
+/// A copy without the other chains, so that a restore cannot avoid this one.
+fn copy_chain(cluster: &Cluster, from: &Path, chain: &str, name: &str) -> PathBuf {
+    let dir = copy_backup(cluster, from, name);
+    for file in [files(&dir, "snap"), files(&dir, "changes")].concat() {
+        let name = file.file_name().unwrap().to_str().unwrap();
+        // The time of the base.
+        if name.split('-').nth(3) != chain.split('-').next() {
+            fs::remove_file(&file).unwrap();
+        }
+    }
+    dir
 }
 
 fn flip_a_byte(file: &Path) {
@@ -220,13 +247,15 @@ fn eventful_cluster() -> (Cluster, History, PathBuf) {
     (1..=3).for_each(|node| cluster.token(node).restore_from(cluster.golden()));
     cluster.bring_up();
     cluster.mount_kv("filler", false);
+    wait_fully_wrapped(&cluster, 1);
     let first = cluster.leader();
     let client = cluster.client(first);
     let mount = json!({"type": "kv", "seal_wrap": true, "options": {"version": "2"}});
     let _ = client.put("sys/mounts/secret", &mount).expect(204);
     let shared = cluster.dir().join("continuous");
     fs::create_dir(&shared).unwrap();
-    let config = json!({"storage_type": "local", "interval": "1s", "path_prefix": shared});
+    let config =
+        json!({"storage_type": "local", "interval": "1s", "retain": 16, "path_prefix": shared});
     let written = client.put("sys/storage/raft/backup/config", &config);
     assert_eq!(written.status, 204);
     catch_up(&client);
@@ -249,11 +278,13 @@ fn eventful_cluster() -> (Cluster, History, PathBuf) {
     cluster.resume(frozen);
     history.extend(&client);
 
+    let former = chain(&client);
     let rotated = client.put("sys/rotate", &json!({}));
     assert!(matches!(rotated.status, 200 | 204), "{}", rotated.text());
-    history.extend(&client);
+    history.await_next_chain(&client, former);
     history.extend(&client);
 
+    let former = chain(&client);
     for node in 1..=3 {
         cluster.configure(node, |config| NEXT_LABEL.clone_into(&mut config.key_label));
         assert!(cluster.terminate(node).success());
@@ -262,8 +293,8 @@ fn eventful_cluster() -> (Cluster, History, PathBuf) {
     }
     wait_fully_wrapped(&cluster, 2);
     let client = cluster.client(cluster.leader());
+    history.await_next_chain(&client, former);
     history.extend(&client);
-    assert_eq!(status(&client)["chains"], 1);
     let backup = copy_backup(&cluster, &shared, "copy");
     (cluster, history, backup)
 }
@@ -276,10 +307,17 @@ fn each_restore_equals_a_prefix_of_the_history() {
         AFTER_THE_SEAL_ROTATION,
         AT_THE_START,
         AFTER_THE_BARRIER_ROTATION,
-        AFTER_THE_CRASH,
+        AFTER_THE_FREEZE,
     ] {
         history.assert_restores(&cluster, point % 3 + 1, &backup, point);
         // The cluster changes to the configured seal key again.
+        wait_fully_wrapped(&cluster, 2);
+    }
+    // Each rotation is replayed from a base that predates it.
+    for (chain, expected) in &history.rotations {
+        let alone = copy_chain(&cluster, &backup, chain, chain);
+        let _ = restore(&cluster, 1, &alone, &[]).ok();
+        history.assert_state(&cluster, 2, expected);
         wait_fully_wrapped(&cluster, 2);
     }
     let _ = restore(&cluster, 1, &backup, &[]).ok();
@@ -296,10 +334,11 @@ fn each_restore_equals_a_prefix_of_the_history() {
 #[test]
 fn damage_is_refused_and_a_point_before_it_restores() {
     let (mut cluster, history, backup) = eventful_cluster();
+    let first = &history.rotations[0].0;
     let damaged = |name: &str, damage: fn(&Path, &Path)| {
-        let dir = copy_backup(&cluster, &backup, name);
-        let file = history.file_of(&dir, AFTER_THE_BARRIER_ROTATION);
-        damage(&file, &history.file_of(&dir, BEFORE_THE_SEAL_ROTATION));
+        let dir = copy_chain(&cluster, &backup, first, name);
+        let file = history.file_of(&dir, AFTER_THE_CRASH);
+        damage(&file, &history.file_of(&dir, AFTER_THE_FREEZE));
         dir
     };
     let missing = damaged("missing", |file, _| fs::remove_file(file).unwrap());
@@ -309,11 +348,11 @@ fn damage_is_refused_and_a_point_before_it_restores() {
         fs::copy(later, file).unwrap();
         fs::write(later, content).unwrap();
     });
-    let base = copy_backup(&cluster, &backup, "base");
+    let base = copy_chain(&cluster, &backup, first, "base");
     flip_a_byte(&files(&base, "snap")[0]);
 
-    let before = history.until(AFTER_THE_FREEZE);
-    let behind = history.until(BEFORE_THE_SEAL_ROTATION);
+    let before = history.until(AT_THE_START);
+    let behind = history.until(AFTER_THE_FREEZE);
     for dir in [&missing, &flipped, &swapped, &base] {
         assert_refused(&restore(&cluster, 1, dir, &[&behind]));
         assert_refused(&restore(&cluster, 1, dir, &[&behind, "-force"]));
@@ -333,12 +372,12 @@ fn damage_is_refused_and_a_point_before_it_restores() {
     assert!(refused.all().contains(KEY_LABEL), "{}", refused.all());
     (1..=3).for_each(|node| history.assert_state(&cluster, node, &history.latest));
     (1..=3).for_each(|node| cluster.token(node).import_missing(cluster.golden()));
-    history.assert_restores(&cluster, 1, &missing, AFTER_THE_FREEZE);
+    history.assert_restores(&cluster, 1, &missing, AT_THE_START);
 
     // The base and the early files need only the first key.
     lose_the_cluster(&mut cluster, KEY_LABEL, Some(NEXT_LABEL));
     assert_refused(&restore(&cluster, 1, &backup, &[]));
     assert_eq!(cluster.seal_status(1)["initialized"], false);
-    history.assert_restores(&cluster, 1, &flipped, AFTER_THE_FREEZE);
+    history.assert_restores(&cluster, 1, &flipped, AT_THE_START);
     cluster.assert_no_panics();
 }
