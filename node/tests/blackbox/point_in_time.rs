@@ -8,6 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use strongroom_jepsen_tests::{
     Client, Cluster, Options, Output, cluster::write, hsm::KEY_LABEL, machine::wait_for,
 };
@@ -196,7 +197,7 @@ fn copy_chain(cluster: &Cluster, from: &Path, chain: &str, name: &str) -> PathBu
 
 fn flip_a_byte(file: &Path) {
     let mut content = fs::read(file).unwrap();
-    // Behind the header of a change file, where only the server can notice it.
+    // In a change file, this is in the ciphertext.
     let at = content.len() - 40;
     content[at] ^= 1;
     fs::write(file, content).unwrap();
@@ -348,6 +349,15 @@ fn damage_is_refused_and_a_point_before_it_restores() {
         fs::copy(later, file).unwrap();
         fs::write(later, content).unwrap();
     });
+    // With a name that matches the content, only the server can notice the damage.
+    let renamed = damaged("renamed", |file, _| {
+        flip_a_byte(file);
+        let digest = hex::encode(Sha256::digest(fs::read(file).unwrap()));
+        let (start, _) = file.to_str().unwrap().rsplit_once('-').unwrap();
+        fs::rename(file, format!("{start}-{}.changes", &digest[..16])).unwrap();
+    });
+    let within = history.until(AFTER_THE_CRASH);
+    assert_refused(&restore(&cluster, 1, &renamed, &[&within, "-force"]));
     let base = copy_chain(&cluster, &backup, first, "base");
     flip_a_byte(&files(&base, "snap")[0]);
 
