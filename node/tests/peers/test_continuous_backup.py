@@ -201,7 +201,7 @@ def test_a_time_after_the_last_change_restores_everything(vault, bucket):
     vault.write("kv/events/a", value="a")
     catch_up(vault)
     vault.ask("DELETE", f"{BACKUP}/config")
-    assert "warning" in succeeded(restore(vault, bucket, "-until=2100-01-01T00:00:00Z")).lower()
+    assert "ends before" in succeeded(restore(vault, bucket, "-until=2100-01-01T00:00:00Z"))
     assert events(vault) == ["a"]
 
 
