@@ -24,6 +24,8 @@ const SUDO: &[&str] = &[
     "sys/config/auditing/*",
     "sys/config/cors",
     "sys/config/ui/*",
+    "sys/import",
+    "sys/import/*",
     "sys/internal/counters/activity/export",
     "sys/internal/inspect/*",
     "sys/leases",
