@@ -77,6 +77,20 @@ impl Base {
         (base.name() == name).then_some(base)
     }
 
+    /// Parses the name of any change file. The base has only what that name tells: no timeline, no index, and a short digest.
+    pub(crate) fn parse_change(name: &str) -> Option<(Self, Link)> {
+        let mut parts = name.strip_prefix("backup-changes-")?.split('-');
+        let base = Self {
+            cluster: hex_of(parts.next(), 32)?,
+            time_ms: parts.next()?.parse().ok()?,
+            timeline: String::new(),
+            index: 0,
+            sha256: hex_of(parts.next(), LINK)?,
+        };
+        let link = base.parse_link(name)?;
+        Some((base, link))
+    }
+
     /// What the names of the chain's change files start with.
     pub(crate) fn changes_prefix(&self) -> String {
         format!("backup-changes-{}-{}-", self.cluster, self.chain())
@@ -184,6 +198,8 @@ mod tests {
         assert_eq!(Base::parse(&base.name()), Some(base.clone()));
         assert_eq!(Base::parse(&base.name().replace(".snap", "-1.snap")), None);
         let name = base.name_of(&link);
+        let (partial, _) = Base::parse_change(&name).unwrap();
+        assert_eq!(partial.changes_prefix(), base.changes_prefix());
         assert_eq!(base.parse_link(&name), Some(link));
         assert_eq!(Base { time_ms: 6, ..base }.parse_link(&name), None);
     }

@@ -48,9 +48,10 @@ pub(crate) struct Client {
 }
 
 fn too_many() -> io::Error {
-    io::Error::other(format!(
-        "the listing is too long; the limit is {MAX_LISTED} files"
-    ))
+    io::Error::new(
+        io::ErrorKind::QuotaExceeded,
+        format!("the listing is too long; the limit is {MAX_LISTED} files"),
+    )
 }
 
 impl Client {
@@ -96,7 +97,7 @@ impl Client {
         }
     }
 
-    /// The files whose names start with `prefix`, in no particular order.
+    /// The files whose names start with `prefix`, in no particular order. `QuotaExceeded`: there are too many.
     pub(crate) async fn list(&self, prefix: &str) -> io::Result<Vec<Listed>> {
         match &self.bucket {
             Some(bucket) => bucket.list(&self.to.key(""), prefix).await,

@@ -1,5 +1,6 @@
 //! `operator raft snapshot restore -from`: lists a continuous backup, selects files and uploads them. Needs no key.
 
+mod orphans;
 mod select;
 mod source;
 mod upload;
@@ -79,12 +80,17 @@ struct Listing {
 }
 
 impl PointInTime {
+    fn includes(&self, base: &Base) -> bool {
+        is_wanted(self.cluster_id.as_deref(), &base.cluster)
+            && is_wanted(self.timeline.as_deref(), &base.timeline)
+    }
+
     fn read(&self) -> Result<Listing, Failure> {
         let from = self.from.as_deref().unwrap_or_default();
         let from = source::destination(from, &self.from_option).map_err(|why| failed(&why))?;
         let listing = api::runtime()?.block_on(Box::pin(self.read_names(from)));
         let listing = listing.map_err(|error| failed(&chain(&error)))?;
-        if listing.chains.is_empty() {
+        if !listing.chains.iter().any(|chain| chain.has_base) {
             let is_narrowed = self.cluster_id.is_some() || self.timeline.is_some();
             let note = if is_narrowed {
                 " for that -cluster-id or -timeline"
@@ -101,12 +107,10 @@ impl PointInTime {
 
     async fn read_names(&self, from: Destination) -> io::Result<Listing> {
         let client = Box::pin(Client::open(&from, None)).await?;
-        let (mut chains, mut sizes) = (Vec::new(), HashMap::new());
+        let (mut chains, mut sizes) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
+        chains.retain(|chain| self.includes(&chain.base));
         for file in Box::pin(client.list("backup-base-")).await? {
-            let base = Base::parse(&file.name).filter(|base| {
-                is_wanted(self.cluster_id.as_deref(), &base.cluster)
-                    && is_wanted(self.timeline.as_deref(), &base.timeline)
-            });
+            let base = Base::parse(&file.name).filter(|base| self.includes(base));
             let Some(base) = base else { continue };
             let prefix = base.changes_prefix();
             let files = Box::pin(client.list(&prefix)).await?;
@@ -135,8 +139,8 @@ impl PointInTime {
                 "chain": chain.base.chain(),
                 "from_index": chain.base.index,
                 "from_time": rfc3339(chain.base.time_ms),
-                "until_index": chain.end_index(),
-                "until_time": rfc3339(chain.end_ms()),
+                "until_index": chain.has_base.then(|| chain.end_index()),
+                "until_time": chain.has_base.then(|| rfc3339(chain.end_ms())),
                 "gap": chain.has_gap(),
             })
         };

@@ -19,6 +19,8 @@ use crate::{
 pub(super) struct Chain {
     pub(super) base: Base,
     pub(super) links: Vec<Link>,
+    /// If not, nothing in it can be restored, and `base` is derived from its change files.
+    pub(super) has_base: bool,
     /// The highest index and time in any of its files, also beyond a gap.
     known: (u64, u64),
 }
@@ -29,7 +31,20 @@ impl Chain {
             (max.0.max(link.through), max.1.max(link.last_ms))
         });
         let links = base.select(links);
-        Self { base, links, known }
+        Self {
+            base,
+            links,
+            has_base: true,
+            known,
+        }
+    }
+
+    pub(super) fn without_base(base: Base, links: Vec<Link>) -> Self {
+        Self {
+            links: Vec::new(),
+            has_base: false,
+            ..Self::new(base, links)
+        }
     }
 
     pub(super) fn end_index(&self) -> u64 {
@@ -128,16 +143,24 @@ fn timeline_of(chains: &[&Chain], until: Until) -> Result<String, String> {
 
 /// `chains`: those of one timeline, oldest first.
 fn chain_of<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, String> {
-    let (started, later): (Vec<&Chain>, Vec<&Chain>) = chains
+    let (mut started, later): (Vec<&Chain>, Vec<&Chain>) = chains
         .iter()
         .copied()
         .partition(|chain| chain.starts_by(until));
+    let orphan = started.iter().copied().rfind(|chain| !chain.has_base);
+    started.retain(|chain| chain.has_base);
     let Some(furthest) = started
         .iter()
         .copied()
         .max_by_key(|chain| chain.end_index())
     else {
-        return Err("that point is before the oldest base snapshot".to_owned());
+        return Err(match orphan {
+            Some(orphan) => format!(
+                "the base snapshot of timeline {} is missing; to use another timeline, select it with -timeline",
+                orphan.base.timeline
+            ),
+            None => "that point is before the oldest base snapshot".to_owned(),
+        });
     };
     let known = chains.iter().map(|chain| chain.known.0).max().unwrap_or(0);
     let reaches = |chain: &Chain| match until {
@@ -158,6 +181,8 @@ fn chain_of<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, String>
     let end = furthest.end_index();
     let cause = if end >= known {
         "that index is beyond the end of the backup"
+    } else if orphan.is_some_and(|orphan| orphan.known.0 > end) {
+        "the backup has a gap, because a base snapshot is missing"
     } else {
         "the backup has a gap, and changes before that point may be missing"
     };
@@ -257,6 +282,24 @@ mod tests {
         let mut chains = [chain("a", 10, &[(10, 20)]), chain("a", 20, &[(20, 90)])];
         chains[1].base.time_ms = 800;
         assert_eq!(picked(&chains, Until::TimeMs(500)), (10, 1));
+    }
+
+    #[test]
+    fn change_files_without_their_base_are_a_gap() {
+        let orphan = |timeline: &str| {
+            let whole = chain(timeline, 20, &[(20, 30)]);
+            Chain::without_base(whole.base, whole.links)
+        };
+        let same = [chain("a", 10, &[(10, 20)]), orphan("a")];
+        let other = [chain("a", 10, &[(10, 20)]), orphan("b")];
+        for chains in [&same, &other] {
+            for until in [Until::End, Until::Index(25), Until::TimeMs(250)] {
+                refused(chains, until, "is missing");
+            }
+            assert_eq!(picked(chains, Until::Index(15)), (10, 1));
+        }
+        let healed = [orphan("a"), chain("a", 40, &[])];
+        assert_eq!(picked(&healed, Until::End), (40, 0));
     }
 
     #[test]

@@ -314,7 +314,9 @@ impl Writer {
         let is_behind = found.through < applied;
         let status_key = backup::status_key(core).map_err(io::Error::other)?;
         let has_news = first_news(&found.changes, &status_key).is_some();
-        if found.through == tail.through || !(has_news || is_behind) {
+        // Without a closing file, a restore could not tell an idle period before the next base from a gap.
+        let is_closing = self.next.is_some();
+        if found.through == tail.through || !(has_news || is_behind || is_closing) {
             // The chain lacks nothing that the next base has.
             if self.next.is_some() {
                 self.tail = None;
