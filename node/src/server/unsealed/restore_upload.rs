@@ -48,6 +48,18 @@ fn is_chain(file: &File) -> bool {
     file.read_exact_at(&mut start, 0).is_ok() && start == MAGIC
 }
 
+/// Whether the unseal keys of `old` open all seal keys of `new`.
+fn is_only_rekeyed(old: &SealConfig, new: &SealConfig) -> bool {
+    let is_shamir = old
+        .active()
+        .is_some_and(|key| key.seals() == ["shamir/shamir"]);
+    is_shamir
+        && new.keys().iter().all(|key| {
+            let mut known = old.keys().iter();
+            known.any(|known| known.version == key.version && is_same(known, key))
+        })
+}
+
 /// Spools an upload in the data directory and verifies it.
 pub(crate) async fn receive(
     shared: &Shared,
@@ -65,8 +77,16 @@ pub(crate) async fn receive(
         dir: storage.path.clone(),
         reserve: storage.disk_reserve,
     };
-    let chain = blocking(move || Chain::verify(&file, disk).map(Box::new)).await?;
-    if options.creates_cluster && shared.hsm.health_for(Some(&chain.seal)) == Health::Locked {
+    let mut chain = blocking(move || Chain::verify(&file, disk).map(Box::new)).await?;
+    let is_locked = |config: &SealConfig| {
+        options.creates_cluster && shared.hsm.health_for(Some(config)) == Health::Locked
+    };
+    // A point before a rekey needs the old unseal keys, and the node holds one set at a time.
+    let old = &chain.base.bundle.config;
+    if is_locked(&chain.seal) && is_only_rekeyed(old, &chain.seal) && !is_locked(old) {
+        chain.seal = old.clone();
+    }
+    if is_locked(&chain.seal) {
         let Chain { mut base, seal, .. } = *chain;
         base.bundle.config = seal;
         return Ok(Received::Locked(Box::new(base)));
