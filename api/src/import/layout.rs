@@ -40,7 +40,7 @@ pub fn secrets_engine(namespace: &Namespace, path: &str, kind: &str) -> Result<M
     Ok(mount_fields::requested(&path, &of_type(kind))?.within(namespace))
 }
 
-/// The same for an auth method. `path` is without `auth/`.
+/// A new auth method. `path` is without `auth/`.
 pub fn auth_method(namespace: &Namespace, path: &str, kind: &str) -> Result<Mount, Failure> {
     let path = mount_fields::checked_auth_path(path)?;
     Ok(mount_fields::requested_auth(&path, &of_type(kind))?.within(namespace))

@@ -9,7 +9,7 @@ use serde::Serialize;
 pub struct Report {
     /// All records of the snapshot.
     pub total: Counts,
-    /// The same by the full path of their mount. The server's own records count under `sys/`.
+    /// The records by the full path of their mount. The server's own records count under `sys/`.
     pub mounts: BTreeMap<String, Counts>,
     /// What the operator has to know or do.
     pub findings: Vec<Finding>,

@@ -34,7 +34,7 @@ pub(crate) enum Phase {
     None,
     /// The data is incomplete, and nothing is served.
     Loading,
-    /// The same, and the data is being removed.
+    /// The data is being removed, and nothing is served.
     Discarding,
     /// A rehearsal: it serves, and changes no other system.
     Loaded,

@@ -63,7 +63,7 @@ impl Progress {
         Ok(Some((progress, stored.mod_index)))
     }
 
-    /// The same, if the import `id` is being loaded.
+    /// The record and its log index; fails unless the import `id` is being loaded.
     pub(super) async fn of(storage: &Storage, id: &str) -> Result<(Self, u64), Failure> {
         let found = Self::read(storage).await?;
         let found = found.filter(|(progress, _)| !id.is_empty() && progress.id == id);

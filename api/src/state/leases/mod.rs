@@ -41,7 +41,7 @@ const DUE: &str = "sys/debt-due";
 pub(super) const ENTRY_VERSION: u32 = 1;
 /// Characters of a lease's name, as in Vault. That of a token's lease is longer.
 const NAME_LEN: usize = 24;
-/// The same of an imported lease that Vault issued before version 1.0: a UUID.
+/// Length of the name of an imported lease that Vault issued before version 1.0: a UUID.
 const UUID_NAME_LEN: usize = 36;
 /// What stands in front of a name in a bucket of time: a lease ends then, or a debt is due again.
 const ENDS: char = 'l';

@@ -57,7 +57,7 @@ pub struct MountTable {
     pub(crate) quotas: (u64, Arc<Quotas>),
     /// The same about browsers.
     pub(crate) web: (u64, Arc<Web>),
-    /// The same about an import.
+    /// The state of the import, and the log index of its last write.
     pub(crate) import: (u64, Arc<Import>),
 }
 

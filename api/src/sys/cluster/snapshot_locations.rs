@@ -37,7 +37,7 @@ pub struct BucketLocation {
 }
 
 impl BucketLocation {
-    /// The same for the same files, whatever the credentials.
+    /// An ID that depends on the files, and not on the credentials.
     pub(super) fn id(&self) -> String {
         let to = &self.destination;
         let place = format!("{} {}", to.endpoint_url(), to.url(&self.file_prefix));

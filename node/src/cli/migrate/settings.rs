@@ -31,7 +31,7 @@ impl Migration {
         }
     }
 
-    /// The same for a role or a policy: a new one is copied whole or not at all, and one that an operator has written in its place stays.
+    /// Copies a role or a policy: a new one is copied whole or not at all, and one that an operator has written in its place stays.
     pub(super) fn put_whole(&mut self, path: &str, wanted: Object) -> Result<(), Error> {
         let Some(before) = self.target.read(path)? else {
             let outcome = self.put(path, wanted);

@@ -84,7 +84,7 @@ fn read_restored(db: &DB) -> io::Result<(u64, [u8; 16])> {
     restored_in(stored.as_deref())
 }
 
-/// The same from the value of [`META_RESTORED`].
+/// The number of restores and the ID of the last, from the value of [`META_RESTORED`].
 pub(super) fn restored_in(stored: Option<&[u8]>) -> io::Result<(u64, [u8; 16])> {
     let Some(stored) = stored else {
         return Ok((0, [0; 16]));
