@@ -36,6 +36,7 @@ pub mod ports {
     pub mod integrity;
     mod join;
     mod kms;
+    pub mod replication;
     pub mod request_id;
     pub mod restore;
     mod seal;

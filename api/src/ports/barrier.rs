@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use zeroize::Zeroizing;
 
-use super::Expect;
+use super::{Expect, replication::DrRole};
 
 /// Why the barrier did not give a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -98,6 +98,11 @@ pub trait Barrier: Send + Sync + 'static {
     /// replaced them, it writes nothing and is decided again. So nothing is ever stored under an old key.
     fn condition(&self) -> Option<(Vec<u8>, Expect)> {
         None
+    }
+    /// The cluster's role in DR replication. It is part of the keyring, so a change of it fails every command with an earlier
+    /// [`Barrier::condition`].
+    fn dr_role(&self) -> DrRole {
+        DrRole::default()
     }
     /// Returns once this node works by the newest keys in its state; at once if it does. For who meets a value of a term that
     /// is not known here, or whose command has found other keys.

@@ -51,6 +51,10 @@ pub trait Node: Send + Sync + 'static {
     ) -> Result<FeatureLevels, ClusterError> {
         Err(no_feature_levels())
     }
+    /// DR replication; `None`: this node does not support it.
+    fn dr(&self) -> Option<&dyn crate::ports::replication::DrReplication> {
+        None
+    }
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
     fn storage_damage(&self) -> Option<String> {
         None

@@ -1,0 +1,213 @@
+//! Disaster recovery (DR) replication: the cluster's role, its status, and the operations that change them.
+
+use std::time::Instant;
+
+use async_trait::async_trait;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::ClusterError;
+
+/// Vault's error for what a DR secondary does not serve.
+pub const DISABLED_ON_SECONDARY: &str = "path disabled in replication DR secondary mode";
+
+/// The cluster's part in DR replication.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DrMode {
+    /// The cluster does not replicate.
+    #[default]
+    Disabled,
+    /// The cluster serves clients and sends its changes to its secondaries.
+    Primary,
+    /// The cluster holds a copy of a primary's data and serves no clients.
+    Secondary,
+}
+
+/// The mode in the keyring that a node uses. [`Barrier::catch_up`](super::Barrier::catch_up) makes it current.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DrRole {
+    /// See [`DrMode`].
+    pub mode: DrMode,
+    /// Changes whenever the cluster becomes a secondary or stops being one.
+    pub generation: u64,
+}
+
+impl DrRole {
+    /// Whether only replication may change the data.
+    #[must_use]
+    pub fn is_secondary(self) -> bool {
+        self.mode == DrMode::Secondary
+    }
+}
+
+/// What replication is doing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DrState {
+    /// The cluster is a primary.
+    Running,
+    /// The secondary has no primary to connect to, as after a demotion.
+    #[default]
+    Idle,
+    /// The secondary is not connected to its primary.
+    Connecting,
+    /// The secondary is receiving a full copy of the data.
+    MerkleSync,
+    /// The secondary is receiving changes.
+    StreamWals,
+}
+
+/// Whether a peer is connected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum DrConnection {
+    /// The peer is connected.
+    Connected,
+    /// The peer is not connected.
+    #[default]
+    Disconnected,
+    /// The secondary's activation token has not been used.
+    Pending,
+}
+
+/// A secondary as its primary sees it, or the primary as a secondary sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DrPeer {
+    /// The ID of the secondary. Empty for a primary.
+    pub node_id: String,
+    /// The API address of the peer's leader at the last contact. Empty if this cluster's leader has had none.
+    pub api_address: String,
+    /// The cluster address of the peer's leader at the last contact.
+    pub cluster_address: String,
+    /// Whether the peer is connected.
+    pub connection_status: DrConnection,
+    /// The time of the last message from the peer, in RFC 3339 format. Empty if there was none.
+    pub last_heartbeat: String,
+    /// The index in the primary's log through which the secondary has confirmed all changes.
+    pub last_remote_wal: u64,
+    /// The age of the oldest change that the secondary has not confirmed, in milliseconds.
+    pub lag_ms: u64,
+}
+
+/// The status of DR replication.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DrStatus {
+    /// The cluster's part in DR replication.
+    pub mode: DrMode,
+    /// What replication is doing.
+    pub state: DrState,
+    /// The ID that a primary shares with its secondaries.
+    pub cluster_id: String,
+    /// The number of primaries that the replicated data has had. Each promotion raises it.
+    pub epoch: u64,
+    /// The last applied index of this cluster's log. On a demoted primary, the index of the demotion.
+    pub last_wal: u64,
+    /// On a secondary, the index in the primary's log through which it has all changes.
+    pub last_remote_wal: u64,
+    /// The address that secondaries connect to instead of those of the primary's nodes. Empty if there is none.
+    pub primary_cluster_addr: String,
+    /// The IDs of the secondaries that have been activated.
+    pub known_secondaries: Vec<String>,
+    /// The secondaries of a primary, or of a demoted primary that has no new primary yet.
+    pub secondaries: Vec<DrPeer>,
+    /// The ID that the primary knows this secondary by.
+    pub secondary_id: String,
+    /// On a secondary, `ready` if it is connected, and otherwise `transient_failure` or `idle`.
+    pub connection_state: String,
+    /// The cluster addresses that a secondary connects to.
+    pub known_primary_cluster_addrs: Vec<String>,
+    /// The primary of a secondary.
+    pub primaries: Vec<DrPeer>,
+    /// Whether a secondary has a complete copy of the data, so that it can be promoted.
+    pub promotable: bool,
+    /// Whether a secondary has every write of a primary that was demoted, so that a promotion loses nothing.
+    pub drained: bool,
+    /// On a secondary, how far its copy is behind the primary, in milliseconds. On a primary, the largest lag of a secondary.
+    pub lag_ms: u64,
+    /// The number of records that a secondary has received of a full copy in progress.
+    pub synced_records: u64,
+    /// Whether this cluster was demoted because one of its secondaries was promoted, or has learned of that since its demotion.
+    pub superseded: bool,
+    /// Whether this cluster was promoted and its former primary has not confirmed that it has stopped serving.
+    pub former_primary_unconfirmed: bool,
+    /// Why replication is not making progress. Empty if it is.
+    pub last_error: String,
+}
+
+/// What an activation token is issued for.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct SecondaryTokenRequest {
+    /// The operator's name for the secondary.
+    pub id: String,
+    /// Seconds within which the token must be used; not 0.
+    pub ttl: u64,
+    /// What [`DrReplication::generate_public_key`] returned on the secondary; empty: the token contains a private key.
+    pub public_key: String,
+    /// Whether a primary with an HSM may send its data to a secondary without one.
+    pub allow_without_hsm: bool,
+}
+
+/// DR replication. Only the leader can change anything; when an operation returns, this node uses the result.
+///
+/// Every operation validates its input, the mode and the feature level itself. Those that return strings return warnings.
+#[async_trait]
+pub trait DrReplication: Send + Sync {
+    /// The status, on any node. `None` while the node is sealed.
+    async fn status(&self) -> Option<DrStatus>;
+    /// Makes the cluster a primary. `cluster_addr` may be empty.
+    async fn enable_primary(
+        &self,
+        cluster_addr: &str,
+        deadline: Instant,
+    ) -> Result<(), ClusterError>;
+    /// Ends replication on a primary, and forgets its secondaries.
+    async fn disable_primary(&self, deadline: Instant) -> Result<(), ClusterError>;
+    /// Makes a primary a secondary without a primary. Its secondaries can still fetch what they lack.
+    async fn demote(&self, deadline: Instant) -> Result<(), ClusterError>;
+    /// Issues a single-use activation token, which grants a copy of all data.
+    async fn secondary_token(
+        &self,
+        request: SecondaryTokenRequest,
+        deadline: Instant,
+    ) -> Result<Zeroizing<String>, ClusterError>;
+    /// Disconnects a secondary and invalidates its credentials or its activation token.
+    async fn revoke_secondary(&self, id: &str, deadline: Instant) -> Result<(), ClusterError>;
+    /// Generates the key pair for this cluster's next activation, and returns the public key.
+    async fn generate_public_key(&self, deadline: Instant) -> Result<String, ClusterError>;
+    /// Redeems an activation token and makes the cluster a secondary. Its data is replaced in the background.
+    async fn enable_secondary(&self, token: &str, deadline: Instant) -> Result<(), ClusterError>;
+    /// Gives a secondary another primary by an activation `token`, other `addresses` of its primary, or both. One may be empty.
+    async fn update_primary(
+        &self,
+        token: &str,
+        addresses: &[String],
+        deadline: Instant,
+    ) -> Result<(), ClusterError>;
+    /// Makes a secondary the primary. `cluster_addr` may be empty.
+    async fn promote(
+        &self,
+        cluster_addr: &str,
+        force: bool,
+        deadline: Instant,
+    ) -> Result<Vec<String>, ClusterError>;
+    /// Ends replication on a secondary, which then serves the data that it has.
+    async fn disable_secondary(&self, deadline: Instant) -> Result<Vec<String>, ClusterError>;
+    /// Makes `token` a DR operation token of this secondary, until it is deleted or the cluster stops being a secondary.
+    async fn add_operation_token(&self, token: &str, deadline: Instant)
+    -> Result<(), ClusterError>;
+    /// Invalidates a DR operation token. An unknown one is no error.
+    async fn delete_operation_token(
+        &self,
+        token: &str,
+        deadline: Instant,
+    ) -> Result<(), ClusterError>;
+    /// Whether `token` is a DR operation token, according to the keyring that this node uses. Cheap, on any node.
+    fn is_operation_token(&self, token: &str) -> bool;
+}
