@@ -55,7 +55,7 @@ pub use crate::{
         plan::{Autopilot, UpgradeStatus},
         reconcile::Pace,
     },
-    net::{ALPN, IncomingStream, PeerStream, ReadAhead, role::Role},
+    net::{ALPN, IncomingStream, PeerStream, ReadAhead, guest::GuestProtocol, role::Role},
     node::{
         MemberStatus, Next, Options, Raft, Status, Usage, start::Transport, survey::MemberReport,
     },

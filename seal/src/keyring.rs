@@ -1,4 +1,4 @@
-//! The keyring: barrier keys by term, name key, HMAC key, audit salt, cluster CA; encrypted by the root key.
+//! The keyring: barrier keys by term, name key, HMAC key, audit salt, cluster CA, replication state; encrypted by the root key.
 //!
 //! In: the root key and stored bytes. Out: a [`Keyring`], or bytes to store.
 //!
@@ -115,6 +115,8 @@ pub struct Keyring {
     next_ca: Option<Ca>,
     /// Still trusted: certificate, DER.
     old_ca: Vec<u8>,
+    /// Opaque here; empty in a cluster that does not replicate.
+    replication: Zeroizing<Vec<u8>>,
 }
 
 /// A CA of the cluster's own: certificate (DER) and private key (PKCS#8 DER).
@@ -159,17 +161,63 @@ impl Keyring {
             ca: Ca::new(ca_certificate, ca_key),
             next_ca: None,
             old_ca: Vec::new(),
+            replication: Zeroizing::default(),
         })
     }
 
-    /// The same keys with another cluster's CA: what is restored is read by its own keys, while nodes go on trusting the
+    /// The same keys with another cluster's CA and replication state: what is restored is read by its own keys, while nodes go on trusting the
     /// cluster they are in.
     #[must_use]
     pub fn with_ca_of(mut self, other: &Self) -> Self {
         self.ca.clone_from(&other.ca);
         self.next_ca.clone_from(&other.next_ca);
         self.old_ca.clone_from(&other.old_ca);
+        self.replication.clone_from(&other.replication);
         self
+    }
+
+    /// Only what a primary shares with its secondaries: no CA and no replication state.
+    #[must_use]
+    pub fn for_secondary(self) -> Self {
+        Self {
+            ca: Ca::new(&[], &[]),
+            next_ca: None,
+            old_ca: Vec::new(),
+            replication: Zeroizing::default(),
+            ..self
+        }
+    }
+
+    /// Adds the terms of `primary` that this keyring lacks. `false`, without a change: the two have diverged, so that one cannot read
+    /// what the other writes.
+    #[must_use]
+    pub fn adopt_terms(&mut self, primary: Self) -> bool {
+        let same = |one: &[u8], other: &[u8]| crate::constant_time_eq(one, other);
+        let agrees = |theirs: &TermKey| {
+            let own = self.keys.iter().find(|own| own.term == theirs.term);
+            own.is_none_or(|own| same(&*own.key, &*theirs.key))
+        };
+        let continues = same(&*self.name_key, &*primary.name_key)
+            && same(&*self.hmac_key, &*primary.hmac_key)
+            && self.active_term() <= primary.active_term()
+            && primary.keys.iter().all(agrees);
+        if continues {
+            self.keys.extend(primary.keys);
+            self.keys.sort_by_key(|key| key.term);
+            self.keys.dedup_by_key(|key| key.term);
+        }
+        continues
+    }
+
+    /// The cluster's replication state, as [`Keyring::set_replication`] was given it.
+    #[must_use]
+    pub fn replication(&self) -> &[u8] {
+        &self.replication
+    }
+
+    /// Replaces the replication state. Version 0.1.0 does not know it, so it must stay empty at feature level 1.
+    pub fn set_replication(&mut self, state: Zeroizing<Vec<u8>>) {
+        self.replication = state;
     }
 
     /// The cluster CA's certificate, DER.
@@ -330,6 +378,7 @@ impl Keyring {
             next_ca_certificate: next.map_or_else(Vec::new, |ca| ca.certificate.clone()),
             next_ca_key: next.map_or_else(Vec::new, |ca| ca.key.to_vec()),
             old_ca_certificate: self.old_ca.clone(),
+            replication: self.replication.to_vec(),
         }
     }
 
@@ -367,6 +416,7 @@ impl Keyring {
             next_ca: (!message.next_ca_certificate.is_empty())
                 .then(|| Ca::new(&message.next_ca_certificate, &message.next_ca_key)),
             old_ca: message.old_ca_certificate.clone(),
+            replication: Zeroizing::new(message.replication.clone()),
         })
     }
 }
@@ -419,6 +469,8 @@ struct Message {
     next_ca_key: Vec<u8>,
     #[prost(bytes = "vec", tag = "10")]
     old_ca_certificate: Vec<u8>,
+    #[prost(bytes = "vec", tag = "11")]
+    replication: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -441,6 +493,7 @@ impl Drop for Message {
         self.audit_salt.zeroize();
         self.ca_key.zeroize();
         self.next_ca_key.zeroize();
+        self.replication.zeroize();
     }
 }
 
@@ -513,6 +566,33 @@ mod tests {
         assert!(back.retire(&[2]));
         back.rotate(12, 3000).unwrap();
         assert_eq!(terms(&back), [3, 4]);
+    }
+
+    #[test]
+    fn a_secondary_adopts_terms_only_from_a_keyring_that_continues_its_own() {
+        let (root, mut primary, stored) = sample();
+        let copy =
+            |keyring: &Keyring| Keyring::decrypt(&root, &keyring.encrypt(&root).unwrap()).unwrap();
+        let terms = |keyring: &Keyring| keyring.terms().iter().map(|t| t.term).collect::<Vec<_>>();
+        let mut secondary = Keyring::decrypt(&root, &stored).unwrap();
+        let mut promoted = copy(&secondary);
+        promoted.rotate(10, 0).unwrap();
+        assert!(!promoted.adopt_terms(copy(&primary)), "it is ahead");
+        primary.rotate(11, 0).unwrap();
+        primary.retire(&[1]);
+        primary.set_replication(b"primary".to_vec().into());
+        assert!(!promoted.adopt_terms(copy(&primary)), "term 3 differs");
+        assert!(!sample().1.adopt_terms(copy(&primary)), "another cluster");
+
+        let sent = copy(&copy(&primary).for_secondary());
+        assert!(sent.ca_key().is_empty() && sent.replication().is_empty());
+        secondary.set_replication(b"secondary".to_vec().into());
+        assert!(secondary.adopt_terms(sent));
+        assert_eq!(terms(&secondary), [1, 2, 3]);
+        assert_eq!(
+            copy(&primary.with_ca_of(&secondary)).replication(),
+            b"secondary"
+        );
     }
 
     #[test]

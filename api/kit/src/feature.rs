@@ -41,6 +41,8 @@ pub enum Feature {
     SubgroupRows,
     /// Commands carry their proposer's time, and the configuration and status of continuous backup are stored.
     ContinuousBackup,
+    /// The keyring holds the state of DR replication, and a secondary stores its position.
+    Replication,
 }
 
 impl Feature {
@@ -58,7 +60,8 @@ impl Feature {
             | Self::CloudSeals
             | Self::Import
             | Self::SubgroupRows
-            | Self::ContinuousBackup => 2,
+            | Self::ContinuousBackup
+            | Self::Replication => 2,
         }
     }
 
@@ -74,6 +77,7 @@ impl Feature {
             Self::Import => "importing a snapshot",
             Self::SubgroupRows => "storing subgroups as rows",
             Self::ContinuousBackup => "continuous backup",
+            Self::Replication => "DR replication",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

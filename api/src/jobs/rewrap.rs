@@ -53,6 +53,7 @@ async fn one_step(
     apart: bool,
 ) -> Result<(), StorageError> {
     let in_use = storage.barrier().keys_in_use();
+    let was_secondary = storage.barrier().dr_role().is_secondary();
     let (progress, expect) = Progress::load(storage).await?;
     let partial = last_partial(storage).await?;
     let known = progress.filter(|progress| progress.is_for(&in_use) && !progress.done);
@@ -113,6 +114,7 @@ async fn one_step(
             }
         }
     }
+    progress.kept_terms |= was_secondary || storage.barrier().dr_role().is_secondary();
     progress.put(expect, &mut batch)?;
     storage
         .commit_maintenance(batch, &RequestId::random(), deadline)

@@ -54,7 +54,7 @@ impl Converter {
         deadline: Instant,
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
-        if table.import.1.is_incomplete() {
+        if table.import.1.is_incomplete() || core.storage().barrier().dr_role().is_secondary() {
             return Ok(false);
         }
         let default = SealWrapConfig::load(core.storage()).await?.default_mode;

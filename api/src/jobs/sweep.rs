@@ -19,7 +19,7 @@ use metrics::{counter, describe_counter};
 use super::{import_reminder::Reminder, token_cleanup::Cleanup, workers::Workers};
 use crate::{
     message::error::ApiError,
-    ports::{BarrierError, Expect, RequestId},
+    ports::{BarrierError, Expect, RequestId, replication::DrMode},
     state::{
         core::Core,
         leases, rights,
@@ -64,6 +64,11 @@ impl Broom {
     /// # Errors
     /// The rest is done by the next round, whoever leads then.
     pub async fn sweep(&mut self, core: &Arc<Core>, now_ms: u64) -> Result<(), ApiError> {
+        if is_secondary(core.storage()).await? {
+            // Ends its tasks: the primary is in charge of leases and of other systems.
+            *self = Self::default();
+            return Ok(());
+        }
         let (version, import) = core.mounts().current(core.storage()).await?.import.clone();
         self.reminder.follow(&import);
         if std::mem::replace(&mut self.import_version, version) != version {
@@ -94,6 +99,15 @@ impl Broom {
     pub async fn finish(&mut self) {
         self.workers.finish().await;
     }
+}
+
+/// A new leader may not have opened the keyring of a demotion yet.
+async fn is_secondary(storage: &Storage) -> Result<bool, BarrierError> {
+    let barrier = storage.barrier();
+    if barrier.dr_role().mode == DrMode::Primary {
+        barrier.catch_up().await?;
+    }
+    Ok(barrier.dr_role().is_secondary())
 }
 
 fn deadline() -> Instant {

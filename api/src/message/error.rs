@@ -132,6 +132,7 @@ impl From<StoreError> for ApiError {
             StoreError::TooLarge { .. } => Self::EntryTooLarge(error.to_string()),
             StoreError::CheckFailed => Self::Overtaken,
             StoreError::Superseded => Self::Unavailable(format!("{error}; try again")),
+            StoreError::Secondary => Self::Unavailable(error.to_string()),
             StoreError::Unknown => Self::OutcomeUnknown,
             StoreError::Fatal(details) => Self::Internal(details),
         }

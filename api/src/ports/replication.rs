@@ -30,7 +30,7 @@ pub enum DrMode {
 pub struct DrRole {
     /// See [`DrMode`].
     pub mode: DrMode,
-    /// Changes whenever the cluster becomes a secondary or stops being one.
+    /// Changes with every change of the cluster's replication state.
     pub generation: u64,
 }
 

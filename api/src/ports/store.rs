@@ -107,6 +107,9 @@ pub enum StoreError {
     /// Nothing was written or read: a restore has replaced all data, and with it the keys that this store was opened by.
     #[error("the data has just been replaced by a snapshot restore")]
     Superseded,
+    /// Nothing was written: only replication changes that value here.
+    #[error("the cluster has become a DR secondary and accepts no writes")]
+    Secondary,
     /// The write may or may not be applied later.
     #[error("the outcome of the write is unknown")]
     Unknown,

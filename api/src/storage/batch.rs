@@ -7,11 +7,11 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use strongroom_kit::Text;
 use zeroize::Zeroizing;
 
-use super::{Layer, LayerSource, Renewed};
+use super::{Layer, LayerSource, Renewed, local::is_local};
 use crate::ports::{Barrier, BarrierError, Expect, RequestId, SealWrap, StoredBatch};
 
 /// Written by every command that holds a value which one of several seals has not wrapped. Only its log index counts.
-pub(crate) const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
+pub const PARTLY_WRAPPED: &str = "sys/partly-wrapped";
 
 /// Values of one command that the HSM is given at a time for direct seal wrap.
 const DIRECT_AT_ONCE: usize = 16;
@@ -110,6 +110,17 @@ impl Batch {
             && self.deletes.is_empty()
             && self.stored_puts.is_empty()
             && self.stored_deletes.is_empty())
+    }
+
+    /// Whether it would change what a DR secondary gets from its primary. A renewed value keeps its content.
+    pub(super) fn changes_replicated(&self, barrier: &dyn Barrier) -> Result<bool, BarrierError> {
+        for key in &self.stored_deletes {
+            if barrier.path(key)?.is_some_and(|path| !is_local(&path)) {
+                return Ok(true);
+            }
+        }
+        let written = self.puts.iter().map(|(path, _, _)| path);
+        Ok(written.chain(&self.deletes).any(|path| !is_local(path)))
     }
 
     /// Whether it would write at `path`.

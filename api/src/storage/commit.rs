@@ -187,6 +187,10 @@ impl Storage {
         // Before anything is encrypted: the keys may be replaced meanwhile.
         let seal_key = self.barrier.keys_in_use().seal_key;
         let condition = self.barrier.condition();
+        // After the condition: a node that has not heard of a demotion yet has an old one.
+        if self.barrier.dr_role().is_secondary() && batch.changes_replicated(&*self.barrier)? {
+            return Err(StoreError::Secondary.into());
+        }
         let encrypted = encrypt(&*self.barrier, &*self.wrap, batch, request_id).await?;
         let Encrypted {
             mut batch,
@@ -196,7 +200,7 @@ impl Storage {
             let sealed = self.barrier.encrypt(&answer_path(request_id), answer)?;
             batch.answer = sealed.into();
         }
-        if !(batch.puts.is_empty() && batch.answer.is_empty()) {
+        if !(batch.puts.is_empty() && batch.deletes.is_empty() && batch.answer.is_empty()) {
             batch.checks.extend(condition);
         }
         let mut envelopes = 0;

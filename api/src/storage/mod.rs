@@ -18,6 +18,7 @@ mod cursor;
 mod error;
 mod layer;
 mod list;
+mod local;
 mod pages;
 mod reencrypt;
 
@@ -34,9 +35,16 @@ use quick_cache::sync::Cache;
 use zeroize::Zeroizing;
 
 use self::cache::{CACHE_BYTES, Caches, FREQUENT_KEYS, PARSED_BYTES, cache};
-pub use self::{batch::Batch, commit::Guard, error::StorageError, layer::Layer, list::MAX_LISTED};
+pub use self::{
+    batch::{Batch, PARTLY_WRAPPED},
+    commit::Guard,
+    error::StorageError,
+    layer::Layer,
+    list::MAX_LISTED,
+    local::LOCAL_PATHS,
+};
 pub(crate) use self::{
-    batch::{Encrypted, KnownKeys, PARTLY_WRAPPED, encrypt},
+    batch::{Encrypted, KnownKeys, encrypt},
     cursor::Cursor,
     layer::LayerSource,
     reencrypt::{Looked, Renewed},

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, future::join_all, stream};
 
-use super::{Entry, Layer, Storage, StorageError};
+use super::{Entry, Layer, Storage, StorageError, local::is_local};
 use crate::ports::{BarrierError, Expect, KeysInUse, StoreError, Versioned};
 
 /// Values that are read together.
@@ -111,14 +111,21 @@ impl Storage {
                 opened => (Layer::SealWrapped, opened?),
             },
         };
-        let has_old_term = self.barrier.term(&ciphertext) != Some(keys.term);
+        // Before the role is read: a change of it then fails the command.
+        let keyring = self.barrier.condition();
+        // The primary re-encrypts these, and counts the uses of the key that both share.
+        let is_replicated = self.barrier.dr_role().is_secondary() && !is_local(&path);
+        let has_old_term = !is_replicated && self.barrier.term(&ciphertext) != Some(keys.term);
         if !has_old_term && !is_partial && wrapped_by.is_none_or(|by| by == keys.seal_key) {
             return Ok(Some(current));
         }
-        // Whatever its term: `keys` may not be the newest any more.
-        let plaintext = self.decrypt(&path, &ciphertext).await?;
-        let keyring = self.barrier.condition();
-        let ciphertext = Bytes::from(self.barrier.encrypt(&path, &plaintext)?);
+        let ciphertext = if is_replicated {
+            ciphertext
+        } else {
+            // Whatever its term: `keys` may not be the newest any more.
+            let plaintext = self.decrypt(&path, &ciphertext).await?;
+            Bytes::from(self.barrier.encrypt(&path, &plaintext)?)
+        };
         let value = match layer {
             Layer::Barrier => ciphertext,
             Layer::SealWrapped => self.wrap.wrap(&path, &ciphertext).await?.into(),

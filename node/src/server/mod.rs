@@ -11,6 +11,7 @@ pub(crate) mod net;
 pub(crate) mod port;
 pub(crate) mod process;
 mod reload;
+pub(crate) mod replication;
 pub(crate) mod rotation;
 pub(crate) mod shared;
 pub(crate) mod unsealed;

@@ -35,8 +35,9 @@ use crate::{
         cluster::{candidate::Candidate, gate::JoinGate, staging::Restorer},
         keys::{Keys, attempt::Unsealing, bundle::SealBundle},
         net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
+        replication::links::Links,
         rotation::key_report::BriefSurveys,
-        unsealed::{backup::Flush, readiness::Readiness, retained::Retained},
+        unsealed::{backup::Flush, log_hold::LogHold, readiness::Readiness, retained::Retained},
     },
 };
 
@@ -118,6 +119,9 @@ pub(crate) struct Running {
     /// The scheduled snapshots on this node's disks.
     pub(crate) retained: Retained,
     pub(crate) backup_flush: Flush,
+    pub(crate) log_hold: LogHold,
+    /// What the leader knows of its replication peers.
+    pub(crate) links: Links,
     /// There are newer keys than those in use, and they do not open: reads are better answered by others.
     pub(crate) keys_are_old: AtomicBool,
     pub(crate) forwarder: SharedForwarder,

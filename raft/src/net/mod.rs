@@ -12,6 +12,7 @@ mod fence;
 mod frame;
 #[cfg(any(test, feature = "fuzz"))]
 pub(crate) mod fuzz;
+pub(crate) mod guest;
 mod handshakes;
 mod network;
 mod peer;

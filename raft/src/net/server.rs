@@ -4,7 +4,7 @@
 //! their owner by ALPN name.
 //!
 //! Invariants
-//! - Nothing is read from a peer before TLS has proved which node of this cluster it is.
+//! - Nothing is read from a peer before TLS has proved which node of this cluster it is. Guests (`guest.rs`) never reach Raft.
 //! - Handshakes, connections and calls in flight are bounded, each step has a time limit. An unauthenticated client takes
 //!   nothing that a node of the cluster needs (`handshakes.rs`).
 //! - Raft's own messages are taken from every node of the cluster, even one this node does not know *yet*: a node that
@@ -27,17 +27,16 @@ use tokio::{
     sync::{Semaphore, mpsc},
     time::timeout,
 };
-use tokio_rustls::TlsAcceptor;
 use tokio_util::{codec::Framed, sync::CancellationToken};
 
 use super::{
     fence,
     frame::{FIRST, Frame, FrameCodec, Kind},
+    guest::{self, Guests},
     handshakes::{Handshakes, Place},
     peer::{
         ALPN, Connection, Directory, PeerStream, certificate_identity, feed, flush, frame, send,
     },
-    read_ahead::ReadAhead,
     recovery::running_report,
     snapshot::Receiver,
     wire::{
@@ -100,7 +99,8 @@ pub(crate) struct Server<H> {
     pub(crate) cluster: Cluster,
     pub(crate) host: H,
     pub(crate) directory: Arc<Directory>,
-    pub(crate) acceptor: TlsAcceptor,
+    pub(crate) tls: Arc<rustls::ServerConfig>,
+    pub(crate) guests: Guests,
     pub(crate) streams: HashMap<&'static str, mpsc::Sender<IncomingStream>>,
     /// For each step of a handshake, and for an answer to be taken.
     pub(crate) step: Duration,
@@ -164,9 +164,11 @@ impl<H: Host> Server<H> {
         let handshake = async {
             // A peer speaks at once.
             timeout(self.step / 3, tcp.peek(&mut [0])).await??;
-            timeout(self.step, self.acceptor.accept(ReadAhead::new(tcp))).await?
+            timeout(self.step, guest::accept(tcp, &self.tls, &self.guests)).await?
         };
-        let tls = place.hold(handshake).await?;
+        let Some(tls) = place.hold(handshake).await? else {
+            return Ok(());
+        };
         let (_, session) = tls.get_ref();
         let proved = session
             .peer_certificates()

@@ -1,9 +1,10 @@
 //! The change stream, as callers see it; `disk/state/stream.rs` reads it.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
     health::compaction::NO_HOLD,
+    net::guest::GuestProtocol,
     node::Raft,
     process::now,
     types::change::{Changes, ChangesError},
@@ -29,6 +30,11 @@ impl Raft {
     pub fn hold_changes(&self, after: Option<u64>) {
         let after = after.unwrap_or(NO_HOLD);
         self.0.hold.store(after, Ordering::Relaxed);
+    }
+
+    /// Lets consumers outside the cluster connect to this node's cluster port; `None` stops that. Open connections stay open.
+    pub fn set_guest_protocol(&self, protocol: Option<GuestProtocol>) {
+        self.0.guests.store(protocol.map(Arc::new));
     }
 
     /// From now on, commands that this node proposes or is forwarded carry this clock's time; `None` stops that. Version 0.1.0 cannot apply

@@ -167,6 +167,7 @@ struct Inner {
     leader_since_ms: Arc<AtomicU64>,
     /// See [`Raft::hold_changes`].
     hold: Arc<AtomicU64>,
+    guests: crate::net::guest::Guests,
     writes: Arc<Writes>,
     integrity: Arc<Integrity>,
     tasks: Tasks,

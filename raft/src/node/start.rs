@@ -12,7 +12,6 @@ use std::{
 
 use openraft::SnapshotPolicy;
 use tokio::sync::{mpsc, watch};
-use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
 use crate::{
@@ -202,6 +201,7 @@ async fn start(
         dialer,
         role: role.subscribe(),
         leader_since_ms: Arc::clone(&leader_since_ms),
+        guests: Arc::default(),
         hold: Arc::new(compaction::NO_HOLD.into()),
         writes,
         integrity,
@@ -252,7 +252,8 @@ async fn start(
                 suspicion,
             },
             directory,
-            acceptor: TlsAcceptor::from(transport.server_tls),
+            tls: transport.server_tls,
+            guests: Arc::clone(&raft.0.guests),
             streams: transport.streams,
             step: timing.step(),
             tasks,

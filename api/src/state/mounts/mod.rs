@@ -183,7 +183,7 @@ pub struct Mount {
     pub kind: String,
     /// For people.
     pub description: String,
-    /// Kept for clients that set it; there is one cluster.
+    /// Kept for clients that set it. DR replication copies local mounts too, as in Vault.
     pub local: bool,
     /// Whether the HSM wraps what the engine declares.
     pub seal_wrap: bool,

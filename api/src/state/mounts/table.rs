@@ -20,7 +20,7 @@ use super::{
 use crate::{
     audit,
     message::error::ApiError,
-    ports::{Expect, RequestId, StoreError},
+    ports::{Expect, RequestId, StoreError, replication::DrRole},
     state::{import::Import, namespaces::Namespace, quotas::Quotas, web::Web},
     storage::{Batch, Layer, Storage, StorageError},
 };
@@ -35,6 +35,8 @@ const ATTEMPTS: usize = 16;
 pub struct MountTable {
     /// Log index of the last change.
     pub version: u64,
+    /// The cluster's role when the table was read.
+    role: DrRole,
     /// By full path, of all namespaces.
     pub mounts: Map<String, Arc<Mount>>,
     by_uuid: Map<String, Arc<Mount>>,
@@ -69,6 +71,10 @@ impl MountTable {
             Some(found) => Some(found),
             None => Some((self.mounts.get(&[path, "/"].concat())?, "")),
         }
+    }
+
+    fn is_as_of(&self, version: u64, role: DrRole) -> bool {
+        self.version == version && version != 0 && self.role == role
     }
 
     /// The mount whose path begins `path`, and the rest.
@@ -303,7 +309,7 @@ impl Mounts {
     pub async fn current(&self, storage: &Storage) -> Result<Arc<MountTable>, StorageError> {
         let version = self.version(storage).await?;
         let cached = self.table.load_full();
-        if cached.version == version && version != 0 {
+        if cached.is_as_of(version, storage.barrier().dr_role()) {
             return Ok(cached);
         }
         Box::pin(self.read_anew(storage)).await
@@ -314,14 +320,18 @@ impl Mounts {
         let mut version = self.version(storage).await?;
         // Another request may have been quicker.
         let cached = self.table.load_full();
-        if cached.version == version && version != 0 {
+        let role = storage.barrier().dr_role();
+        if cached.is_as_of(version, role) {
             return Ok(cached);
         }
         // Each of its mounts is as of its version or later, so an attempt continues the one before it.
         let mut table = MountTable::clone(&cached);
         let mut reloaded = BTreeSet::new();
         for _ in 0..ATTEMPTS {
-            let missed = changes::since(storage, table.version).await?;
+            // Replicated changes name the log indexes of another cluster.
+            let is_continued = table.role == role && !role.is_secondary();
+            let known = if is_continued { table.version } else { 0 };
+            let missed = changes::since(storage, known).await?;
             let uuids = match missed.uuids {
                 Some(uuids) => uuids,
                 None => {
@@ -331,7 +341,7 @@ impl Mounts {
             };
             self.reload(storage, &mut table, &cached, &uuids).await?;
             reloaded.extend(uuids);
-            table.version = version;
+            (table.version, table.role) = (version, role);
             table.audit = read_settings(storage, &cached.audit).await?;
             table.quotas = read_settings(storage, &cached.quotas).await?;
             table.web = read_settings(storage, &cached.web).await?;

@@ -58,6 +58,9 @@ pub struct Progress {
     /// Those of `failed` that `wrapped` takes into account. Needs [`Feature::SealKeyTracking`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) failed_counted: Option<u64>,
+    /// It ran on a DR secondary, where replicated values keep their barrier key. Needs [`Feature::Replication`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) kept_terms: bool,
 }
 
 impl Progress {
@@ -79,7 +82,11 @@ impl Progress {
             return Ok((None, Expect::Absent));
         };
         let progress = strongroom_kit::record::decode(&stored.value);
-        let progress = progress.map_err(|_| StorageError::Malformed("rewrap"))?;
+        let mut progress: Self = progress.map_err(|_| StorageError::Malformed("rewrap"))?;
+        if progress.kept_terms && !storage.barrier().dr_role().is_secondary() {
+            // Such as in a restored snapshot of a secondary: the walk proves nothing about barrier keys.
+            progress.term = 0;
+        }
         Ok((Some(progress), Expect::ModIndex(stored.mod_index)))
     }
 

@@ -166,7 +166,11 @@ impl Candidate {
         own: &Keyring,
     ) -> Result<Vec<u8>, SnapshotError> {
         let (root_key, keyring) = self.bundle.open_whole(hsm).await.map_err(keys_error)?;
-        let merged = keyring.with_ca_of(own);
+        let mut merged = keyring.with_ca_of(own);
+        if self.bundle.config.level() < strongroom_kit::Feature::Replication.level() {
+            // At most a key for an activation that has not happened.
+            merged.set_replication(zeroize::Zeroizing::default());
+        }
         let encrypted = merged
             .encrypt(&root_key)
             .map_err(|error| unavailable(chain(&error)))?;

@@ -212,7 +212,7 @@ fn read_chunks(mut file: File, chunks: &mpsc::Sender<Rows>) -> Result<Whole, Arc
 
 /// One command through the log. `Unknown` only for a commit: of every other step nothing can be seen.
 /// `false`: a check among `more` has failed.
-async fn one_step(
+pub(crate) async fn one_step(
     raft: &Raft,
     step: RestoreStep,
     more: Vec<Op>,

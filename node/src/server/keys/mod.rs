@@ -13,6 +13,7 @@ pub(crate) mod bundle;
 pub(crate) mod cloud;
 pub(crate) mod key_use;
 pub(crate) mod kms;
+pub(crate) mod replication;
 pub(crate) mod rows;
 pub(crate) mod seals;
 pub(crate) mod snapshot_keys;
@@ -21,7 +22,8 @@ pub(crate) mod wire;
 
 use std::{sync::Arc, time::Duration};
 
-use strongroom_api::ports::{BarrierError, KeysInUse};
+use arc_swap::ArcSwap;
+use strongroom_api::ports::{BarrierError, KeysInUse, replication::DrRole};
 use strongroom_raft::Raft;
 use strongroom_seal::{
     barrier::{Barrier, core_key},
@@ -32,7 +34,10 @@ use strongroom_seal::{
 use tokio::sync::{Notify, watch};
 
 use crate::server::{
-    keys::bundle::{KEYRING, SealBundle},
+    keys::{
+        bundle::{KEYRING, SealBundle},
+        replication::ReplicationState,
+    },
     process::chain,
 };
 
@@ -45,6 +50,8 @@ pub(crate) struct Keys {
     raft: Raft,
     /// What both work by.
     in_use: watch::Sender<KeysInUse>,
+    /// The keyring's replication state, and how many keyrings with such a state have come before.
+    replication: ArcSwap<(Arc<ReplicationState>, u64)>,
     /// Somebody waits for newer ones.
     pub(crate) wanted: Notify,
 }
@@ -54,6 +61,10 @@ impl Keys {
     pub(crate) fn new(raft: Raft, keyring: Keyring, hsm: &Hsm, bundle: &SealBundle) -> Self {
         let in_use = in_use(&keyring, bundle);
         Self {
+            replication: ArcSwap::from_pointee((
+                Arc::new(ReplicationState::or_fenced(&keyring)),
+                0,
+            )),
             barrier: Arc::new(Barrier::new(keyring)),
             wrapper: Arc::new(SealWrapper::new(hsm.bound_to(&bundle.config))),
             raft,
@@ -65,6 +76,20 @@ impl Keys {
     /// What values are encrypted by from now on, or by something newer.
     pub(crate) fn in_use(&self) -> KeysInUse {
         *self.in_use.borrow()
+    }
+
+    /// As of [`Keys::in_use`] or later.
+    pub(crate) fn replication(&self) -> Arc<ReplicationState> {
+        Arc::clone(&self.replication.load().0)
+    }
+
+    /// See [`strongroom_api::ports::Barrier::dr_role`].
+    pub(crate) fn dr_role(&self) -> DrRole {
+        let (state, generation) = &**self.replication.load();
+        DrRole {
+            mode: state.mode,
+            generation: *generation,
+        }
     }
 
     /// See [`strongroom_api::ports::Barrier::catch_up`].
@@ -89,7 +114,10 @@ impl Keys {
     /// Works by `keyring`, that of `bundle`, from now on.
     pub(crate) fn replace(&self, keyring: Keyring, bundle: &SealBundle) {
         let in_use = in_use(&keyring, bundle);
+        let state = Arc::new(ReplicationState::or_fenced(&keyring));
+        let generation = self.dr_role().generation + u64::from(!keyring.replication().is_empty());
         self.barrier.replace_keyring(keyring);
+        self.replication.store(Arc::new((state, generation)));
         // Last: whoever has asked for it before may encrypt by either, and is refused.
         self.in_use.send_replace(in_use);
     }

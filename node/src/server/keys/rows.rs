@@ -95,13 +95,8 @@ impl Rows {
             .await
     }
 
-    pub(crate) async fn commit(
-        &self,
-        running: &Running,
-        change: Change,
-        id: &RequestId,
-        patience: Duration,
-    ) -> Result<(), String> {
+    /// The operations of `change`.
+    pub(crate) fn ops(&self, change: Change) -> Vec<Op> {
         let key = |name| Bytes::from(core_key(name));
         let checks = change.checks.into_iter().map(|name| Op::Check {
             key: key(name),
@@ -118,11 +113,21 @@ impl Rows {
             .deletes
             .into_iter()
             .map(|name| Op::Delete { key: key(name) });
+        checks.chain(puts).chain(deletes).collect()
+    }
+
+    pub(crate) async fn commit(
+        &self,
+        running: &Running,
+        change: Change,
+        id: &RequestId,
+        patience: Duration,
+    ) -> Result<(), String> {
         let command = Command {
             request_id: id.bytes(),
             seen_at: id.seen_at(),
             restores: self.restores,
-            ops: checks.chain(puts).chain(deletes).collect(),
+            ops: self.ops(change),
             ..Command::default()
         };
         let applied = running

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use strongroom_api::ports::{
     Barrier, BarrierError, Child, Committed, Expect, KeyChange, KeyStatus, KeysInUse, Remembered,
-    SealWrap, Store, StoreError, StoredBatch, Timer, Versioned, Visit, Watch,
+    SealWrap, Store, StoreError, StoredBatch, Timer, Versioned, Visit, Watch, replication::DrRole,
 };
 use strongroom_raft::{Applied, Command, Op, Outcome, ProposeError, Raft, ReadError, StateError};
 use strongroom_seal::{barrier, barrier::core_key, hsm::HsmError, wrap, wrap::SealWrapper};
@@ -302,6 +302,14 @@ impl BarrierPort {
             keys: Some(keys),
         }
     }
+
+    /// The count that the active key's use is measured by. A secondary's log counts what its primary has encrypted, and more.
+    fn counted_puts(&self) -> u64 {
+        if self.dr_role().is_secondary() {
+            return 0;
+        }
+        self.key_use.puts()
+    }
 }
 
 #[async_trait]
@@ -327,7 +335,7 @@ impl Barrier for BarrierPort {
     }
 
     fn encrypt(&self, path: &str, plaintext: &[u8]) -> Result<Vec<u8>, BarrierError> {
-        let puts = self.key_use.puts();
+        let puts = self.counted_puts();
         let sealed = self.inner.encrypt(path, plaintext, puts);
         let sealed = sealed.map_err(barrier_error)?;
         let encryptions = self.inner.active_key().encryptions(puts);
@@ -346,7 +354,7 @@ impl Barrier for BarrierPort {
     fn status(&self) -> KeyStatus {
         let active = self.inner.active_key();
         let puts = self.key_use.puts();
-        let encryptions = active.encryptions(puts);
+        let encryptions = active.encryptions(self.counted_puts());
         KeyStatus {
             term: active.term,
             install_time_ms: active.install_time_ms,
@@ -367,6 +375,11 @@ impl Barrier for BarrierPort {
 
     fn term(&self, ciphertext: &[u8]) -> Option<u32> {
         barrier::term_of(ciphertext)
+    }
+
+    fn dr_role(&self) -> DrRole {
+        let keys = self.keys.as_ref();
+        keys.map_or_else(DrRole::default, |keys| keys.dr_role())
     }
 
     fn keys_in_use(&self) -> KeysInUse {

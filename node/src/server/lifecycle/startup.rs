@@ -34,12 +34,13 @@ use crate::{
             chain, jittered,
             options::{cluster_identity, forwarded_settings, peer_info, raft_options},
         },
+        replication::{self, links::Links},
         rotation,
         rotation::{cluster_ca, key_report::BriefSurveys, seal_key},
         shared::{Running, Shared},
         unsealed::{
-            auto, autopilot, backup, feature_level, measure, readiness, readiness::Readiness,
-            restore, retained::Retained, save, serving, sweep, unseal_trial,
+            auto, autopilot, backup, feature_level, log_hold::LogHold, measure, readiness,
+            readiness::Readiness, restore, retained::Retained, save, serving, sweep, unseal_trial,
         },
     },
 };
@@ -137,6 +138,8 @@ pub(crate) async fn start(
         key_surveys: BriefSurveys::default(),
         retained: Retained::default(),
         backup_flush: backup::Flush::default(),
+        log_hold: LogHold::default(),
+        links: Links::default(),
         keys_are_old: AtomicBool::new(false),
         forwarder: Arc::new(Forwarder::new(raft.clone())),
         gate: JoinGate::default(),
@@ -165,6 +168,8 @@ pub(crate) async fn start(
     running.spawn_critical("scheduled snapshots", stop, snapshots);
     let backups = backup::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("continuous backup", stop, backups);
+    let replicate = replication::run(Arc::clone(shared), Arc::clone(&running));
+    running.spawn_critical("DR replication", stop, replicate);
     let trials = unseal_trial::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("unseal checks", stop, trials);
     running.spawn_critical(

@@ -16,7 +16,7 @@ use std::{fmt, sync::Arc};
 use arc_swap::ArcSwap;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, date_time_ymd,
+    KeyUsagePurpose, PublicKeyData, SanType, date_time_ymd,
 };
 use rustls::{
     ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
@@ -84,8 +84,13 @@ struct Current {
 
 /// Makes the CA of a new cluster (ECDSA P-256).
 pub(crate) fn generate_ca(cluster_id: &[u8; 16]) -> Result<ClusterCa, ClusterTlsError> {
+    generate_named_ca(&format!("strongroom cluster {}", hex::encode(cluster_id)))
+}
+
+/// Generates a CA with this common name.
+pub(crate) fn generate_named_ca(name: &str) -> Result<ClusterCa, ClusterTlsError> {
     let key = KeyPair::generate()?;
-    let mut params = base_params(&format!("strongroom cluster {}", hex::encode(cluster_id)));
+    let mut params = base_params(name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let certificate = params.self_signed(&key)?;
@@ -145,23 +150,34 @@ impl Current {
 
 /// A certificate for `name` and its key.
 fn mint(keyring: &Keyring, name: &str) -> Result<CertifiedKey, ClusterTlsError> {
-    let ca_der = CertificateDer::from(keyring.ca_certificate().to_vec());
-    let ca_pair = KeyPair::from_pkcs8_der_and_sign_algo(
-        &PrivatePkcs8KeyDer::from(keyring.ca_key()),
-        &rcgen::PKCS_ECDSA_P256_SHA256,
-    )?;
-    let issuer = Issuer::from_ca_cert_der(&ca_der, ca_pair)?;
     let own = KeyPair::generate()?;
-    let mut params = base_params(name);
-    params.subject_alt_names = vec![SanType::DnsName(name.to_owned().try_into()?)];
-    params.extended_key_usages = vec![
+    let purposes = vec![
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
-    let chain = vec![params.signed_by(&own, &issuer)?.der().clone()];
+    let ca = (keyring.ca_certificate(), keyring.ca_key());
+    let chain = vec![issue(ca, name, purposes, &own)?];
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(own.serialize_der()));
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key);
     Ok(CertifiedKey::new(chain, key.map_err(ClusterTlsError::Ca)?))
+}
+
+/// Issues a certificate for the DNS name `name`. `ca`: its certificate and its key, DER.
+pub(crate) fn issue(
+    ca: (&[u8], &[u8]),
+    name: &str,
+    purposes: Vec<ExtendedKeyUsagePurpose>,
+    subject: &impl PublicKeyData,
+) -> Result<CertificateDer<'static>, ClusterTlsError> {
+    let ca_pair = KeyPair::from_pkcs8_der_and_sign_algo(
+        &PrivatePkcs8KeyDer::from(ca.1),
+        &rcgen::PKCS_ECDSA_P256_SHA256,
+    )?;
+    let issuer = Issuer::from_ca_cert_der(&CertificateDer::from(ca.0), ca_pair)?;
+    let mut params = base_params(name);
+    params.subject_alt_names = vec![SanType::DnsName(name.to_owned().try_into()?)];
+    params.extended_key_usages = purposes;
+    Ok(params.signed_by(subject, &issuer)?.der().clone())
 }
 
 impl NodeIdentity {

@@ -6,6 +6,7 @@ use futures_util::FutureExt as _;
 
 use crate::server::{
     net::member_call::{self, CallError, Handler},
+    replication::status,
     rotation::{discard, key_report},
     shared::Shared,
     unsealed::key_proof,
@@ -30,6 +31,7 @@ async fn route(shared: &Arc<Shared>, name: &str, body: &[u8]) -> Result<Vec<u8>,
             member_call::json(body, |request| key_proof::respond(shared, request)).await
         }
         discard::CALL => member_call::json(body, |key| discard::local(shared, &running, key)).await,
+        status::CALL => member_call::json(body, |()| status::local(&running)).await,
         _ => Err(CallError::Unsupported),
     }
 }

@@ -3,6 +3,7 @@
 mod gather;
 mod integrity;
 pub(crate) mod member_calls;
+mod replication;
 mod seal_report;
 pub(crate) mod unseal;
 mod vitals;
@@ -85,6 +86,10 @@ impl Node for NodePort {
                 () = tokio::time::sleep(left.min(LOOK)) => {}
             }
         }
+    }
+
+    fn dr(&self) -> Option<&dyn strongroom_api::ports::replication::DrReplication> {
+        Some(self)
     }
 
     fn role(&self) -> Role {

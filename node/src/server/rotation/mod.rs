@@ -41,6 +41,7 @@ use crate::{
     server::{
         keys::{
             bundle::{KEYRING, OpenKeyringError, SealBundle},
+            replication::ReplicationState,
             wire,
         },
         process::{chain, jittered},
@@ -69,12 +70,20 @@ pub(crate) async fn rotate(
 ) -> Result<(), StorageError> {
     let served = running.served().ok_or(StoreError::Superseded)?;
     let add_key = |keyring: &mut Keyring| {
-        let puts = served.core.storage().barrier().status().puts;
-        keyring.rotate(clock::now_ms(), puts)
+        if ReplicationState::of(keyring)?.is_secondary() {
+            return Err(StoreError::Secondary.into());
+        }
+        add_term(&served, keyring)
     };
     change(shared, running, request, deadline, add_key).await?;
     tracing::info!("rotated the barrier key");
     Ok(())
+}
+
+/// Adds a barrier key to `keyring`. A secondary gets its terms from its primary instead.
+pub(crate) fn add_term(served: &Served, keyring: &mut Keyring) -> Result<(), StorageError> {
+    let puts = served.core.storage().barrier().status().puts;
+    keyring.rotate(clock::now_ms(), puts).map_err(keyring_error)
 }
 
 /// Has `change` change the keyring once for each `request`, whoever else changes it. When it returns, this node works by the new one.
@@ -83,7 +92,7 @@ pub(crate) async fn change(
     running: &Running,
     request: &RequestId,
     deadline: Instant,
-    change: impl Fn(&mut Keyring) -> Result<(), KeyringError>,
+    change: impl Fn(&mut Keyring) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
     let mut id = request.clone();
     loop {
@@ -107,40 +116,64 @@ pub(crate) async fn change_keyring(
     running: &Running,
     id: &RequestId,
     deadline: Instant,
-    change: impl FnOnce(&mut Keyring) -> Result<(), KeyringError>,
+    change: impl FnOnce(&mut Keyring) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
+    let alone = |keyring: &mut Keyring| change(keyring).map(|()| Vec::new());
+    change_keyring_with(shared, running, id, deadline, alone).await
+}
+
+/// As [`change_keyring`], in one command with the operations that `change` returns.
+pub(crate) async fn change_keyring_with<E: From<StorageError>>(
+    shared: &Shared,
+    running: &Running,
+    id: &RequestId,
+    deadline: Instant,
+    change: impl FnOnce(&mut Keyring) -> Result<Vec<Op>, E>,
+) -> Result<(), E> {
     let turn = running.keys_turn.lock().await;
-    let stored = SealBundle::from_state(&running.raft.state())
-        .map_err(|error| StoreError::Fatal(chain(&error)))?
-        .ok_or_else(|| StoreError::Fatal("the keys are missing from storage".to_owned()))?;
-    let (root_key, mut keyring) = stored.open_whole(&shared.hsm).await.map_err(open_error)?;
-    change(&mut keyring).map_err(keyring_error)?;
+    let (stored, root_key, mut keyring) = open_stored(shared, running).await?;
+    let mut ops = change(&mut keyring)?;
     let wrapped = wrap(shared, &root_key, &keyring).await?;
     drop(turn);
     let key = Bytes::from(core_key(KEYRING));
+    ops.push(Op::Check {
+        key: key.clone(),
+        expect: Expect::ModIndex(stored.keyring_at),
+    });
+    ops.push(Op::Put {
+        key,
+        value: wrapped.into(),
+    });
     let command = Command {
         request_id: id.bytes(),
         seen_at: id.seen_at(),
         restores: stored.restores,
-        ops: vec![
-            Op::Check {
-                key: key.clone(),
-                expect: Expect::ModIndex(stored.keyring_at),
-            },
-            Op::Put {
-                key,
-                value: wrapped.into(),
-            },
-        ],
+        ops,
         ..Command::default()
     };
     let applied = running.raft.propose_maintenance(command, deadline).await;
-    wire::committed(applied.map_err(wire::propose_error)?)?;
+    let committed = applied
+        .map_err(wire::propose_error)
+        .and_then(wire::committed);
+    committed.map_err(StorageError::from)?;
     fail_point("keyring-changed");
     Ok(())
 }
 
-async fn wrap(
+/// Opens the keys in the state. The caller holds [`Running::keys_turn`].
+pub(crate) async fn open_stored(
+    shared: &Shared,
+    running: &Running,
+) -> Result<(SealBundle, RootKey, Keyring), StorageError> {
+    let stored = SealBundle::from_state(&running.raft.state())
+        .map_err(|error| StoreError::Fatal(chain(&error)))?
+        .ok_or_else(|| StoreError::Fatal("the keys are missing from storage".to_owned()))?;
+    let (root_key, keyring) = stored.open_whole(&shared.hsm).await.map_err(open_error)?;
+    Ok((stored, root_key, keyring))
+}
+
+/// The stored form of `keyring`.
+pub(crate) async fn wrap(
     shared: &Shared,
     root_key: &RootKey,
     keyring: &Keyring,
@@ -224,7 +257,11 @@ async fn renew_some(
         outcome => return outcome,
     }
     let terms = served.keys.barrier.terms();
-    if terms.len() < 2 || !rewrap::status(storage).await?.is_complete {
+    // A secondary retires what its primary has retired.
+    if terms.len() < 2
+        || served.keys.dr_role().is_secondary()
+        || !rewrap::status(storage).await?.is_complete
+    {
         return Ok(false);
     }
     let config = RotationConfig::load(storage).await?;
@@ -238,7 +275,7 @@ async fn renew_some(
     }
     let change = |keyring: &mut Keyring| {
         // A restore may have brought other data since, which need the same terms.
-        if served.is_on(&running.raft.state()) {
+        if served.is_on(&running.raft.state()) && !ReplicationState::of(keyring)?.is_secondary() {
             keyring.retire(&retired);
         }
         Ok(())
@@ -265,6 +302,9 @@ async fn rotate_if_due(shared: &Shared, running: &Running) -> Result<(), Storage
     let Some(served) = running.served().filter(|_| leads) else {
         return Ok(());
     };
+    if served.keys.dr_role().is_secondary() {
+        return Ok(());
+    }
     let storage = served.core.storage();
     let config = RotationConfig::load(storage).await?;
     let Some(why) = config.is_due(&storage.barrier().status(), clock::now_ms()) else {

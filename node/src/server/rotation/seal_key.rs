@@ -37,6 +37,7 @@ use crate::{
     server::{
         keys::{
             bundle::{KEYRING, RECOVERY_KEY, ROOT_KEY, SEAL_CONFIG, SEAL_INTENT},
+            replication::ReplicationState,
             rows::{Change, Rows, STEP, failed},
         },
         net::cluster_tls,
@@ -344,8 +345,12 @@ async fn take_over(
         let recovery_key = hsm.unwrap_core(RECOVERY_KEY, recovery_key).await;
         let recovery_key = recovery_key.map_err(failed)?;
         let root_key = RootKey::generate().map_err(failed)?;
-        let puts = served.core.storage().barrier().status().puts;
-        keyring.rotate(clock::now_ms(), puts).map_err(failed)?;
+        if !ReplicationState::of(&keyring)
+            .map_err(failed)?
+            .is_secondary()
+        {
+            rotation::add_term(served, &mut keyring).map_err(failed)?;
+        }
         let ca = cluster_tls::generate_ca(&running.cluster_id).map_err(failed)?;
         keyring.prepare_ca(&ca.certificate, &ca.key);
         let keyring = keyring.encrypt(&root_key).map_err(failed)?;

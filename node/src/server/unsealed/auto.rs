@@ -218,7 +218,12 @@ async fn attempt(job: &Job, before: Outcome) -> Outcome {
     }
 }
 
-async fn take(shared: &Shared, running: &Running, schedule: &Schedule) -> Result<PathBuf, String> {
+/// Saves a snapshot in the schedule's directory, and applies its retention.
+pub(crate) async fn take(
+    shared: &Shared,
+    running: &Running,
+    schedule: &Schedule,
+) -> Result<PathBuf, String> {
     let _writing = running
         .retained
         .begin_writing(running.raft.state().applied());

@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod feature_level;
 pub(crate) mod key_proof;
 pub(crate) mod keyring;
+pub(crate) mod log_hold;
 pub(crate) mod measure;
 pub(crate) mod member_proofs;
 pub(crate) mod readiness;

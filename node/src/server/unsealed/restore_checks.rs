@@ -1,15 +1,19 @@
 //! The checks of a restore. They change nothing, so `snapshot-verify` runs the same ones.
 
 use strongroom_api::{
-    ports::SnapshotError,
+    ports::{SnapshotError, replication::DrMode},
     restore::{RestoreOptions, SnapshotReport},
 };
+use strongroom_kit::Feature;
 use strongroom_raft::{Expect, Op};
 use strongroom_seal::{barrier::core_key, config::SealConfig, hsm::Hsm, keyring::Keyring};
 
 use crate::server::{
     cluster::candidate::{Candidate, bad, unavailable},
-    keys::bundle::{KEYRING, SEAL_CONFIG, SealBundle},
+    keys::{
+        bundle::{KEYRING, SEAL_CONFIG, SealBundle},
+        replication::ReplicationState,
+    },
     process::chain,
     shared::{Running, Shared},
     unsealed::{
@@ -39,6 +43,7 @@ pub(crate) async fn in_cluster(
     force: bool,
 ) -> Result<Checked, SnapshotError> {
     let (conditions, current, own_keyring) = current_keys(shared, running).await?;
+    check_replication(&own_keyring, candidate)?;
     let needs = candidate.wrappings();
     let hsm = match key_proof::prove(shared, &candidate.bundle, &needs).await {
         Ok(hsm) => hsm,
@@ -75,6 +80,21 @@ pub(crate) async fn in_cluster(
         members: members.iter().map(|member| member.raft_id).collect(),
         report: report(candidate, &members, warnings),
     })
+}
+
+/// The replication state stays with the cluster, so the snapshot must fit it.
+fn check_replication(own: &Keyring, candidate: &Candidate) -> Result<(), SnapshotError> {
+    match ReplicationState::or_fenced(own).mode {
+        DrMode::Secondary => Err(bad(
+            "the cluster is a DR secondary, whose data comes from its primary; nothing was changed",
+        )),
+        DrMode::Primary if candidate.bundle.config.level() < Feature::Replication.level() => {
+            Err(bad(
+                "the snapshot's feature level has no DR replication; disable replication first; nothing was changed",
+            ))
+        }
+        DrMode::Primary | DrMode::Disabled => Ok(()),
+    }
 }
 
 /// Has a node that is in no cluster prove that it opens the snapshot. Returns a handle that works by the snapshot's keys.

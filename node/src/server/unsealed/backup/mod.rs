@@ -30,6 +30,7 @@ use crate::{
     server::{
         process::{chain, options::cluster_uuid},
         shared::{Running, Shared},
+        unsealed::log_hold::Consumer,
     },
 };
 
@@ -160,7 +161,7 @@ async fn look(
     running.raft.stamp_commands(is_allowed.then_some(now));
     let Some(version) = backup::config_version(&core).await? else {
         *active = None;
-        running.raft.hold_changes(None);
+        running.log_hold.set(&running.raft, Consumer::Backup, None);
         return Ok(());
     };
     drop(active.take_if(|active| active.of.0 != version));
@@ -169,9 +170,8 @@ async fn look(
         .as_ref()
         .map(|active| active.progress.next_base.load(Ordering::Relaxed));
     let held = [recorded, next_base.unwrap_or_default()];
-    running
-        .raft
-        .hold_changes(held.into_iter().filter(|index| *index > 0).min());
+    let held = held.into_iter().filter(|index| *index > 0).min();
+    running.log_hold.set(&running.raft, Consumer::Backup, held);
     if leads
         && active.is_none()
         && let Some(config) = Box::pin(backup::config(&core)).await?

@@ -1,0 +1,161 @@
+//! Connects to the leader of a primary.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use rustls::ClientConfig;
+use strongroom_seal::config::SealConfig;
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::{TlsConnector, client::TlsStream};
+
+use super::{
+    credentials::{self, PRIMARY_NAME},
+    wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Stop, Welcome},
+};
+use crate::server::{
+    keys::{replication::Upstream, rows::failed},
+    process::options::{cluster_uuid, peer_info},
+    shared::{Running, Shared},
+};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The primary may have to change its keyring first.
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const MAX_ADDRESSES: usize = 64;
+
+pub(super) type Connection = wire::Connection<TlsStream<TcpStream>>;
+
+/// `host:port` of an address that may also be an `https` URL.
+pub(super) fn host_and_port(address: &str) -> Result<String, String> {
+    let text = address.trim();
+    let text = text
+        .strip_prefix("https://")
+        .unwrap_or(text)
+        .trim_end_matches('/');
+    let authority = text.parse::<http::uri::Authority>().ok();
+    let is_valid = |it: &http::uri::Authority| {
+        it.port_u16().is_some_and(|port| port > 0) && !it.host().is_empty() && !text.contains('@')
+    };
+    match authority.filter(is_valid) {
+        Some(_) => Ok(text.to_owned()),
+        None => Err(format!(
+            "{address:?} is not a cluster address such as https://host:8201"
+        )),
+    }
+}
+
+/// Whether only keys in HSMs open the cluster's data.
+pub(super) fn has_hsm(config: &SealConfig) -> bool {
+    config.active_parts().all(|part| part.kept.is_none())
+}
+
+pub(super) fn own_addresses(shared: &Shared) -> Addresses {
+    let info = peer_info(&shared.config);
+    Addresses {
+        api: info.api_addr,
+        cluster: format!("https://{}", info.cluster_addr),
+    }
+}
+
+/// A hello without a position.
+pub(super) fn hello(
+    shared: &Shared,
+    running: &Running,
+    upstream: &Upstream,
+    purpose: Purpose,
+    epoch: u64,
+) -> Hello {
+    Hello {
+        purpose: purpose.into(),
+        secret: upstream.secret.reveal().to_owned(),
+        cluster_id: cluster_uuid(&running.cluster_id),
+        epoch,
+        has_hsm: has_hsm(&running.bundle.load().config),
+        node: Some(own_addresses(shared)),
+        position: None,
+        wants_full_copy: false,
+    }
+}
+
+/// Tries all addresses at once; only the leader welcomes or refuses.
+pub(super) async fn dial(
+    upstream: &Upstream,
+    hello: &Hello,
+) -> Result<(Connection, Welcome), Stop> {
+    let tls = credentials::client_tls(upstream).map_err(Stop::Refused)?;
+    let mut attempts = FuturesUnordered::new();
+    for address in upstream.addresses.iter().take(MAX_ADDRESSES) {
+        let tls = Arc::clone(&tls);
+        attempts.push(Box::pin(async move {
+            (address, greet(address, tls, hello).await)
+        }));
+    }
+    let mut failures = Vec::new();
+    while let Some((address, outcome)) = attempts.next().await {
+        match outcome {
+            Err(Stop::Failed(why)) => failures.push(format!("{address}: {why}")),
+            outcome => return outcome,
+        }
+    }
+    failures.sort_unstable();
+    Err(format!("connecting to the primary failed: {}", failures.join("; ")).into())
+}
+
+async fn greet(
+    address: &str,
+    tls: Arc<ClientConfig>,
+    hello: &Hello,
+) -> Result<(Connection, Welcome), Stop> {
+    let connect = async {
+        let tcp = TcpStream::connect(address).await.map_err(failed)?;
+        tcp.set_nodelay(true).map_err(failed)?;
+        let name = PRIMARY_NAME.try_into().map_err(failed)?;
+        let stream = TlsConnector::from(tls).connect(name, tcp).await;
+        stream.map_err(|error| {
+            format!("it is not the cluster port of a node of this primary ({error})")
+        })
+    };
+    let stream = timeout(CONNECT_TIMEOUT, connect)
+        .await
+        .map_err(|_| "the connection timed out")??;
+    let mut connection = wire::framed(stream);
+    wire::send(&mut connection, hello.clone(), CONNECT_TIMEOUT).await?;
+    match receive(&mut connection, WELCOME_TIMEOUT).await? {
+        Down::Welcome(welcome) => Ok((connection, welcome)),
+        _ => Err("it sent an unexpected message".into()),
+    }
+}
+
+/// The primary's next message, unless that ends the session.
+pub(super) async fn receive(connection: &mut Connection, limit: Duration) -> Result<Down, Stop> {
+    match wire::receive::<DownMessage>(connection, limit).await?.down {
+        None => Err("the primary sent an unknown message; upgrade this cluster".into()),
+        Some(Down::NotLeader(_)) => Err("it is not the leader".into()),
+        Some(Down::Refused(why)) => Err(Stop::Refused(format!("the primary refused: {why}"))),
+        Some(Down::Failed(why)) => Err(format!("on the primary: {why}").into()),
+        Some(Down::NeedsFullCopy(why)) => Err(Stop::NeedsFullCopy(why)),
+        Some(down) => Ok(down),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_needs_a_host_and_a_port() {
+        for (address, parsed) in [
+            ("https://a.example:8201/", Some("a.example:8201")),
+            (" [::1]:8201", Some("[::1]:8201")),
+            ("https://a.example", None),
+            ("http://a.example:8201", None),
+            ("a.example:8201/x", None),
+            ("user@a.example:8201", None),
+            (":8201", None),
+            ("a:70000", None),
+            ("", None),
+        ] {
+            assert_eq!(host_and_port(address).ok().as_deref(), parsed, "{address}");
+        }
+    }
+}

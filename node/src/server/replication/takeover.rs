@@ -1,0 +1,97 @@
+//! Makes a former primary stop serving: the promoted cluster reports its epoch over the link that it had as a secondary.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use strongroom_api::ports::{ClusterError, replication::DrMode};
+
+use super::{
+    dial, position,
+    state_change::{change, served},
+    wire::{Purpose, Stop},
+};
+use crate::{
+    clock,
+    server::{
+        keys::{
+            replication::Upstream,
+            rows::{STEP, failed},
+        },
+        shared::{Running, Shared},
+    },
+};
+
+const PAUSE: Duration = Duration::from_secs(1);
+/// How long a former primary is sought: its site may be gone for good.
+pub(super) const SOUGHT_FOR_MS: u64 = 90 * 24 * 3600 * 1000;
+
+/// On the promoted cluster's leader; runs until the former primary has responded.
+pub(super) async fn announce(shared: Arc<Shared>, running: Arc<Running>, upstream: Upstream) {
+    let mut last_why = String::new();
+    while let Err(why) = Box::pin(attempt(&shared, &running, &upstream)).await {
+        if why != last_why {
+            tracing::warn!(
+                "the former DR primary has not been told of the promotion, and may still serve clients: {why}"
+            );
+        }
+        last_why = why;
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+async fn attempt(shared: &Shared, running: &Running, upstream: &Upstream) -> Result<(), String> {
+    let state = served(running)?.keys.replication();
+    let until_ms = state.former.as_ref().map_or(0, |former| former.until_ms);
+    let hello = dial::hello(shared, running, upstream, Purpose::Promoted, state.epoch);
+    match dial::dial(upstream, &hello).await {
+        Ok(_) => tracing::info!("the former DR primary has stopped serving clients"),
+        Err(Stop::Failed(why)) if clock::now_ms() < until_ms => return Err(why),
+        Err(stop) => tracing::error!(
+            "the former DR primary was not demoted, and may still serve clients: {}",
+            stop.why()
+        ),
+    }
+    let forgotten = change(shared, running, Instant::now() + STEP, |state, _| {
+        drop(
+            state
+                .former
+                .take_if(|former| former.upstream.certificate == upstream.certificate),
+        );
+        Ok(Vec::new())
+    });
+    forgotten.await.map_err(failed)
+}
+
+/// On the former primary's leader: one of its secondaries has been promoted at `epoch`.
+pub(super) async fn step_aside(
+    shared: &Shared,
+    running: &Running,
+    epoch: u64,
+    deadline: Instant,
+) -> Result<(), ClusterError> {
+    let mut was_primary = false;
+    change(shared, running, deadline, |state, _| {
+        if state.authority.is_none() {
+            return Ok(Vec::new());
+        } else if epoch < state.epoch {
+            return Err(format!("it is at the later epoch {}", state.epoch).into());
+        }
+        state.superseded_by = state.superseded_by.max(epoch);
+        was_primary = std::mem::replace(&mut state.mode, DrMode::Secondary) == DrMode::Primary;
+        Ok(Vec::from_iter(
+            was_primary
+                .then(|| position::put_demotion(&running.raft))
+                .transpose()?,
+        ))
+    })
+    .await?;
+    if was_primary {
+        tracing::error!(
+            epoch,
+            "a DR secondary was promoted; this cluster has demoted itself and serves no clients"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,312 @@
+//! The messages between a secondary and its primary: length-prefixed protobuf over TLS.
+//!
+//! ```text
+//! secondary  Hello ─►          Ack ─►                        Ack ─► for each message
+//! primary          ◄─ Welcome        ◄─ Keys, then Changes … or Rows … Copied
+//! ```
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
+use prost::Message;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    time::timeout,
+};
+use tokio_util::codec::{Framed, LengthDelimitedCodec};
+
+/// ALPN name; the number is the version of the messages.
+pub(super) const ALPN: &str = "strongroom-dr/1";
+/// The TLS exporter label of the key that encrypts a keyring in transit.
+pub(super) const KEY_LABEL: &[u8] = b"EXPORTER-strongroom-dr-keyring";
+/// A primary sends something this often.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
+/// Bytes of log or of values in a message, about. One command or value may be larger.
+pub(super) const BATCH_BYTES: usize = 256 << 10;
+/// Twice the largest Raft entry.
+const MAX_MESSAGE: usize = 8 << 20;
+
+/// Why a secondary connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub(super) enum Purpose {
+    Replicate = 0,
+    /// To redeem an activation token.
+    Activate = 1,
+    /// To report its promotion.
+    Promoted = 2,
+}
+
+/// A point in a primary's history.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Point {
+    #[prost(string, tag = "1")]
+    pub(super) timeline: String,
+    #[prost(uint64, tag = "2")]
+    pub(super) index: u64,
+    /// The primary's clock when its data was last as at this point, milliseconds since the Unix epoch.
+    #[prost(uint64, tag = "3")]
+    pub(super) time_ms: u64,
+    /// The primary was demoted at this point.
+    #[prost(bool, tag = "4")]
+    pub(super) is_final: bool,
+}
+
+/// How a node is reached.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Addresses {
+    #[prost(string, tag = "1")]
+    pub(super) api: String,
+    #[prost(string, tag = "2")]
+    pub(super) cluster: String,
+}
+
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(super) struct Hello {
+    /// A [`Purpose`].
+    #[prost(int32, tag = "1")]
+    pub(super) purpose: i32,
+    #[prost(string, tag = "2")]
+    pub(super) secret: String,
+    /// The secondary's own cluster ID.
+    #[prost(string, tag = "3")]
+    pub(super) cluster_id: String,
+    #[prost(uint64, tag = "4")]
+    pub(super) epoch: u64,
+    #[prost(bool, tag = "5")]
+    pub(super) has_hsm: bool,
+    #[prost(message, optional, tag = "6")]
+    pub(super) node: Option<Addresses>,
+    /// `None`: it has no copy.
+    #[prost(message, optional, tag = "7")]
+    pub(super) position: Option<Point>,
+    #[prost(bool, tag = "8")]
+    pub(super) wants_full_copy: bool,
+}
+
+/// The secondary has handled a message.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Ack {
+    /// It has stored all changes through this index; 0: none in this session.
+    #[prost(uint64, tag = "1")]
+    pub(super) index: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Welcome {
+    #[prost(message, optional, tag = "1")]
+    pub(super) node: Option<Addresses>,
+    #[prost(bool, tag = "2")]
+    pub(super) is_full_copy: bool,
+    /// The secondary may have data that the primary lacks.
+    #[prost(bool, tag = "3")]
+    pub(super) has_diverged: bool,
+}
+
+/// What a secondary takes over besides values. It is at least as new as the values that follow it.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(super) struct Keys {
+    /// Encrypted by the session's [`KEY_LABEL`] key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) keyring: Vec<u8>,
+    /// See [`strongroom_seal::hsm::shared_key`].
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) recovery_key: Vec<u8>,
+    #[prost(uint32, tag = "3")]
+    pub(super) shares: u32,
+    #[prost(uint32, tag = "4")]
+    pub(super) threshold: u32,
+    #[prost(uint32, tag = "5")]
+    pub(super) level: u32,
+    #[prost(uint64, tag = "6")]
+    pub(super) epoch: u64,
+    #[prost(uint64, tag = "7")]
+    pub(super) superseded_by: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub(super) addresses: Vec<String>,
+    /// From this log index on, the primary's values need no other terms.
+    #[prost(uint64, tag = "9")]
+    pub(super) index: u64,
+    /// The primary's changes will end with a final point.
+    #[prost(bool, tag = "10")]
+    pub(super) is_demoted: bool,
+}
+
+/// What a row does, and the layer that its value had on the primary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub(super) enum Form {
+    Deleted = 0,
+    Barrier = 1,
+    SealWrapped = 2,
+    HsmSealed = 3,
+    Direct = 4,
+}
+
+/// A stored key and barrier ciphertext.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(super) struct Row {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub(super) key: Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) value: Bytes,
+    /// A [`Form`].
+    #[prost(int32, tag = "3")]
+    pub(super) form: i32,
+}
+
+/// One command of the primary, or a part of a full copy.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(super) struct Rows {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) rows: Vec<Row>,
+    /// The command's log index and time.
+    #[prost(uint64, tag = "2")]
+    pub(super) index: u64,
+    #[prost(uint64, tag = "3")]
+    pub(super) time_ms: u64,
+}
+
+/// All commands since the last message.
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(super) struct Changes {
+    #[prost(message, repeated, tag = "1")]
+    pub(super) commands: Vec<Rows>,
+    #[prost(message, optional, tag = "2")]
+    pub(super) through: Option<Point>,
+}
+
+/// The end of a full copy.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Copied {
+    #[prost(message, optional, tag = "1")]
+    pub(super) at: Option<Point>,
+    #[prost(uint64, tag = "2")]
+    pub(super) rows: u64,
+    /// See [`strongroom_raft::State::put_count`].
+    #[prost(uint64, tag = "3")]
+    pub(super) puts: u64,
+}
+
+/// What a primary sends.
+#[derive(Clone, PartialEq, prost::Oneof)]
+#[prost(skip_debug)]
+pub(super) enum Down {
+    #[prost(message, tag = "1")]
+    Welcome(Welcome),
+    /// The same request would be refused again.
+    #[prost(string, tag = "2")]
+    Refused(String),
+    /// Another attempt, or another node, may succeed.
+    #[prost(string, tag = "3")]
+    Failed(String),
+    /// The changes cannot be continued, and why.
+    #[prost(string, tag = "4")]
+    NeedsFullCopy(String),
+    #[prost(message, tag = "5")]
+    Keys(Keys),
+    #[prost(message, tag = "6")]
+    Changes(Changes),
+    #[prost(message, tag = "7")]
+    Rows(Rows),
+    #[prost(message, tag = "8")]
+    Copied(Copied),
+    /// The next message takes longer than [`HEARTBEAT`].
+    #[prost(bool, tag = "9")]
+    Busy(bool),
+    #[prost(bool, tag = "10")]
+    NotLeader(bool),
+}
+
+#[derive(Clone, PartialEq, Message)]
+#[prost(skip_debug)]
+pub(super) struct DownMessage {
+    #[prost(oneof = "Down", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10")]
+    pub(super) down: Option<Down>,
+}
+
+impl From<Down> for DownMessage {
+    fn from(down: Down) -> Self {
+        Self { down: Some(down) }
+    }
+}
+
+/// Why a session ends.
+#[derive(Debug)]
+pub(super) enum Stop {
+    Refused(String),
+    Failed(String),
+    NeedsFullCopy(String),
+}
+
+impl From<String> for Stop {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
+    }
+}
+
+impl From<&str> for Stop {
+    fn from(why: &str) -> Self {
+        Self::Failed(why.to_owned())
+    }
+}
+
+impl From<Stop> for Down {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Refused(why) => Self::Refused(why),
+            Stop::Failed(why) => Self::Failed(why),
+            Stop::NeedsFullCopy(why) => Self::NeedsFullCopy(why),
+        }
+    }
+}
+
+impl Stop {
+    pub(super) fn why(&self) -> &str {
+        let (Self::Refused(why) | Self::Failed(why) | Self::NeedsFullCopy(why)) = self;
+        why
+    }
+}
+
+pub(super) type Connection<S> = Framed<S, LengthDelimitedCodec>;
+
+pub(super) fn framed<S: AsyncRead + AsyncWrite>(stream: S) -> Connection<S> {
+    let codec = LengthDelimitedCodec::builder()
+        .max_frame_length(MAX_MESSAGE)
+        .new_codec();
+    Framed::new(stream, codec)
+}
+
+pub(super) async fn send(
+    to: &mut (impl Sink<Bytes, Error = std::io::Error> + Unpin),
+    message: impl Message,
+    limit: Duration,
+) -> Result<(), String> {
+    match timeout(limit, to.send(message.encode_to_vec().into())).await {
+        Ok(sent) => sent.map_err(|error| format!("the connection failed: {error}")),
+        Err(_) => Err("sending to the other cluster timed out".to_owned()),
+    }
+}
+
+pub(super) async fn receive<M: Message + Default>(
+    from: &mut (impl Stream<Item = std::io::Result<bytes::BytesMut>> + Unpin),
+    limit: Duration,
+) -> Result<M, String> {
+    match timeout(limit, from.next()).await {
+        Ok(Some(Ok(frame))) => {
+            M::decode(frame.freeze()).map_err(|error| format!("a message is malformed: {error}"))
+        }
+        Ok(Some(Err(error))) => Err(format!("the connection failed: {error}")),
+        Ok(None) => Err("the other cluster closed the connection".to_owned()),
+        Err(_) => Err(format!(
+            "the other cluster sent nothing for {} seconds",
+            limit.as_secs()
+        )),
+    }
+}

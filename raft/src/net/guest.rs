@@ -1,0 +1,58 @@
+//! A protocol on the cluster port for peers that are not members.
+//!
+//! Invariant: the ALPN name in the client's hello selects either the members' TLS configuration or the guests', never both. So a guest's
+//! certificate cannot pass for a member's.
+
+use std::{io, sync::Arc};
+
+use arc_swap::ArcSwapOption;
+use rustls::{ServerConfig, server::Acceptor};
+use tokio::sync::mpsc;
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
+
+use super::{peer::PeerStream, read_ahead::ReadAhead};
+use crate::process::runtime::TcpStream;
+
+/// See [`crate::Raft::set_guest_protocol`].
+#[derive(Debug)]
+pub struct GuestProtocol {
+    alpn: &'static str,
+    tls: Arc<ServerConfig>,
+    owner: mpsc::Sender<PeerStream>,
+}
+
+impl GuestProtocol {
+    /// Connections that offer `alpn` are authenticated by `tls` and passed to `owner`, or closed if that is full.
+    #[must_use]
+    pub fn new(
+        alpn: &'static str,
+        tls: Arc<ServerConfig>,
+        owner: mpsc::Sender<PeerStream>,
+    ) -> Self {
+        Self { alpn, tls, owner }
+    }
+}
+
+/// The guest protocol in effect.
+pub(crate) type Guests = Arc<ArcSwapOption<GuestProtocol>>;
+
+/// Completes the TLS handshake. `None`: it was a guest's, and its owner has the connection.
+pub(super) async fn accept(
+    tcp: TcpStream,
+    members: &Arc<ServerConfig>,
+    guests: &Guests,
+) -> io::Result<Option<TlsStream<ReadAhead<TcpStream>>>> {
+    let start = LazyConfigAcceptor::new(Acceptor::default(), ReadAhead::new(tcp)).await?;
+    let guest = guests.load_full().filter(|guest| {
+        let hello = start.client_hello();
+        let mut offered = hello.alpn().into_iter().flatten();
+        offered.any(|name| name == guest.alpn.as_bytes())
+    });
+    let Some(guest) = guest else {
+        return start.into_stream(Arc::clone(members)).await.map(Some);
+    };
+    let stream = start.into_stream(Arc::clone(&guest.tls)).await?;
+    let passed = guest.owner.try_send(stream.into());
+    passed.map_err(|_| io::Error::other("too many guest connections"))?;
+    Ok(None)
+}
