@@ -215,9 +215,10 @@ impl Response {
     /// The same for a response that was not committed: long data are moved into it.
     fn take_done(&mut self, routed: &Routed<'_>) -> Result<Done, ApiError> {
         let id = routed.api.request_id.to_string();
-        let answer = match self.answer.refusal {
-            Some(_) => self.render(&id)?,
-            None => response::Answer::taking(&mut self.answer, &id)?,
+        let answer = if self.answer.refusal.is_some() || self.wrapped.is_some() {
+            self.render(&id)?
+        } else {
+            response::Answer::taking(&mut self.answer, &id)?
         };
         Ok(Done { answer, index: 0 })
     }

@@ -2,7 +2,7 @@
 
 use strongroom_kit::Who;
 
-use super::{Mode, route::Routed, token_use};
+use super::{Mode, route::Routed, secondary, token_use};
 use crate::{
     message::error::{ApiError, invalid_token},
     state::{
@@ -30,6 +30,10 @@ impl Authenticated<'_> {
 pub(super) async fn authenticate<'a>(
     routed: &'a Routed<'a>,
 ) -> Result<Authenticated<'a>, ApiError> {
+    if let Some(refusal) = secondary::refusal(routed) {
+        let caller = Err(refusal);
+        return Ok(Authenticated { routed, caller });
+    }
     let caller = match (routed.mode, routed.who()) {
         (Mode::Reject(error), _) => Err(error.clone()),
         (_, Who::Anybody) => Ok(None),
@@ -48,6 +52,11 @@ async fn holder(routed: &Routed<'_>) -> Result<Result<Caller, ApiError>, ApiErro
     let Some(token) = &api.token else {
         return Ok(Err(ApiError::Denied));
     };
+    if routed.on_secondary {
+        let operator = secondary::operator(&**routed.node, core, token, api.client.ip());
+        let operator = Box::pin(operator).await?;
+        return Ok(operator.ok_or_else(secondary::not_an_operator));
+    }
     let tokens = core.tokens();
     let timing = super::measure::TOKEN_LOOKUP.start();
     let known = tokens.look_again(core.storage(), token, api.caller.as_ref());

@@ -7,7 +7,7 @@ use super::{
     authenticate::Authenticated,
     boundary, context, import, replay,
     route::{Routed, Target},
-    token_use,
+    secondary, token_use,
 };
 use crate::{
     message::error::ApiError,
@@ -68,6 +68,7 @@ pub(super) async fn authorize<'a>(
             .acl
             .allows(&path, api.operation, &api.fields, api.wrap_ttl)
     });
+    let allowed = allowed.map(|granted| secondary::rights(routed, granted));
     let rights = allowed.unwrap_or_default();
     let exists = match (routed.target, caller) {
         (Some(target), Some(caller)) if needs_existence_check(routed, target, rights) => {
@@ -84,7 +85,9 @@ pub(super) async fn authorize<'a>(
     let refusal = import::while_loading(authenticated).or(refusal);
     let work = match (routed.mode, refusal) {
         // The request was authorized when it arrived, and may itself have revoked its token.
-        (Mode::Replay(replay), _) if api.has_sent(replay.index) => Ok(Work::Replay(replay)),
+        (Mode::Replay(replay), _) if api.has_sent(replay.index) && !routed.on_secondary => {
+            Ok(Work::Replay(replay))
+        }
         (_, Some(refusal)) => Err(refusal),
         (Mode::Replay(replay), None) => match Box::pin(replay.refusal(routed)).await? {
             Some(refusal) => Err(refusal),

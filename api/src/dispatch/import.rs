@@ -26,6 +26,10 @@ const OPERATOR_ENDPOINTS: [&str; 15] = [
 /// told that it is invalid.
 pub(super) fn while_loading(authenticated: &Authenticated<'_>) -> Option<ApiError> {
     let Routed { mounts, api, .. } = authenticated.routed;
+    if authenticated.routed.on_secondary {
+        // The import is the primary's, and a secondary serves only its operators.
+        return None;
+    }
     let refusal = mounts.import.1.require_complete().err()?;
     let inside = api.path.strip_prefix("sys/");
     let first = inside.and_then(|inside| inside.split('/').next());

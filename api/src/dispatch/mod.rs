@@ -11,6 +11,7 @@
 //! - With audit devices, no handler starts and no response leaves before a device has its record. The two records of a plain look-up are
 //!   awaited together.
 //! - A command prepared on a follower is also conditional on the token, the mount table, the rights and every other value that was read.
+//! - A DR secondary executes and replays only what [`secondary`] lists.
 //!
 //! A future is as large as its largest branch, and is copied when it is started. So branches that most requests do not take are boxed.
 
@@ -29,6 +30,7 @@ mod measure;
 mod replay;
 mod request;
 mod route;
+pub(crate) mod secondary;
 mod token_use;
 mod trail;
 mod wrap;
@@ -63,7 +65,8 @@ pub(crate) async fn execute(
     api: &ApiRequest,
     mode: Mode<'_>,
 ) -> Result<Done, ApiError> {
-    let resolved = route::resolve(core, api).await?;
+    let on_secondary = secondary::applies(core, api).await?;
+    let resolved = route::resolve(core, api, on_secondary).await?;
     let routed = resolved.route(node, core, api, mode)?;
     measure::routed(&routed);
     let timing = measure::CHECK_TOKEN.start();

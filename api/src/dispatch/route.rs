@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use strongroom_kit::{Feature, Operation, Row, Where, Who};
 
-use super::{ApiRequest, Mode, boundary};
+use super::{ApiRequest, Mode, boundary, secondary};
 use crate::{
     message::error::ApiError,
     state::{
@@ -113,8 +113,9 @@ fn trimmed_request(mounts: &MountTable, api: &ApiRequest) -> Option<Box<ApiReque
 /// The mount table that a request is decided on.
 pub(super) struct Resolved {
     mounts: Arc<MountTable>,
-    /// The request, if its path was trimmed or it belongs to the namespace of a token or lease.
+    /// The request, if its path was trimmed, its token is in a field, or it belongs to the namespace of a token or lease.
     moved: Option<Box<ApiRequest>>,
+    on_secondary: bool,
 }
 
 /// The table that serves a request.
@@ -138,14 +139,28 @@ pub(super) struct Routed<'a> {
     pub(super) mounts: &'a MountTable,
     pub(super) namespace: &'a Namespace,
     pub(super) target: Option<Target<'a>>,
+    /// The cluster is a DR secondary.
+    pub(super) on_secondary: bool,
     /// Also one that this version cannot serve.
     mount: Option<&'a Mount>,
 }
 
 /// Reads the mount table, and finds the namespace that the request belongs to.
-pub(super) async fn resolve(core: &Core, api: &ApiRequest) -> Result<Resolved, ApiError> {
+pub(super) async fn resolve(
+    core: &Core,
+    api: &ApiRequest,
+    on_secondary: bool,
+) -> Result<Resolved, ApiError> {
     let mounts = core.mounts().current(core.storage()).await?;
     core.audit().follow(mounts.audit.0, &mounts.audit.1);
+    if on_secondary {
+        let moved = secondary::with_token_from_field(api);
+        return Ok(Resolved {
+            mounts,
+            moved,
+            on_secondary,
+        });
+    }
     let trimmed = trimmed_request(&mounts, api);
     let api = trimmed.as_deref().unwrap_or(api);
     let mut moved = None;
@@ -156,7 +171,11 @@ pub(super) async fn resolve(core: &Core, api: &ApiRequest) -> Result<Resolved, A
         moved = Box::pin(boundary::moved(core, &mounts, api, (mount, inside))).await?;
     }
     let moved = moved.or(trimmed);
-    Ok(Resolved { mounts, moved })
+    Ok(Resolved {
+        mounts,
+        moved,
+        on_secondary,
+    })
 }
 
 impl Resolved {
@@ -200,6 +219,7 @@ impl Resolved {
             mounts,
             namespace,
             target,
+            on_secondary: self.on_secondary,
             mount: found.map(|(mount, _)| &**mount),
         })
     }

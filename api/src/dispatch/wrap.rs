@@ -22,6 +22,9 @@ impl Execution<'_> {
         made: &mut Made,
         batch: &mut Batch,
     ) -> Result<Option<Wrapped>, ApiError> {
+        if let Some(wrap_info) = made.wrap_info.take() {
+            return Ok(Some(*wrap_info));
+        }
         if let Some(again) = made.rewrapped.take() {
             let wrapped = self.wrap(&again.answer, &again.path, again.ttl, "", batch)?;
             return Ok(Some(wrapped));

@@ -95,9 +95,16 @@ impl Server {
         asks: Asks<'_>,
         until: Instant,
     ) -> Result<Admitted<'_>, ApiError> {
-        let facts = asks.facts;
+        let (facts, core) = (asks.facts, self.node.core());
+        if let Some(core) = &core
+            && facts.runs != Where::Here
+            && core.storage().barrier().dr_role().is_secondary()
+            && let Some(admitted) = Box::pin(self.admit_to_secondary(core, &asks, until)).await?
+        {
+            return Ok(admitted);
+        }
         if !asks.are_open(facts) {
-            if let (Some(core), Some(token)) = (self.node.core(), asks.token)
+            if let (Some(core), Some(token)) = (core, asks.token)
                 && let Some(caller) = self.living(core.tokens().recall(core.storage(), token))
             {
                 return self.known(core, caller, &asks, false);
@@ -122,7 +129,7 @@ impl Server {
             Room::Local
         };
         Ok(Admitted {
-            core: self.node.core(),
+            core,
             caller: None,
             room,
             held: false,
@@ -158,6 +165,10 @@ impl Server {
         let looked = place.hold(async {
             let core = self.core_in_time(until).await?;
             let (tokens, storage) = (core.tokens(), core.storage());
+            if storage.barrier().dr_role().is_secondary() {
+                // The node has just been unsealed. The pipeline knows which tokens a secondary accepts.
+                return Ok((core, None));
+            }
             // A login with an auth method, or something public of an engine, that this node has not heard of yet.
             let is_login = asks.path.contains(AUTH) && !asks.path.starts_with("auth/token/");
             if is_login || core.mounts().known().route(asks.path).is_none() {

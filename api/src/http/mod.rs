@@ -27,6 +27,7 @@ mod read;
 mod redirect;
 pub mod request;
 mod request_id;
+mod secondary;
 mod serve;
 mod settings;
 mod snapshot;

@@ -16,7 +16,7 @@ use super::{
     timeouts::hold,
 };
 use crate::{
-    dispatch::{self, ApiRequest, Facts, Mode},
+    dispatch::{self, ApiRequest, Facts, Mode, secondary},
     message::{
         error::{ApiError, is_unauthenticated},
         headers::{CONSISTENCY, OWN_ID, VAULT_INDEX},
@@ -119,7 +119,9 @@ impl Server {
         // What the leader should answer is answered here for who takes what this node knows: there may be no leader.
         let only_reads = facts.only_reads && facts.runs == Where::Anywhere;
         // The token has ended with an earlier copy of the request: this one is for its answer.
-        let is_over = self.from_follower && api.caller.is_none() && api.token.is_some();
+        let is_over = self.from_follower && api.caller.is_none() && api.token.is_some()
+            // A secondary admits every request without a caller.
+            && !core.storage().barrier().dr_role().is_secondary();
         let here = !is_over && (only_reads || (wanted.stale && !api.operation.is_write()));
         let leaders = if here && !wanted.stale && !self.from_follower && self.node.falls_behind() {
             Box::pin(self.read_at_leader(&api, &body)).await
@@ -170,14 +172,17 @@ impl Server {
         Ok(answer)
     }
 
-    /// Ends a request that was not admitted. One without a valid token counts against rate limit quotas and is audited.
+    /// Ends a request that was not admitted. One without a valid token, or that a DR secondary does not serve, counts against
+    /// rate limit quotas and is audited.
     pub(super) async fn reject(
         &self,
         head: Head,
         facts: Facts,
         error: ApiError,
     ) -> Result<Answer, ApiError> {
-        let has_no_token = is_unauthenticated(&error) || error == namespaces::not_found();
+        let has_no_token = is_unauthenticated(&error)
+            || error == namespaces::not_found()
+            || error == secondary::disabled();
         let Some(core) = self.node.core().filter(|_| has_no_token) else {
             return Err(error);
         };

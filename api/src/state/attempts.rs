@@ -1,4 +1,4 @@
-//! Root token generation and rekey attempts in progress. They exist only in the leader's memory.
+//! Token generation and rekey attempts in progress. They exist only in the leader's memory.
 
 use std::time::Instant;
 
@@ -53,6 +53,8 @@ impl Collection {
 #[derive(Default)]
 pub struct AllAttempts {
     pub(crate) root_token: Attempts<RootToken>,
+    /// To generate a DR operation token.
+    pub(crate) operation_token: Attempts<RootToken>,
     /// To replace the operators' key.
     pub(crate) shares: Attempts<Rekey>,
     /// To replace the root key.
@@ -63,6 +65,7 @@ impl AllAttempts {
     /// Ends them and wipes the shares: another node leads.
     pub async fn forget(&self) {
         self.root_token.forget().await;
+        self.operation_token.forget().await;
         self.shares.forget().await;
         self.root_key.forget().await;
     }
@@ -105,6 +108,8 @@ pub(crate) struct RootToken {
     pub(crate) cover: Cover,
     /// Whether all others shall end.
     pub(crate) revoke_others: bool,
+    /// Of the cluster's DR role when the attempt began.
+    pub(crate) generation: u64,
 }
 
 /// What the token is given out under.

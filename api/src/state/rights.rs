@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     message::error::ApiError,
-    ports::{Expect, StoreError, Timer},
+    ports::{Barrier, Expect, StoreError, Timer},
     storage::{Batch, Layer, StorageError},
 };
 
@@ -61,6 +61,20 @@ pub(crate) struct Standing {
 }
 
 impl Standing {
+    /// May do everything, whatever changes.
+    fn unlimited() -> Arc<Self> {
+        static ALL: LazyLock<Arc<Standing>> = LazyLock::new(|| {
+            Arc::new(Standing {
+                version: 0,
+                namespace: Namespace::default(),
+                acl: Arc::new(Acl::root()),
+                identity_policies: Vec::new(),
+                until_ms: 0,
+            })
+        });
+        Arc::clone(&ALL)
+    }
+
     /// What the token's policies call a full path that lies in `namespace`; `None`: it is out of their reach.
     pub(crate) fn path<'p>(&self, namespace: &Namespace, full: &'p str) -> Option<RequestPath<'p>> {
         let path = self.namespace.inside(full)?;
@@ -83,6 +97,25 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// The holder of a DR operation token, which has no stored entry. No policy limits it: only the gate of the secondary does.
+    pub(crate) fn dr_operator(barrier: &dyn Barrier, operation_token: &str) -> Self {
+        let entry = TokenEntry {
+            display_name: "dr-operation-token".to_owned(),
+            ..TokenEntry::default()
+        };
+        Self {
+            known: Remembered {
+                id: token::id(barrier, operation_token).into(),
+                stored_key: None,
+                mod_index: 0,
+                entry: Arc::new(entry),
+                is_large: false,
+                standing: Arc::default(),
+            },
+            standing: Standing::unlimited(),
+        }
+    }
+
     /// Whether the token may do `operation` at a local path of `namespace`, and has `rights` there.
     pub(crate) fn has(
         &self,
@@ -200,16 +233,7 @@ impl Core {
             return Ok(None);
         }
         if depends_on_nothing(&known.entry) {
-            static ALL: LazyLock<Arc<Standing>> = LazyLock::new(|| {
-                Arc::new(Standing {
-                    version: 0,
-                    namespace: Namespace::default(),
-                    acl: Arc::new(Acl::root()),
-                    identity_policies: Vec::new(),
-                    until_ms: 0,
-                })
-            });
-            return Ok(Some(Arc::clone(&ALL)));
+            return Ok(Some(Standing::unlimited()));
         }
         if let Some(standing) = known.standing.load_full()
             && standing.version == self.rights_version().await?

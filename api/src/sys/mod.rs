@@ -8,6 +8,7 @@ mod level;
 pub(crate) mod mounts;
 mod node;
 pub mod reference;
+mod replication;
 pub(crate) mod seal;
 mod system;
 mod table;
@@ -68,6 +69,7 @@ pub(crate) static TABLE: LazyLock<Endpoints<Sys>> = LazyLock::new(|| {
         cluster::import::endpoints(),
         cluster::verify::endpoints(),
         cluster::nodes::endpoints(),
+        replication::endpoints(),
         seal::shares::generate_root::endpoints(),
         seal::shares::rekey::endpoints(),
         changing_mounts(access::audits::endpoints()),

@@ -11,7 +11,10 @@ use zeroize::Zeroizing;
 
 use super::Node;
 use crate::{
-    message::{response::Answer, upload::Upload},
+    message::{
+        response::{Answer, Wrapped},
+        upload::Upload,
+    },
     ports::RequestId,
     state::{
         core::Core,
@@ -64,6 +67,8 @@ pub(crate) struct Made {
     pub(crate) token: Option<(String, Box<TokenEntry>)>,
     /// An answer that shall be wrapped instead of this one.
     pub(crate) rewrapped: Option<Rewrapped>,
+    /// A `wrap_info` that is returned as it is, with nothing stored behind it.
+    pub(crate) wrap_info: Option<Box<Wrapped>>,
     /// A response with a streamed body, which is returned instead of the handler's.
     pub(crate) stream: Option<Box<Answer>>,
 }
@@ -143,6 +148,11 @@ impl Sys {
     /// Has an earlier answer wrapped, as it was.
     pub(crate) fn rewraps(&self, answer: Text, path: String, ttl: u64) {
         self.made().rewrapped = Some(Rewrapped { answer, path, ttl });
+    }
+
+    /// Returns `wrap_info` instead of the handler's response. Its token is not a stored wrapping token.
+    pub(crate) fn returns_wrap_info(&self, wrap_info: Wrapped) {
+        self.made().wrap_info = Some(Box::new(wrap_info));
     }
 
     /// Returns `response`, whose body is streamed.

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::{
     Context, Failure,
-    options::{OnServer, Run, WithFormat, given},
+    options::{DrToken, OnServer, Run, WithFormat, given},
     output::{Format, Ordered, key_values, plain},
     secret,
 };
@@ -66,12 +66,16 @@ const CONFIG_FIELDS: &[(&str, &str)] = &[
 
 /// `operator raft autopilot get-config`.
 #[derive(Args)]
-pub(crate) struct GetConfig {}
+pub(crate) struct GetConfig {
+    #[command(flatten)]
+    dr_token: DrToken,
+}
 
 impl Run for GetConfig {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = cx
-            .api()?
+        let answer = self
+            .dr_token
+            .api(cx)?
             .get(CONFIGURATION)
             .map_err(|error| error.during("Error getting the autopilot configuration"))?
             .unwrap_or_default();
@@ -111,11 +115,15 @@ pub(crate) struct SetConfig {
     /// Disable automated upgrades, and treat nodes of a newer version like any other.
     #[arg(long, value_name = "BOOL")]
     disable_upgrade_migration: Option<bool>,
+    #[command(flatten)]
+    #[serde(skip)]
+    dr_token: DrToken,
 }
 
 impl Run for SetConfig {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        cx.api()?
+        self.dr_token
+            .api(cx)?
             .call(Method::PUT, CONFIGURATION, Some(&given(&self)))
             .map_err(|error| error.during("Error updating the autopilot configuration"))?;
         Ok(())
@@ -144,12 +152,16 @@ const SERVER_FIELDS: &[(&str, &str, &str)] = &[
 
 /// `operator raft autopilot state`.
 #[derive(Args)]
-pub(crate) struct State {}
+pub(crate) struct State {
+    #[command(flatten)]
+    dr_token: DrToken,
+}
 
 impl Run for State {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = cx
-            .api()?
+        let answer = self
+            .dr_token
+            .api(cx)?
             .get("sys/storage/raft/autopilot/state")
             .map_err(|error| error.during("Error checking autopilot state"))?
             .unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `operator generate-root`: a new root token out of recovery shares.
+//! `operator generate-root`: a new root token, or a DR operation token, out of recovery shares.
 //!
 //! It talks to `sys/generate-root/…`, which every server knows. The token never leaves the server in the clear: it comes encrypted by a
 //! PGP key, or under a one-time password, which `-decode` takes off on this machine.
@@ -17,11 +17,35 @@ use super::{
     pgp, secret,
 };
 
-const ATTEMPT: &str = "sys/generate-root/attempt";
+/// The kind of token that is generated.
+struct Kind {
+    attempt: &'static str,
+    update: &'static str,
+    /// The start of a sentence about it.
+    title: &'static str,
+    /// The command that starts a generation.
+    init: &'static str,
+}
+
+const ROOT: Kind = Kind {
+    attempt: "sys/generate-root/attempt",
+    update: "sys/generate-root/update",
+    title: "Root token",
+    init: "strongroom operator generate-root -init",
+};
+const DR_OPERATION: Kind = Kind {
+    attempt: "sys/replication/dr/secondary/generate-operation-token/attempt",
+    update: "sys/replication/dr/secondary/generate-operation-token/update",
+    title: "DR operation token",
+    init: "strongroom operator generate-root -dr-token -init",
+};
 
 /// `operator generate-root`.
 #[derive(Args)]
 pub(crate) struct GenerateRoot {
+    /// Generate a DR operation token on a DR secondary, instead of a root token. Pass it at every step.
+    #[arg(long)]
+    dr_token: bool,
     /// Start a root token generation; only one can be in progress.
     #[arg(long)]
     init: bool,
@@ -61,8 +85,13 @@ pub(crate) struct GenerateRoot {
 
 impl Run for GenerateRoot {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
+        if self.dr_token && self.revoke_others {
+            let why = "-revoke-others applies only to root tokens, not to -dr-token";
+            return Err(Failure::Local(why.to_owned()));
+        }
+        let kind = if self.dr_token { &DR_OPERATION } else { &ROOT };
         if self.generate_otp {
-            return generate_password(cx);
+            return generate_password(cx, kind);
         }
         let password = self.otp.unwrap_or_default();
         if let Some(encoded) = self.decode {
@@ -70,33 +99,44 @@ impl Run for GenerateRoot {
         }
         if self.cancel {
             cx.api()?
-                .call(Method::DELETE, ATTEMPT, None)
+                .call(Method::DELETE, kind.attempt, None)
                 .map_err(|error| error.during("Error canceling root token generation"))?;
-            return cx.print("Success! Root token generation canceled (if it was started)\n");
+            return cx.print(&format!(
+                "Success! {} generation canceled (if it was started)\n",
+                kind.title
+            ));
         }
         if self.init {
             let key = self.pgp_key.as_deref().map(pgp::read).transpose()?;
-            return begin(cx, &password, &key.unwrap_or_default(), self.revoke_others);
+            return begin(
+                cx,
+                kind,
+                &password,
+                &key.unwrap_or_default(),
+                self.revoke_others,
+            );
         }
         if self.status {
-            let status = status(&mut cx.api()?)?;
+            let status = status(&mut cx.api()?, kind)?;
             return print(cx, &status);
         }
-        give(cx, self.nonce.unwrap_or_default(), self.share)
+        give(cx, kind, self.nonce.unwrap_or_default(), self.share)
     }
 }
 
-fn status(api: &mut Api) -> Result<Value, Failure> {
+fn status(api: &mut Api, kind: &Kind) -> Result<Value, Failure> {
     let status = api
-        .get(ATTEMPT)
+        .get(kind.attempt)
         .map_err(|error| error.during("Error getting root generation status"))?;
     Ok(status.unwrap_or_default())
 }
 
 /// As long as the server's tokens are.
-fn generate_password(cx: &mut Context<'_>) -> Result<(), Failure> {
+fn generate_password(cx: &mut Context<'_>, kind: &Kind) -> Result<(), Failure> {
     let mut api = cx.api()?;
-    let length = status(&mut api)?.get("otp_length").and_then(Value::as_u64);
+    let length = status(&mut api, kind)?
+        .get("otp_length")
+        .and_then(Value::as_u64);
     let length = length.and_then(|length| usize::try_from(length).ok());
     let length = length.filter(|length| (1..=1024).contains(length));
     let length = length
@@ -118,6 +158,7 @@ fn print_one(cx: &mut Context<'_>, name: &str, text: &str) -> Result<(), Failure
 
 fn begin(
     cx: &mut Context<'_>,
+    kind: &Kind,
     password: &str,
     pgp_key: &str,
     revoke_others: bool,
@@ -129,7 +170,7 @@ fn begin(
     }
     let begun = cx
         .api()?
-        .call(Method::PUT, ATTEMPT, Some(&body))
+        .call(Method::PUT, kind.attempt, Some(&body))
         .map_err(|error| error.during("Error initializing root generation"))?
         .unwrap_or_default();
     if revoke_others && begun.get("revoke_others") != Some(&Value::Bool(true)) {
@@ -177,18 +218,23 @@ fn decode(cx: &mut Context<'_>, encoded: String, password: &str) -> Result<(), F
 }
 
 /// Gives one share to the generation in progress.
-fn give(cx: &mut Context<'_>, nonce: String, share: Option<String>) -> Result<(), Failure> {
+fn give(
+    cx: &mut Context<'_>,
+    kind: &Kind,
+    nonce: String,
+    share: Option<String>,
+) -> Result<(), Failure> {
     let mut api = cx.api()?;
     let status = if api.only_show {
         Value::Null
     } else {
-        status(&mut api)?
+        status(&mut api, kind)?
     };
     if status.get("started") == Some(&Value::Bool(false)) {
-        return Err(Failure::Local(
-            "No root generation is in progress. Start one by running \"strongroom operator generate-root -init\"."
-                .to_owned(),
-        ));
+        return Err(Failure::Local(format!(
+            "No root generation is in progress. Start one by running \"{}\".",
+            kind.init
+        )));
     }
     let running = status.get("nonce").map_or_else(String::new, plain);
     let asks = share.is_none() && cx.can_ask;
@@ -206,7 +252,7 @@ fn give(cx: &mut Context<'_>, nonce: String, share: Option<String>) -> Result<()
     };
     let body = json!({ "key": share.trim(), "nonce": nonce });
     let progress = api
-        .call(Method::PUT, "sys/generate-root/update", Some(&body))
+        .call(Method::PUT, kind.update, Some(&body))
         .map_err(|error| error.during("Error posting recovery share"))?
         .unwrap_or_default();
     print(cx, &progress)

@@ -142,6 +142,26 @@ pub(crate) struct ServerOptions {
     pub(crate) wrap_ttl: Option<String>,
 }
 
+/// `-dr-token`.
+#[derive(Args)]
+pub(crate) struct DrToken {
+    /// DR operation token, or batch token of the primary, to authorize the request on a DR secondary.
+    #[arg(long, value_name = "TOKEN")]
+    dr_token: Option<String>,
+}
+
+impl DrToken {
+    /// The server, with this token instead of the usual one if it was given.
+    pub(crate) fn api(&self, cx: &Context<'_>) -> Result<super::api::Api, Failure> {
+        let mut api = cx.api()?;
+        let token = self.dr_token.as_deref().map(str::trim);
+        if let Some(token) = token.filter(|token| !token.is_empty()) {
+            api.set_token(token.to_owned().into());
+        }
+        Ok(api)
+    }
+}
+
 /// A command that talks to a server.
 #[derive(Args)]
 pub(crate) struct OnServer<C: Args> {

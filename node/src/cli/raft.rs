@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{
     Context, Failure,
     autopilot::Autopilot,
-    options::{OnServer, Run, WithFormat},
+    options::{DrToken, OnServer, Run, WithFormat},
     output::{Format, key_values, plain, table},
     secret,
     snapshot::Snapshot,
@@ -95,6 +95,8 @@ struct Peer {
     /// The node_id of the node.
     #[arg(value_name = "SERVER-ID")]
     id: String,
+    #[command(flatten)]
+    dr_token: DrToken,
 }
 
 impl Peer {
@@ -107,7 +109,8 @@ impl Peer {
     ) -> Result<(), Failure> {
         let path = format!("sys/storage/raft/{what}");
         let body = json!({ "server_id": self.id.trim() });
-        cx.api()?
+        self.dr_token
+            .api(cx)?
             .call(Method::PUT, &path, Some(&body))
             .map_err(|error| error.during(during))?;
         cx.print(done)
@@ -161,12 +164,16 @@ impl Run for Demote {
 
 /// `operator raft list-peers`.
 #[derive(Args)]
-pub(crate) struct ListPeers {}
+pub(crate) struct ListPeers {
+    #[command(flatten)]
+    dr_token: DrToken,
+}
 
 impl Run for ListPeers {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
-        let answer = cx
-            .api()?
+        let answer = self
+            .dr_token
+            .api(cx)?
             .get("sys/storage/raft/configuration")
             .map_err(|error| error.during("Error reading the raft cluster configuration"))?
             .unwrap_or_default();

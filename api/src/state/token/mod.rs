@@ -80,6 +80,11 @@ pub(crate) fn new_token() -> Result<Zeroizing<String>, ApiError> {
     Ok(Zeroizing::new(format!("{PREFIX}{}", &*random)))
 }
 
+/// Whether `token` has the form of a batch token.
+pub(crate) fn is_batch(token: &str) -> bool {
+    token.starts_with(BATCH_PREFIX)
+}
+
 /// Makes the first root token, `wanted` if that is given, and the writes that store it.
 pub(crate) fn new_root(
     barrier: &dyn Barrier,

@@ -1,11 +1,11 @@
-//! What `vault debug` and `vault operator usage` read about features that Strongroom does not have: replication between clusters, client
-//! counting, and Go's profiler. The first two respond as Vault Community does, where they are disabled.
+//! What `vault debug` and `vault operator usage` read about features that Strongroom does not have: client counting and Go's
+//! profiler. The first responds as Vault Community does, where it is disabled.
 
 use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strongroom_kit::{Answer, Any, Data, Endpoint, Failure, Unsupported, Where, read};
+use strongroom_kit::{Answer, Any, Endpoint, Failure, Unsupported, read};
 
 use crate::{
     state::token,
@@ -17,22 +17,10 @@ const NOT_COUNTED: &str = "clients are not counted";
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     vec![
-        read("replication/status",         replication, "Reports that replication between clusters is disabled").for_anybody().runs(Where::Here),
         read("pprof/{*profile}",           profile,     "Returns an error: there are no Go profiles").unlisted(),
         read("internal/counters/activity", activity,    "Returns an empty usage report, because clients are not counted").gives::<ActivityResponse>()
             .unsupported(&[Unsupported::ignored("current_billing_period", NOT_COUNTED), Unsupported::ignored("limit_namespaces", NOT_COUNTED)]),
     ]
-}
-
-#[derive(Serialize, JsonSchema)]
-struct ReplicationResponse {
-    /// Always `disabled`.
-    mode: &'static str,
-}
-
-/// `vault debug` stops collecting everything at the first error from here.
-async fn replication(_: At<'_>, (): ()) -> Result<Data<ReplicationResponse>, Failure> {
-    Ok(Data(ReplicationResponse { mode: "disabled" }))
 }
 
 /// `vault debug` records this error in its index and continues. It would retry a 5xx.

@@ -98,6 +98,9 @@ impl Session {
                 line = self.lines.recv() => return line,
             }
             let core = self.node.core()?;
+            if core.storage().barrier().dr_role().is_secondary() {
+                return None;
+            }
             let caller = core.holder(&self.token, self.node.now_ms()).await.ok()??;
             if !caller.has(&namespaces::ROOT, PATH, Operation::Read, Rights::READ) {
                 return None;

@@ -13,7 +13,10 @@ use zeroize::Zeroizing;
 use super::shares::{decode, rekey::under_pgp, sharing};
 use crate::{
     message::{VERSION, fields::boolean, pgp::PgpKey, response::object},
-    ports::{InitRequest, JoinRequest, LeaderStatus, Role, SealStatus, Sharing, UnsealStep},
+    ports::{
+        InitRequest, JoinRequest, LeaderStatus, Role, SealStatus, Sharing, UnsealStep,
+        replication::DrMode,
+    },
     state::{rewrap, token::time},
     sys::{At, Sys},
 };
@@ -33,6 +36,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         read ("ha-status",                   ha_status,          "Lists the nodes of the cluster with their addresses and versions").runs(Leader),
         read ("key-status",                  key_status,         "Returns the term, installation time and encryption count of the active barrier key"),
         read ("storage/raft/configuration",  raft_configuration, "Lists the Raft peers and whether each is a voter").runs(Leader),
+        write("storage/raft/configuration",  raft_configuration, "Lists the Raft peers; on a DR secondary, the body can carry `dr_operation_token`").only_reads().runs(Leader),
     ]
 }
 
@@ -414,7 +418,8 @@ struct Codes {
     activecode: String,
     /// The status code for a node whose storage is damaged. Defaults to `sealedcode`.
     damagedcode: String,
-    /// Accepted for compatibility with Vault. It has no effect, because there are no DR secondaries.
+    /// The status code for every healthy node of a DR secondary.
+    #[schemars(extend("default" = "472"))]
     drsecondarycode: String,
     /// The status code for a node that has no leader, or that is waiting to be promoted during an upgrade.
     #[schemars(extend("default" = "474"))]
@@ -471,9 +476,11 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     };
     let seal_fails = || node.unseal_trial().is_some_and(|tried| tried.why.is_some());
     let could_not_unseal = could_not_unseal.filter(|_| seal_fails());
-    for unused in [&wanted.drsecondarycode, &wanted.performancestandbycode] {
-        code(unused, 200)?;
-    }
+    let dr_secondary = code(&wanted.drsecondarycode, 472)?;
+    code(&wanted.performancestandbycode, 200)?;
+    let dr_mode = node
+        .core()
+        .map(|core| core.storage().barrier().dr_role().mode);
     let standby_ok = wanted.standbyok.as_deref();
     let standby_ok = standby_ok.is_some_and(|value| boolean(value) != Some(false));
     let is_cut_off = status.initialized && !status.sealed && !node.has_leader();
@@ -492,6 +499,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         (true, false) if awaits_promotion => cut_off,
         (true, false) => match could_not_unseal {
             Some(code) => code,
+            None if dr_mode == Some(DrMode::Secondary) => dr_secondary,
             None if standby && !standby_ok => standby_code,
             None => active,
         },
@@ -501,13 +509,19 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     } else {
         "unknown"
     };
+    let dr_mode = match dr_mode {
+        Some(DrMode::Primary) if !status.sealed => "primary",
+        Some(DrMode::Secondary) if !status.sealed => "secondary",
+        Some(_) => replication,
+        None => "unknown",
+    };
     let mut body = object(&json!({
         "initialized": status.initialized,
         "sealed": status.sealed,
         "standby": standby,
         "performance_standby": false,
         "replication_performance_mode": replication,
-        "replication_dr_mode": replication,
+        "replication_dr_mode": dr_mode,
         "server_time_utc": node.now_ms() / 1000,
         "version": VERSION,
         "enterprise": false,

@@ -2,6 +2,7 @@
 //!
 //! The ciphers here hide nothing; they bind a value to its path, which is what the API relies on.
 
+pub(crate) mod dr;
 pub(crate) mod lab;
 mod seal_report;
 pub(crate) mod wait;
@@ -35,6 +36,7 @@ use strongroom_api::{
         KeyStatus, KeysInUse, LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Node,
         PeerChange, Remembered, Role, SealKeyStatus, SealStatus, SealWrap, Sharing, SnapshotError,
         Store, StoreError, StoredBatch, Stream, UnsealTrial, Versioned, Visit, Vitals, Watch,
+        replication::{DrReplication, DrRole},
     },
     request_id::RequestId,
     storage::StorageError,
@@ -154,6 +156,7 @@ pub(crate) struct Cluster {
     sets: AtomicUsize,
     /// Calls of [`Store::get`].
     pub(crate) value_reads: AtomicUsize,
+    pub(crate) dr: dr::TestDr,
     /// See [`Cluster::set_impatient`].
     impatient: AtomicBool,
     nodes: Mutex<Vec<Weak<TestNode>>>,
@@ -218,6 +221,7 @@ impl Cluster {
             restored: Mutex::default(),
             sets: AtomicUsize::new(0),
             value_reads: AtomicUsize::new(0),
+            dr: dr::TestDr::default(),
             impatient: AtomicBool::new(false),
             nodes: Mutex::default(),
         });
@@ -415,6 +419,7 @@ impl Store for TestStore {
         if let Some((_, lags)) = &*self.cluster.lags.lock().unwrap() {
             lags.store(false, Ordering::SeqCst);
         }
+        self.cluster.dr.linearize();
         Ok(())
     }
 
@@ -677,6 +682,15 @@ impl Barrier for TestBarrier {
         Some((KEYRING.to_vec(), Expect::ModIndex(self.keys_in_use().since)))
     }
 
+    fn dr_role(&self) -> DrRole {
+        self.0.dr.role()
+    }
+
+    async fn catch_up(&self) -> Result<(), BarrierError> {
+        self.0.dr.catch_up();
+        Ok(())
+    }
+
     fn keys_in_use(&self) -> KeysInUse {
         *self.0.keys_in_use.lock().unwrap()
     }
@@ -856,6 +870,10 @@ impl Node for TestNode {
     fn core(&self) -> Option<Arc<Core>> {
         let serves = self.initialized.load(Ordering::SeqCst) && !self.sealed.load(Ordering::SeqCst);
         serves.then(|| Arc::clone(&self.core))
+    }
+
+    fn dr(&self) -> Option<&dyn DrReplication> {
+        Some(&self.cluster.dr)
     }
 
     fn role(&self) -> Role {

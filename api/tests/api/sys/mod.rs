@@ -8,6 +8,7 @@ mod monitor;
 mod namespaces;
 mod quotas;
 mod reference;
+mod replication;
 mod rights;
 mod second_factor;
 mod vault_clients;

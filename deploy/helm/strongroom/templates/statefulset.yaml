@@ -122,16 +122,17 @@ spec:
             httpGet:
               scheme: HTTPS
               port: https
-              path: /v1/sys/health?standbyok=true&sealedcode=200&uninitcode=200&removedcode=200&haunhealthycode=200
+              path: /v1/sys/health?standbyok=true&sealedcode=200&uninitcode=200&removedcode=200&haunhealthycode=200&drsecondarycode=200
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
           # Ready means unsealed and in contact with a leader. A node fails this probe as soon as it begins to shut down.
+          # The nodes of a DR secondary are ready too: a rolling update waits for that, and operators reach them through the service.
           readinessProbe:
             httpGet:
               scheme: HTTPS
               port: https
-              path: /v1/sys/health?standbyok=true
+              path: /v1/sys/health?standbyok=true&drsecondarycode=200
             periodSeconds: 1
             timeoutSeconds: 2
             failureThreshold: 2

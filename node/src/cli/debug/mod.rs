@@ -308,6 +308,7 @@ fn read(api: &mut Api, path: &str) -> Result<Value, ApiError> {
     let statuses: &[&str] = match path {
         "sys/health" => &[
             "standbycode",
+            "drsecondarycode",
             "performancestandbycode",
             "sealedcode",
             "uninitcode",

@@ -1,4 +1,5 @@
-//! `sys/generate-root-token/…` and the older `sys/generate-root/…`: shares make a root token.
+//! `sys/generate-root-token/…` and the older `sys/generate-root/…`: shares make a root token. On a DR secondary, the same steps at
+//! `sys/replication/dr/secondary/generate-operation-token/…` make a DR operation token.
 //!
 //! In: shares, and a one-time password or an operator's PGP key. Out: a new root token, each byte XORed with the password's, or encrypted by
 //! the key, so that the answer alone is worth nothing.
@@ -15,24 +16,28 @@ use base64::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Data, Endpoint, Failure, Plain, Secret, Where, delete, encoding, made, read, write,
+    Data, Endpoint, Failure, Plain, Secret, Unsupported, Where, delete, encoding, made, read, write,
 };
+use tokio::sync::MutexGuard;
 use zeroize::Zeroizing;
 
-use super::{At, Share, enter};
+use super::{At, Share};
 use crate::{
     message::pgp::PgpKey,
     state::{
-        attempts::{Attempts, Cover, RootToken, State},
+        attempts::{Cover, RootToken, State},
         token::{self, TOKEN_LEN},
     },
     storage::Batch,
-    sys::Sys,
+    sys::{Sys, replication},
 };
 
-/// The first answers with an envelope, as clients of OpenBao from 2.6 on use it; the second without, as all others do.
-pub(super) const PATHS: &[&str] = &["sys/generate-root-token/", "sys/generate-root/"];
-const WHAT: &str = "root generation";
+/// The first answers with an envelope, as clients of OpenBao from 2.6 on use it; the others without.
+pub(super) const PATHS: &[&str] = &[
+    "sys/generate-root-token/",
+    "sys/generate-root/",
+    "sys/replication/dr/secondary/generate-operation-token/",
+];
 
 // A share that was found to be wrong would be the first of the next set: not to be carried out again.
 #[rustfmt::skip]
@@ -47,6 +52,11 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         write ("generate-root/attempt",       begin_old,  "Starts a root token generation").once(),
         delete("generate-root/attempt",       cancel,     "Cancels the current root token generation"),
         write ("generate-root/update",        add_old,    "Submits a recovery or unseal key share; the last required share returns the encoded root token").once(),
+        read  ("replication/dr/secondary/generate-operation-token/attempt", shown_old, "Returns the progress of the current DR operation token generation"),
+        write ("replication/dr/secondary/generate-operation-token/attempt", begin_dr,  "Starts a DR operation token generation on a DR secondary").once()
+            .unsupported(&[Unsupported::refused("revoke_others", "it applies only to root tokens")]),
+        delete("replication/dr/secondary/generate-operation-token/attempt", cancel,    "Cancels the current DR operation token generation"),
+        write ("replication/dr/secondary/generate-operation-token/update",  add_old,   "Submits a recovery or unseal key share; the last required share returns the encoded DR operation token").once(),
     ];
     let mut all: Vec<_> = all.into_iter().map(|endpoint| endpoint.for_either().runs(Leader)).collect();
     all.push(write("decode-token", decode, "Decodes an encoded root token with its one-time password").for_anybody().only_reads());
@@ -73,14 +83,56 @@ impl Cover {
     }
 }
 
-fn attempts(cx: At<'_>) -> Result<&Attempts<RootToken>, Failure> {
-    Ok(&cx.engine.core()?.attempts().root_token)
+/// Whether the request is about a DR operation token.
+fn is_dr(cx: At<'_>) -> bool {
+    cx.request.path.starts_with("replication/")
+}
+
+/// The name of the procedure in errors.
+fn what(cx: At<'_>) -> &'static str {
+    if is_dr(cx) {
+        "DR operation token generation"
+    } else {
+        "root generation"
+    }
+}
+
+/// As [`super::enter`]; also requires a secondary for a DR operation token.
+async fn enter(cx: At<'_>) -> Result<bool, Failure> {
+    let with_token = super::enter(cx).await?;
+    let role = cx.engine.core()?.storage().barrier().dr_role();
+    if is_dr(cx) && !role.is_secondary() {
+        return Err(Failure::bad(
+            "a DR operation token can be generated only on a DR secondary",
+        ));
+    }
+    Ok(with_token)
+}
+
+fn generation(cx: At<'_>) -> Result<u64, Failure> {
+    Ok(cx.engine.core()?.storage().barrier().dr_role().generation)
+}
+
+/// Locks the attempt of the request's kind. One that began before the cluster became a secondary, or stopped being one, is discarded.
+async fn lock(cx: At<'_>) -> Result<MutexGuard<'_, State<RootToken>>, Failure> {
+    let all = cx.engine.core()?.attempts();
+    let attempts = if is_dr(cx) {
+        &all.operation_token
+    } else {
+        &all.root_token
+    };
+    let mut state = attempts.0.lock().await;
+    let current = generation(cx)?;
+    state
+        .attempt
+        .take_if(|attempt| attempt.wanted.generation != current);
+    Ok(state)
 }
 
 async fn shown(cx: At<'_>, (): ()) -> Result<Data<Shown>, Failure> {
     enter(cx).await?;
     let needed = super::needed(cx).await?;
-    let state = attempts(cx)?.0.lock().await;
+    let state = lock(cx).await?;
     Ok(Data(Shown::of(&state, needed)))
 }
 
@@ -92,8 +144,8 @@ async fn shown_old(cx: At<'_>, (): ()) -> Result<Plain<Shown>, Failure> {
 
 async fn cancel(cx: At<'_>, (): ()) -> Result<(), Failure> {
     let with_token = enter(cx).await?;
-    let mut state = attempts(cx)?.0.lock().await;
-    state.may_touch(with_token, WHAT)?;
+    let mut state = lock(cx).await?;
+    state.may_touch(with_token, what(cx))?;
     state.attempt = None;
     Ok(())
 }
@@ -116,12 +168,13 @@ async fn begin(cx: At<'_>, wanted: Begin) -> Result<Data<Shown>, Failure> {
         let key = PgpKey::read(&wanted.pgp_key, cx.request.now_ms).await?;
         (Cover::Key(Box::new(key)), String::new())
     };
-    let mut state = attempts(cx)?.0.lock().await;
-    state.may_begin(with_token, WHAT)?;
+    let mut state = lock(cx).await?;
+    state.may_begin(with_token, what(cx))?;
     let revoke_others = wanted.revoke_others;
     let wanted = RootToken {
         cover,
         revoke_others,
+        generation: generation(cx)?,
     };
     state.begin(cx, with_token, wanted);
     Ok(Data(Shown {
@@ -136,20 +189,29 @@ async fn begin_old(cx: At<'_>, wanted: Begin) -> Result<Plain<Shown>, Failure> {
         .map(|Data(shown)| Plain(shown.for_old()))
 }
 
+async fn begin_dr(cx: At<'_>, wanted: BeginDr) -> Result<Plain<Shown>, Failure> {
+    let wanted = Begin {
+        otp: wanted.otp,
+        pgp_key: wanted.pgp_key,
+        revoke_others: false,
+    };
+    begin_old(cx, wanted).await
+}
+
 /// Takes a share; with the last one that is needed, makes the token.
 async fn add(cx: At<'_>, given: Share) -> Result<Data<Shown>, Failure> {
     let with_token = enter(cx).await?;
     let needed = super::needed(cx).await?;
-    let mut state = attempts(cx)?.0.lock().await;
-    state.may_touch(with_token, WHAT)?;
+    let mut state = lock(cx).await?;
+    state.may_touch(with_token, what(cx))?;
     let share = given.decode(needed)?;
-    let attempt = state.open(&given.nonce, WHAT)?;
+    let attempt = state.open(&given.nonce, what(cx))?;
     // Taken out: should the caller go away meanwhile, they are used up.
     let Some(shares) = attempt.collected.take(share, needed) else {
         return Ok(Data(Shown::of(&state, needed)));
     };
     let made = make_token(cx, &shares, &attempt.wanted).await;
-    let encoded_token = state.settle(cx, shares, made, WHAT)?;
+    let encoded_token = state.settle(cx, shares, made, what(cx))?;
     let shown = Shown {
         progress: needed,
         complete: true,
@@ -178,10 +240,20 @@ struct Begin {
     revoke_others: bool,
 }
 
-/// The status of a root token generation.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct BeginDr {
+    /// The one-time password that encodes the new token, `otp_length` characters long. If both this and `pgp_key` are empty, the server
+    /// generates one.
+    otp: Secret,
+    /// A base64-encoded PGP public key that encrypts the new token. Ignored if `otp` is set.
+    pgp_key: String,
+}
+
+/// The status of a token generation.
 #[derive(Default, Serialize, JsonSchema)]
 struct Shown {
-    /// Whether a root token generation is in progress.
+    /// Whether a token generation is in progress.
     started: bool,
     /// The nonce of the attempt, which must be sent with each share. Empty if no attempt is in progress.
     nonce: String,
@@ -189,12 +261,12 @@ struct Shown {
     progress: usize,
     /// The number of shares required.
     required: usize,
-    /// Whether the root token has been generated.
+    /// Whether the token has been generated.
     complete: bool,
-    /// Older name of `encoded_token`, returned only by `sys/generate-root`.
+    /// Older name of `encoded_token`, not returned by `sys/generate-root-token`.
     #[serde(skip_serializing_if = "Option::is_none")]
     encoded_root_token: Option<String>,
-    /// The new root token, encoded with the one-time password or encrypted with the PGP key. Empty until the generation is complete.
+    /// The new token, encoded with the one-time password or encrypted with the PGP key. Empty until the generation is complete.
     encoded_token: String,
     /// The fingerprint of the PGP key. Empty if a one-time password is used.
     pgp_fingerprint: String,
@@ -230,7 +302,7 @@ impl Shown {
     }
 }
 
-/// Makes and stores a root token, and gives it back hidden; `None` if the shares are wrong.
+/// Makes and stores the token, and gives it back hidden; `None` if the shares are wrong.
 async fn make_token(
     cx: At<'_>,
     shares: &[Zeroizing<Vec<u8>>],
@@ -239,6 +311,16 @@ async fn make_token(
     let (sys, core) = (cx.engine, cx.engine.core()?);
     if !sys.node.is_recovery_key(shares).await? {
         return Ok(None);
+    }
+    if is_dr(cx) {
+        let token = token::new_token()?;
+        let hidden = wanted.cover.hide(&token)?;
+        replication::dr(sys)?
+            .add_operation_token(&token, sys.deadline)
+            .await?;
+        sys.mark_changed();
+        tracing::info!("generated a DR operation token from key shares");
+        return Ok(Some(hidden));
     }
     let storage = core.storage();
     let mut batch = Batch::default();

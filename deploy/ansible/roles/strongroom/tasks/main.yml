@@ -54,7 +54,7 @@
         state: "{{ 'restarted' if [strongroom_installed, strongroom_tls, strongroom_pin, strongroom_config, strongroom_unit] | select('changed') | list else 'started' }}"
     - name: Wait until the node is healthy or awaits initialization
       ansible.builtin.uri:
-        url: "https://{{ strongroom_host | default(inventory_hostname) }}:{{ strongroom_port | default(8200) }}/v1/sys/health?standbyok=true&uninitcode=200"
+        url: "https://{{ strongroom_host | default(inventory_hostname) }}:{{ strongroom_port | default(8200) }}/v1/sys/health?standbyok=true&uninitcode=200&drsecondarycode=200"
         ca_path: "{{ strongroom_config_dir }}/tls/ca.pem"
       register: strongroom_health
       until: strongroom_health.status == 200

@@ -1,0 +1,213 @@
+//! The gate of a DR secondary: which endpoints it serves, and to whom.
+//!
+//! Invariants
+//! - An endpoint that is not listed here is refused, whatever the token.
+//! - Only a DR operation token or a batch token authenticates. An operation token's caller exists only inside the pipeline, which checks
+//!   the token against the current keyring for every request.
+
+use std::net::IpAddr;
+
+use serde_json::{Map, Value};
+use strongroom_kit::{Fields, Operation, Rights, Where, encoding};
+use zeroize::Zeroizing;
+
+use super::{ApiRequest, route::Routed};
+use crate::{
+    message::error::ApiError,
+    ports::replication::{DISABLED_ON_SECONDARY, DrMode},
+    state::{core::Core, rights::Caller, token},
+    sys::{self, Node},
+};
+
+/// The request field that can carry the token instead of a header.
+const TOKEN_FIELD: &str = "dr_operation_token";
+
+/// Patterns below `sys/` that need no token, besides those that a node serves while it is sealed.
+const OPEN: &[&str] = &[
+    "replication/dr/secondary/generate-operation-token/attempt",
+    "replication/dr/secondary/generate-operation-token/update",
+    "storage/raft/bootstrap/answer",
+    "storage/raft/bootstrap/challenge",
+];
+
+/// Patterns below `sys/` that operators may use. None of them changes replicated data or returns a secret from it.
+const FOR_OPERATORS: &[&str] = &[
+    "ha-status",
+    "key-status",
+    "loggers",
+    "loggers/{name}",
+    "metrics",
+    "nodes",
+    "nodes/{name}",
+    "nodes/{name}/restart-check",
+    "nodes/{name}/unseal-trial",
+    "replication/dr/secondary/disable",
+    "replication/dr/secondary/generate-public-key",
+    "replication/dr/secondary/merkle-check",
+    "replication/dr/secondary/operation-token/delete",
+    "replication/dr/secondary/promote",
+    "replication/dr/secondary/recover",
+    "replication/dr/secondary/reindex",
+    "replication/dr/secondary/update-primary",
+    "rotate/cluster-ca",
+    "rotate/root",
+    "rotate/seal",
+    "seal",
+    "sealwrap/keys",
+    "sealwrap/rewrap",
+    "step-down",
+    "storage/raft/autopilot/configuration",
+    "storage/raft/autopilot/state",
+    "storage/raft/backup/config",
+    "storage/raft/backup/location",
+    "storage/raft/backup/location/{name}",
+    "storage/raft/backup/status",
+    "storage/raft/configuration",
+    "storage/raft/demote",
+    "storage/raft/feature-level",
+    "storage/raft/promote",
+    "storage/raft/remove-peer",
+    "storage/raft/snapshot-auto/config",
+    "storage/raft/snapshot-auto/config/{name}",
+    "storage/raft/snapshot-auto/location",
+    "storage/raft/snapshot-auto/location/{name}",
+    "storage/raft/snapshot-auto/status/{name}",
+    "storage/raft/verify",
+    "version-history",
+];
+
+/// To whom a secondary serves an endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    Anybody,
+    Operator,
+    Nobody,
+}
+
+/// `path` is the full path, so nothing in a child namespace is served.
+pub(crate) fn access(operation: Operation, path: &str) -> Access {
+    let inside = path.strip_prefix("sys/");
+    let Some(row) = inside.and_then(|inside| sys::TABLE.row(operation, inside).ok()) else {
+        return Access::Nobody;
+    };
+    let saves_snapshot = operation == Operation::Read && row.pattern == "storage/raft/snapshot";
+    if row.runs == Where::Here || OPEN.contains(&row.pattern) {
+        Access::Anybody
+    } else if saves_snapshot || FOR_OPERATORS.contains(&row.pattern) {
+        Access::Operator
+    } else {
+        Access::Nobody
+    }
+}
+
+/// The error for what a secondary does not serve.
+pub(crate) fn disabled() -> ApiError {
+    ApiError::bad(DISABLED_ON_SECONDARY)
+}
+
+/// Whether the cluster is a secondary according to this node's applied state.
+pub(super) async fn applies(core: &Core, api: &ApiRequest) -> Result<bool, ApiError> {
+    let barrier = core.storage().barrier();
+    if barrier.dr_role().mode == DrMode::Disabled {
+        return Ok(false);
+    }
+    // A primary's node that cannot open a new keyring must still report metrics, step down and seal.
+    if let Err(error) = barrier.catch_up().await
+        && (barrier.dr_role().is_secondary() || access(api.operation, &api.path) == Access::Nobody)
+    {
+        return Err(error.into());
+    }
+    Ok(barrier.dr_role().is_secondary())
+}
+
+/// The request with [`TOKEN_FIELD`] as its token, which is what policies, handlers and audit devices then see. `None` without the field.
+pub(super) fn with_token_from_field(api: &ApiRequest) -> Option<Box<ApiRequest>> {
+    let field = api.fields.get(TOKEN_FIELD)?;
+    let token = field.as_str().map(encoding::trimmed);
+    let token = token.filter(|token| !token.is_empty() && api.operation.has_body());
+    let token = token.map(|token| Zeroizing::new(token.to_owned()));
+    let others = api.fields.iter().filter(|(name, _)| *name != TOKEN_FIELD);
+    let others: Map<String, Value> = others
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
+    Some(Box::new(ApiRequest {
+        token: token.or_else(|| api.token.clone()),
+        caller: None,
+        fields: Fields::from(others),
+        ..api.clone()
+    }))
+}
+
+/// Why the request is refused before its token is looked up.
+pub(super) fn refusal(routed: &Routed<'_>) -> Option<ApiError> {
+    let api = routed.api;
+    if !routed.on_secondary {
+        None
+    } else if access(api.operation, &api.path) == Access::Nobody {
+        Some(disabled())
+    } else if api.wrap_ttl.is_some() {
+        Some(ApiError::BadRequest(format!(
+            "{DISABLED_ON_SECONDARY}: responses cannot be wrapped"
+        )))
+    } else {
+        None
+    }
+}
+
+/// Whether `token` is a DR operation token according to the keyring that this node uses.
+pub(crate) fn is_operation_token(node: &dyn Node, token: &str) -> bool {
+    node.dr().is_some_and(|dr| dr.is_operation_token(token))
+}
+
+/// The holder of `token`, if a secondary accepts it from `client`.
+pub(crate) async fn operator(
+    node: &dyn Node,
+    core: &Core,
+    token: &str,
+    client: IpAddr,
+) -> Result<Option<Caller>, ApiError> {
+    if is_operation_token(node, token) {
+        return Ok(Some(Caller::dr_operator(core.storage().barrier(), token)));
+    }
+    if !token::is_batch(token) {
+        return Ok(None);
+    }
+    let caller = core.holder(token, node.now_ms()).await?;
+    Ok(caller.filter(|caller| caller.known.entry.is_batch && caller.known.entry.is_for(client)))
+}
+
+/// The error for any other token.
+pub(super) fn not_an_operator() -> ApiError {
+    let why = "permission denied: a DR secondary accepts only a DR operation token or a valid batch token of its primary";
+    ApiError::DeniedBecause(why.to_owned())
+}
+
+/// The capabilities that a policy gives, with `sudo` where a secondary does not require it.
+pub(super) fn rights(routed: &Routed<'_>, granted: Rights) -> Rights {
+    if routed.on_secondary && routed.api.path.starts_with("sys/replication/dr/secondary/") {
+        granted.and(Rights::SUDO)
+    } else {
+        granted
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use strongroom_kit::Who;
+
+    use super::*;
+
+    #[test]
+    fn every_listed_pattern_is_an_endpoint_that_needs_a_token_or_not_as_listed() {
+        for (patterns, is_open) in [(OPEN, true), (FOR_OPERATORS, false)] {
+            for pattern in patterns {
+                let rows = sys::TABLE.rows().filter(|row| row.pattern == *pattern);
+                let open: Vec<_> = rows
+                    .map(|row| !matches!(row.who, Who::Capable | Who::Sudo))
+                    .collect();
+                assert!(open.contains(&is_open), "{pattern}");
+                assert!(!open.contains(&!is_open), "{pattern}");
+            }
+        }
+    }
+}

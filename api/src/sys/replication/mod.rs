@@ -1,0 +1,59 @@
+//! `sys/replication/…`: disaster recovery (DR) replication.
+//!
+//! The node validates the mode and the input, and commits each change itself. What a secondary serves, and to whom, is decided in
+//! `dispatch/secondary.rs`. Operation tokens are generated in `seal/shares/generate_root.rs`.
+
+mod primary;
+mod secondary;
+mod status;
+
+use strongroom_kit::{Answer, Any, Endpoint, Failure, read, write};
+
+use super::{At, Sys};
+use crate::ports::replication::DrReplication;
+
+#[rustfmt::skip]
+pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
+    const NO_INDEX: &str = "Returns an error: replication has no Merkle index";
+    const NO_PERFORMANCE: &str = "Returns an error: there is no performance replication";
+    let absent = [
+        write("replication/reindex",                   no_index,       NO_INDEX).sudo(),
+        write("replication/recover",                   no_index,       NO_INDEX),
+        write("replication/merkle-check",              no_index,       NO_INDEX),
+        write("replication/dr/secondary/reindex",      no_index,       NO_INDEX),
+        write("replication/dr/secondary/recover",      no_index,       NO_INDEX),
+        write("replication/dr/secondary/merkle-check", no_index,       NO_INDEX),
+        read ("replication/performance/{+path}",       no_performance, NO_PERFORMANCE),
+        write("replication/performance/{+path}",       no_performance, NO_PERFORMANCE).sudo(),
+    ];
+    let absent = absent.into_iter().map(Endpoint::unlisted).collect();
+    let parts = [status::endpoints(), primary::endpoints(), secondary::endpoints(), absent];
+    parts.into_iter().flatten().collect()
+}
+
+/// The node's DR replication.
+pub(super) fn dr(sys: &Sys) -> Result<&dyn DrReplication, Failure> {
+    let dr = sys.node.dr();
+    dr.ok_or_else(|| Failure::bad("this node does not support DR replication"))
+}
+
+/// The response to a change that the node has committed.
+fn changed(sys: &Sys, warnings: Vec<String>) -> Answer {
+    sys.mark_changed();
+    Answer {
+        warnings,
+        ..Answer::default()
+    }
+}
+
+async fn no_index(_: At<'_>, _: Any) -> Result<(), Failure> {
+    Err(Failure::bad(
+        "replication has no Merkle index to check or rebuild: a secondary that cannot resume gets a full copy automatically; see sys/replication/dr/status",
+    ))
+}
+
+async fn no_performance(_: At<'_>, _: Any) -> Result<(), Failure> {
+    Err(Failure::bad(
+        "performance replication is not supported; for disaster recovery, see sys/replication/dr",
+    ))
+}

@@ -1,0 +1,118 @@
+//! `sys/replication/dr/primary/…`.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{Answer, Endpoint, Failure, Seconds, Secret, Where, encoding, write};
+
+use super::{changed, dr};
+use crate::{
+    message::response::Wrapped,
+    ports::replication::SecondaryTokenRequest,
+    state::token,
+    sys::{At, Sys},
+};
+
+/// Seconds within which an activation token must be used, by default.
+const DEFAULT_TTL: u64 = 30 * 60;
+
+#[rustfmt::skip]
+pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
+    let all = [
+        write("replication/dr/primary/enable",           enable,          "Makes the cluster a DR primary"),
+        write("replication/dr/primary/disable",          disable,         "Ends DR replication on a primary, and forgets its secondaries"),
+        write("replication/dr/primary/demote",           demote,          "Makes a DR primary a secondary, which stops serving clients at once"),
+        write("replication/dr/primary/secondary-token",  secondary_token, "Issues a single-use activation token, which grants a secondary a copy of all data").gives::<TokenResponse>(),
+        write("replication/dr/primary/revoke-secondary", revoke,          "Disconnects a secondary, and invalidates its credentials or its activation token"),
+    ];
+    all.into_iter().map(|endpoint| endpoint.runs(Where::Leader).sudo().once()).collect()
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct EnableRequest {
+    /// The address that secondaries connect to, such as that of a TCP load balancer in front of the cluster port. Defaults to the
+    /// `cluster_addr` of every node.
+    primary_cluster_addr: String,
+}
+
+async fn enable(cx: At<'_>, request: EnableRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    dr(sys)?
+        .enable_primary(&request.primary_cluster_addr, sys.deadline)
+        .await?;
+    Ok(changed(sys, Vec::new()))
+}
+
+async fn disable(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    dr(sys)?.disable_primary(sys.deadline).await?;
+    Ok(changed(sys, Vec::new()))
+}
+
+async fn demote(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    dr(sys)?.demote(sys.deadline).await?;
+    Ok(changed(sys, Vec::new()))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(extend("required" = ["id"]))]
+struct TokenRequest {
+    /// A name for the secondary, by which it is shown and revoked.
+    id: String,
+    /// The time within which the activation token must be used.
+    #[schemars(extend("default" = "30m"))]
+    ttl: Seconds,
+    /// The key from `sys/replication/dr/secondary/generate-public-key` on the secondary. With it, only that cluster can use the activation
+    /// token, which is returned in `data.token` instead of `wrap_info.token`.
+    secondary_public_key: String,
+    /// Whether a primary with an HSM may send its data to a secondary without one.
+    allow_without_hsm: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct TokenResponse {
+    /// The activation token, if `secondary_public_key` was set. Otherwise it is in `wrap_info.token`, and cannot be unwrapped.
+    token: Secret,
+}
+
+async fn secondary_token(cx: At<'_>, request: TokenRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let ttl = request.ttl.or(DEFAULT_TTL);
+    let public_key = encoding::trimmed(&request.secondary_public_key);
+    let wanted = SecondaryTokenRequest {
+        id: request.id,
+        ttl,
+        public_key: public_key.to_owned(),
+        allow_without_hsm: request.allow_without_hsm,
+    };
+    let token = Secret::from(dr(sys)?.secondary_token(wanted, sys.deadline).await?);
+    sys.mark_changed();
+    if !public_key.is_empty() {
+        return Answer::of(&TokenResponse { token });
+    }
+    sys.returns_wrap_info(Wrapped {
+        token,
+        accessor: String::new(),
+        ttl,
+        creation_time: token::time(cx.request.now_ms).unwrap_or_default(),
+        creation_path: format!("sys/{}", cx.request.path),
+        wrapped_accessor: String::new(),
+    });
+    Ok(Answer::default())
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(extend("required" = ["id"]))]
+struct RevokeRequest {
+    /// The name that the secondary's activation token was issued for.
+    id: String,
+}
+
+async fn revoke(cx: At<'_>, request: RevokeRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    dr(sys)?.revoke_secondary(&request.id, sys.deadline).await?;
+    Ok(changed(sys, Vec::new()))
+}

@@ -1,0 +1,129 @@
+//! `sys/replication/dr/secondary/…`.
+//!
+//! On a secondary the pipeline has already made `dr_operation_token` the request's token. The field is declared here for the reference.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use strongroom_kit::{
+    Answer, Data, Endpoint, Failure, Secret, Unsupported, Where, encoding, write,
+};
+
+use super::{changed, dr};
+use crate::sys::{At, Sys};
+
+const NO_API: &str = "the secondary connects only to the cluster port of the primary, with the CA in the activation token";
+const API_FIELDS: &[Unsupported] = &[
+    Unsupported::ignored("primary_api_addr", NO_API),
+    Unsupported::ignored("ca_file", NO_API),
+    Unsupported::ignored("ca_path", NO_API),
+];
+
+#[rustfmt::skip]
+pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
+    let all = [
+        write("replication/dr/secondary/generate-public-key",    public_key,     "Generates the key pair for this cluster's next activation, and returns the public key").sudo(),
+        write("replication/dr/secondary/enable",                 enable,         "Makes the cluster a DR secondary, which replaces all its data with the primary's").sudo().unsupported(API_FIELDS),
+        write("replication/dr/secondary/promote",                promote,        "Makes a DR secondary the primary"),
+        write("replication/dr/secondary/update-primary",         update_primary, "Gives a DR secondary another primary, or other addresses of its primary").unsupported(API_FIELDS),
+        write("replication/dr/secondary/disable",                disable,        "Ends DR replication on a secondary, which then serves the data that it has"),
+        write("replication/dr/secondary/operation-token/delete", delete_token,   "Invalidates the DR operation token that authorizes this request"),
+    ];
+    all.into_iter().map(|endpoint| endpoint.runs(Where::Leader).once()).collect()
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct OperatorRequest {
+    /// On a DR secondary, a DR operation token or a batch token of the primary. Defaults to the request's token.
+    #[serde(rename = "dr_operation_token")]
+    _token: Secret,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct PublicKeyResponse {
+    /// The public key, for `sys/replication/dr/primary/secondary-token` on the primary.
+    secondary_public_key: String,
+}
+
+async fn public_key(cx: At<'_>, _: OperatorRequest) -> Result<Data<PublicKeyResponse>, Failure> {
+    let sys = cx.engine;
+    let secondary_public_key = dr(sys)?.generate_public_key(sys.deadline).await?;
+    sys.mark_changed();
+    Ok(Data(PublicKeyResponse {
+        secondary_public_key,
+    }))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(extend("required" = ["token"]))]
+struct EnableRequest {
+    /// The activation token from `sys/replication/dr/primary/secondary-token` on the primary.
+    token: Secret,
+}
+
+async fn enable(cx: At<'_>, request: EnableRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let token = encoding::trimmed(request.token.reveal());
+    dr(sys)?.enable_secondary(token, sys.deadline).await?;
+    Ok(changed(sys, Vec::new()))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct PromoteRequest {
+    /// A DR operation token, or a batch token of the primary. Defaults to the request's token.
+    #[serde(rename = "dr_operation_token")]
+    _token: Secret,
+    /// The address that secondaries connect to after the promotion. Defaults to the `cluster_addr` of every node.
+    primary_cluster_addr: String,
+    /// Whether to promote even if a demoted primary has writes that this cluster lacks, or another cluster has already been promoted.
+    force: bool,
+}
+
+async fn promote(cx: At<'_>, request: PromoteRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let warnings = dr(sys)?
+        .promote(&request.primary_cluster_addr, request.force, sys.deadline)
+        .await?;
+    Ok(changed(sys, warnings))
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct UpdatePrimaryRequest {
+    /// A DR operation token, or a batch token of the primary. Defaults to the request's token.
+    #[serde(rename = "dr_operation_token")]
+    _token: Secret,
+    /// An activation token from the new primary. Required unless `update_primary_addrs` is set.
+    token: Secret,
+    /// The cluster addresses to connect to, as `https://host:port` or `host:port`.
+    update_primary_addrs: Vec<String>,
+}
+
+async fn update_primary(cx: At<'_>, request: UpdatePrimaryRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let token = encoding::trimmed(request.token.reveal());
+    dr(sys)?
+        .update_primary(token, &request.update_primary_addrs, sys.deadline)
+        .await?;
+    Ok(changed(sys, Vec::new()))
+}
+
+async fn disable(cx: At<'_>, _: OperatorRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let warnings = dr(sys)?.disable_secondary(sys.deadline).await?;
+    Ok(changed(sys, warnings))
+}
+
+async fn delete_token(cx: At<'_>, _: OperatorRequest) -> Result<Answer, Failure> {
+    let sys = cx.engine;
+    let token = sys.token.as_ref().map_or("", |token| token.as_str());
+    if !dr(sys)?.is_operation_token(token) {
+        return Err(Failure::bad(
+            "the request's token is not a DR operation token of this cluster, so it cannot be deleted here",
+        ));
+    }
+    dr(sys)?.delete_operation_token(token, sys.deadline).await?;
+    Ok(changed(sys, Vec::new()))
+}

@@ -1,0 +1,81 @@
+//! The status of replication, which every node reports without a token, sealed or not.
+
+use schemars::JsonSchema;
+use serde::Serialize;
+use strongroom_kit::{Data, Endpoint, Failure, Where, read};
+
+use crate::{
+    ports::replication::{DrMode, DrStatus},
+    sys::{At, Sys},
+};
+
+const DISABLED: &str = "disabled";
+
+#[rustfmt::skip]
+pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
+    let all = [
+        read("replication/status",             both,        "Returns the status of DR and performance replication"),
+        read("replication/dr/status",          dr,          "Returns the status of DR replication; only `mode` if it is disabled").gives::<DrStatus>(),
+        read("replication/performance/status", performance, "Reports that performance replication is disabled"),
+    ];
+    all.into_iter().map(|endpoint| endpoint.for_anybody().runs(Where::Here)).collect()
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ModeResponse {
+    /// `disabled`, or `unknown` for DR replication on a sealed node.
+    mode: &'static str,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum DrResponse {
+    Enabled(Box<DrStatus>),
+    Inactive(ModeResponse),
+}
+
+#[derive(Serialize, JsonSchema)]
+struct StatusResponse {
+    /// `disabled` if there is no replication, and `unknown` on a sealed node. Omitted if DR replication is enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<&'static str>,
+    /// The status of DR replication, as at `sys/replication/dr/status`.
+    dr: DrResponse,
+    /// The status of performance replication, which is always disabled.
+    performance: ModeResponse,
+}
+
+async fn dr_response(sys: &Sys) -> DrResponse {
+    let status = match sys.node.dr() {
+        _ if sys.unsealed.is_none() => None,
+        Some(dr) => dr.status().await,
+        None => Some(DrStatus::default()),
+    };
+    match status {
+        Some(status) if status.mode != DrMode::Disabled => DrResponse::Enabled(Box::new(status)),
+        Some(_) => DrResponse::Inactive(ModeResponse { mode: DISABLED }),
+        None => DrResponse::Inactive(ModeResponse { mode: "unknown" }),
+    }
+}
+
+/// Never fails: `vault debug` stops collecting everything at the first error from here.
+async fn both(cx: At<'_>, (): ()) -> Result<Data<StatusResponse>, Failure> {
+    let dr = dr_response(cx.engine).await;
+    let mode = match &dr {
+        DrResponse::Enabled(_) => None,
+        DrResponse::Inactive(inactive) => Some(inactive.mode),
+    };
+    Ok(Data(StatusResponse {
+        mode,
+        dr,
+        performance: ModeResponse { mode: DISABLED },
+    }))
+}
+
+async fn dr(cx: At<'_>, (): ()) -> Result<Data<DrResponse>, Failure> {
+    Ok(Data(dr_response(cx.engine).await))
+}
+
+async fn performance(_: At<'_>, (): ()) -> Result<Data<ModeResponse>, Failure> {
+    Ok(Data(ModeResponse { mode: DISABLED }))
+}

@@ -1,0 +1,311 @@
+//! DR replication over HTTP: its endpoints, and what a secondary serves to whom.
+
+use std::{collections::BTreeSet, path::Path, sync::atomic::Ordering};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
+use http::HeaderValue;
+use serde_json::{Value, json};
+use strongroom_api::{
+    HttpSettings, Service, SharesSuffice,
+    ports::replication::{DISABLED_ON_SECONDARY, DrMode},
+};
+
+use super::{
+    check,
+    rights::{all, request_for},
+};
+use crate::support::{
+    Answer,
+    dr::ACTIVATION_TOKEN,
+    lab::{Lab, may},
+    repeated, request, settings,
+};
+
+const OTP: &str = "abcdefghijklmnopqrstuvwxyz01";
+const PROMOTE: &str = "POST sys/replication/dr/secondary/promote";
+const SECONDARY_TOKEN: &str = "sys/replication/dr/primary/secondary-token";
+
+/// Every `sys` endpoint that a secondary serves. A trailing `*` stands for any rest.
+const SERVED: &str = "
+    GET health, GET init, POST init, GET leader, GET seal-status, GET seal-backend-status, POST unseal, POST seal, POST step-down,
+    GET ha-status, GET key-status, GET metrics, LIST version-history, GET nodes*, GET loggers*, POST loggers*, DELETE loggers*,
+    GET replication/status, GET replication/dr/status, GET replication/performance/status,
+    GET replication/dr/secondary/generate-operation-token/attempt, DELETE replication/dr/secondary/generate-operation-token/attempt,
+    POST replication/dr/secondary/generate-*, POST replication/dr/secondary/promote, POST replication/dr/secondary/update-primary,
+    POST replication/dr/secondary/disable, POST replication/dr/secondary/operation-token/delete,
+    POST replication/dr/secondary/reindex, POST replication/dr/secondary/recover, POST replication/dr/secondary/merkle-check,
+    POST rotate/cluster-ca, POST rotate/root, POST rotate/seal, DELETE rotate/seal,
+    GET sealwrap/keys, GET sealwrap/rewrap, POST sealwrap/rewrap,
+    POST storage/raft/join, POST storage/raft/bootstrap/*, POST storage/raft/remove-peer, POST storage/raft/promote, POST storage/raft/demote,
+    GET storage/raft/configuration, POST storage/raft/configuration, GET storage/raft/autopilot/*, POST storage/raft/autopilot/configuration,
+    GET storage/raft/feature-level, POST storage/raft/feature-level, POST storage/raft/verify, GET storage/raft/snapshot,
+    GET storage/raft/snapshot-auto/*, LIST storage/raft/snapshot-auto/*, POST storage/raft/snapshot-auto/*, DELETE storage/raft/snapshot-auto/*,
+    GET storage/raft/backup/*, LIST storage/raft/backup/*, POST storage/raft/backup/*, DELETE storage/raft/backup/*";
+
+fn is_disabled(answer: &Answer) -> bool {
+    answer.code() == 400 && !answer.body.is_empty() && answer.error() == DISABLED_ON_SECONDARY
+}
+
+/// A step of an operation token generation, without a token, through the follower.
+async fn generate(lab: &Lab, method: &str, step: &str, body: &str) -> Answer {
+    let settings = HttpSettings {
+        shares_suffice: SharesSuffice {
+            for_root_token: true,
+            for_rekey: false,
+        },
+        ..settings()
+    };
+    let service = Service::for_clients(lab.nodes[1].port(), settings);
+    let path = format!("sys/replication/dr/secondary/generate-operation-token/{step}");
+    Answer::of(&service, request(method, &path, "", body)).await
+}
+
+/// Makes the cluster a secondary, and returns an operation token from recovery shares.
+async fn become_secondary(lab: &Lab) -> String {
+    lab.cluster.dr.set_mode(DrMode::Secondary);
+    let begin = json!({ "otp": OTP, "pgp_key": "" }).to_string();
+    let mut status = generate(lab, "PUT", "attempt", &begin).await.json();
+    for share in 1..=3_u8 {
+        let body = json!({ "key": hex::encode([share; 33]), "nonce": status["nonce"] });
+        status = generate(lab, "PUT", "update", &body.to_string())
+            .await
+            .json();
+    }
+    assert_eq!(status["complete"], true, "{status}");
+    let encoded = status["encoded_token"].as_str().unwrap();
+    let encoded = STANDARD_NO_PAD.decode(encoded).unwrap();
+    let bytes = encoded.iter().zip(OTP.bytes()).map(|(a, b)| a ^ b);
+    String::from_utf8(bytes.collect()).unwrap()
+}
+
+async fn enable_audit(lab: &Lab, file: &Path) {
+    let device = json!({ "type": "file", "options": { "file_path": file } });
+    lab.set("sys/audit/file", device).await;
+}
+
+#[tokio::test]
+async fn every_node_reports_the_status_and_health() {
+    let lab = Lab::new(2).await;
+    let disabled = json!({ "mode": "disabled" });
+    for (mode, name, codes) in [
+        (DrMode::Disabled, "disabled", [200, 429]),
+        (DrMode::Primary, "primary", [200, 429]),
+        (DrMode::Secondary, "secondary", [472, 472]),
+    ] {
+        lab.cluster.dr.set_mode(mode);
+        assert_eq!(lab.codes("GET sys/health", "").await, codes);
+        let health = lab.ask(1, "GET sys/health", "", Value::Null).await.json();
+        assert_eq!(health["replication_dr_mode"], name);
+        let dr = lab.ask(1, "GET sys/replication/dr/status", "", Value::Null);
+        let dr = dr.await.json()["data"].clone();
+        assert_eq!(dr["mode"], name);
+        assert_eq!(dr == disabled, mode == DrMode::Disabled, "{dr}");
+        let both = lab.ask(1, "GET sys/replication/status", "", Value::Null);
+        let both = both.await.json()["data"].clone();
+        assert_eq!((&both["dr"], &both["performance"]), (&dr, &disabled));
+        assert_eq!(both["mode"] == "disabled", mode == DrMode::Disabled);
+    }
+    let standby_ok = "GET sys/health?standbyok=true";
+    assert_eq!(lab.codes(standby_ok, "").await, [472, 472]);
+    let own_code = "GET sys/health?drsecondarycode=200";
+    assert_eq!(lab.codes(own_code, "").await, [200, 200]);
+    lab.nodes[0].leaving.store(true, Ordering::SeqCst);
+    lab.nodes[1].cut_off.store(true, Ordering::SeqCst);
+    assert_eq!(lab.codes(own_code, "").await, [503, 474]);
+    lab.nodes[1].sealed.store(true, Ordering::SeqCst);
+    assert_eq!(lab.codes(own_code, "").await, [503, 503]);
+    let sealed = lab.ask(1, "GET sys/replication/dr/status", "", Value::Null);
+    assert_eq!(sealed.await.json()["data"], json!({ "mode": "unknown" }));
+}
+
+#[tokio::test]
+async fn requests_reach_the_node_and_tokens_stay_out_of_audit_records() {
+    let (lab, folder) = (Lab::new(2).await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("audit.log");
+    enable_audit(&lab, &file).await;
+    let wrap_info = json!({ "data": null, "wrap_info": {
+        "token": ACTIVATION_TOKEN, "ttl": 1800, "creation_path": SECONDARY_TOKEN, "creation_time": "2026-11-23T17:40:35Z",
+    } });
+    let for_key =
+        json!({ "id": "c", "ttl": "1h", "secondary_public_key": "key", "allow_without_hsm": true });
+    let none = || Value::Null;
+    #[rustfmt::skip]
+    check(&lab.nodes[1], &lab.root, &[
+        ("POST", "sys/replication/dr/primary/enable", json!({ "primary_cluster_addr": "a:1" }), 204, none()),
+        ("POST", SECONDARY_TOKEN, json!({ "id": "b" }), 200, wrap_info),
+        ("POST", "sys/replication/dr/secondary/generate-public-key", none(), 200, json!({ "data": { "secondary_public_key": "key" } })),
+        ("POST", SECONDARY_TOKEN, for_key, 200, json!({ "data": { "token": ACTIVATION_TOKEN }, "wrap_info": null })),
+        ("POST", "sys/replication/dr/primary/revoke-secondary", json!({ "id": "b" }), 204, none()),
+        ("POST", "sys/replication/dr/primary/demote", none(), 204, none()),
+        ("POST", "sys/replication/dr/primary/disable", none(), 204, none()),
+        ("POST", "sys/replication/dr/secondary/enable", json!({ "token": format!("{ACTIVATION_TOKEN}\n") }), 204, none()),
+        ("POST", "sys/replication/reindex", none(), 400, none()),
+        ("POST", "sys/replication/performance/primary/enable", none(), 400, none()),
+        ("GET", "sys/replication/performance/status", none(), 200, json!({ "data": { "mode": "disabled" } })),
+    ]).await;
+    let token = become_secondary(&lab).await;
+    let update = json!({ "dr_operation_token": token, "token": ACTIVATION_TOKEN, "update_primary_addrs": ["a:1", "b:2"] });
+    let promote = json!({ "dr_operation_token": token, "force": true });
+    #[rustfmt::skip]
+    check(&lab.nodes[1], "", &[
+        ("POST", "sys/replication/dr/secondary/update-primary", update, 204, none()),
+        ("POST", "sys/replication/dr/secondary/promote", promote, 200, json!({ "warnings": ["the primary is unreachable"] })),
+        ("POST", "sys/replication/dr/secondary/disable", json!({ "dr_operation_token": token }), 204, none()),
+        ("PUT", "sys/storage/raft/configuration", json!({ "dr_operation_token": token }), 200, json!({ "warnings": null })),
+    ]).await;
+    let calls = lab.cluster.dr.take_calls().join("; ");
+    assert_eq!(
+        calls.replace(ACTIVATION_TOKEN, "TOKEN"),
+        "enable_primary a:1; secondary_token b 1800 \"\" false; generate_public_key; secondary_token c 3600 \"key\" true; \
+         revoke_secondary b; demote; disable_primary; enable_secondary TOKEN; update_primary TOKEN a:1 b:2; promote \"\" true; \
+         disable_secondary"
+    );
+    let text = std::fs::read_to_string(file).unwrap();
+    assert!(!text.contains(ACTIVATION_TOKEN) && !text.contains(&token));
+    let record = text.lines().find(|line| line.contains("secondary/promote"));
+    let record: Value = serde_json::from_str(record.unwrap()).unwrap();
+    assert_eq!(record["auth"]["display_name"], "dr-operation-token");
+}
+
+#[tokio::test]
+async fn a_secondary_serves_only_the_listed_endpoints() {
+    let lab = Lab::new(2).await;
+    let token = become_secondary(&lab).await;
+    let applied = lab.cluster.applied();
+    let mut unused: BTreeSet<_> = SERVED.split(',').map(str::trim).collect();
+    for (at, (part, row)) in all().enumerate() {
+        let mut asked = request_for(&part, row);
+        let name = format!("{} {}", asked.method(), row.pattern);
+        let entry = SERVED.split(',').map(str::trim).find(|entry| {
+            let prefix = entry.strip_suffix('*');
+            part.path == "sys/" && prefix.map_or(*entry == name, |it| name.starts_with(it))
+        });
+        let what = format!("{name} in {}", part.path);
+        if let Some(entry) = entry {
+            unused.remove(entry);
+            // Without a token, so that nothing is sealed or rotated.
+            let answer = lab.nodes[at % 2].send(asked).await;
+            assert!(!is_disabled(&answer), "{what}: {answer:?}");
+            continue;
+        }
+        for shown in ["", lab.root.as_str(), token.as_str()] {
+            let shown = HeaderValue::from_str(shown).unwrap();
+            asked.headers_mut().insert("x-vault-token", shown);
+            let answer = lab.nodes[at % 2].send(asked.clone()).await;
+            assert!(is_disabled(&answer), "{what}: {answer:?}");
+        }
+    }
+    assert!(unused.is_empty(), "no such endpoints: {unused:?}");
+    assert_eq!(lab.cluster.applied(), applied);
+    assert!(lab.cluster.restored.lock().unwrap().is_empty());
+    assert!(lab.cluster.dr.take_calls().is_empty());
+
+    let peers = "GET sys/storage/raft/configuration";
+    let wrapped = lab.wrapped(0, peers, &token).await.unwrap_err();
+    assert!(wrapped.error().starts_with(DISABLED_ON_SECONDARY));
+    let mut in_namespace = request("GET", "sys/ha-status", &token, "");
+    let namespace = HeaderValue::from_static("a");
+    in_namespace
+        .headers_mut()
+        .insert("x-vault-namespace", namespace);
+    assert!(is_disabled(&lab.nodes[0].send(in_namespace).await));
+}
+
+#[tokio::test]
+async fn only_operation_tokens_and_permitted_batch_tokens_are_accepted() {
+    let lab = Lab::new(2).await;
+    let policy = may("sys/replication/dr/secondary/*", &["update"]);
+    lab.set("sys/policies/acl/dr", policy).await;
+    let batch = lab
+        .token(json!({ "type": "batch", "policies": ["dr"] }))
+        .await;
+    let other = lab
+        .token(json!({ "type": "batch", "policies": ["kv"] }))
+        .await;
+    let service = lab.token(json!({ "policies": ["dr"] })).await;
+    let token = become_secondary(&lab).await;
+    for (shown, code) in [
+        (token.as_str(), 200),
+        (batch.as_str(), 200),
+        (other.as_str(), 403),
+        (service.as_str(), 403),
+        (lab.root.as_str(), 403),
+        ("", 403),
+    ] {
+        for what in [
+            PROMOTE,
+            "POST sys/replication/dr/secondary/generate-public-key",
+        ] {
+            assert_eq!(lab.codes(what, shown).await, [code; 2], "{what} {shown}");
+            let field = json!({ "dr_operation_token": shown });
+            let answer = lab.ask(1, what, &lab.root, field).await;
+            assert_eq!(answer.code(), code, "{what} {shown}: {answer:?}");
+        }
+    }
+    for path in ["metrics", "nodes/n0", "storage/raft/snapshot", "ha-status"] {
+        let what = format!("GET sys/{path}");
+        assert_eq!(lab.codes(&what, &token).await, [200; 2], "{path}");
+        assert_eq!(lab.codes(&what, &batch).await, [403; 2], "{path}");
+        assert_eq!(lab.codes(&what, &lab.root).await, [403; 2], "{path}");
+    }
+
+    let delete = "POST sys/replication/dr/secondary/operation-token/delete";
+    assert_eq!(lab.ask(1, delete, &batch, Value::Null).await.code(), 400);
+    assert_eq!(lab.ask(1, delete, &token, Value::Null).await.code(), 204);
+    let deleted = lab.ask(1, "GET sys/loggers", &token, Value::Null).await;
+    assert_eq!(deleted.code(), 403);
+}
+
+#[tokio::test]
+async fn a_follower_follows_a_change_of_mode_that_it_has_not_applied() {
+    let lab = Lab::new(2).await;
+    lab.cluster.dr.set_mode(DrMode::Primary);
+    let create = || repeated(request("POST", "auth/token/create", &lab.root, "{}"), 7);
+    assert_eq!(lab.nodes[1].send(create()).await.code(), 200);
+    lab.cluster.dr.commit_mode(DrMode::Secondary);
+    let read = lab.ask(1, "GET kv/a", &lab.root, Value::Null).await;
+    assert!(is_disabled(&read), "{read:?}");
+    assert!(is_disabled(&lab.nodes[1].send(create()).await));
+
+    lab.cluster.set_leader(None);
+    let read = lab.ask(1, "GET kv/a", &lab.root, Value::Null).await;
+    assert!(is_disabled(&read), "{read:?}");
+    lab.cluster.set_leader(Some(0));
+
+    let token = become_secondary(&lab).await;
+    assert_eq!(lab.codes("GET sys/loggers", &token).await, [200; 2]);
+    lab.cluster.dr.commit_mode(DrMode::Primary);
+    let loggers = lab.ask(1, "GET sys/loggers", &token, Value::Null).await;
+    assert_eq!(loggers.code(), 403);
+
+    lab.cluster.dr.set_mode(DrMode::Secondary);
+    lab.cluster.dr.commit_mode(DrMode::Primary);
+    let read = lab.ask(1, "GET kv/a", &lab.root, Value::Null).await;
+    assert_eq!(read.code(), 200, "{read:?}");
+}
+
+#[tokio::test]
+async fn an_operation_token_generation_needs_a_secondary_and_ends_with_it() {
+    let lab = Lab::new(2).await;
+    let refused = generate(&lab, "PUT", "attempt", "{}").await;
+    assert!(refused.error().contains("only on a DR secondary"));
+    lab.cluster.dr.set_mode(DrMode::Secondary);
+    let attempt = "PUT sys/replication/dr/secondary/generate-operation-token/attempt";
+    let on_closed_listener = lab.ask(1, attempt, &lab.root, json!({})).await;
+    assert_eq!(on_closed_listener.code(), 403);
+
+    let begun = generate(&lab, "PUT", "attempt", "{}").await.json();
+    assert_eq!(begun["otp_length"], begun["otp"].as_str().unwrap().len());
+    assert_eq!(
+        generate(&lab, "GET", "attempt", "").await.json()["started"],
+        true
+    );
+    assert_eq!(generate(&lab, "DELETE", "attempt", "").await.code(), 204);
+    assert_eq!(generate(&lab, "PUT", "attempt", "{}").await.code(), 200);
+    lab.cluster.dr.set_mode(DrMode::Primary);
+    lab.cluster.dr.set_mode(DrMode::Secondary);
+    assert_eq!(
+        generate(&lab, "GET", "attempt", "").await.json()["started"],
+        false
+    );
+}
