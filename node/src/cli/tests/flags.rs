@@ -229,3 +229,18 @@ fn an_invalid_token_is_reported_in_either_text() {
         );
     }
 }
+
+#[test]
+fn dr_token_selects_the_operation_token_endpoints() {
+    let folder = "/v1/sys/replication/dr/secondary/generate-operation-token";
+    for (flags, step) in [
+        ("-init", "attempt"),
+        ("-status", "attempt"),
+        ("-cancel", "attempt"),
+        ("-nonce=n aabb", "update"),
+    ] {
+        let outcome = curl(&format!("operator generate-root -dr-token {flags}"), &[]);
+        let printed = outcome.out;
+        assert!(printed.contains(&format!("{folder}/{step}")), "{printed}");
+    }
+}
