@@ -120,10 +120,10 @@ async fn greet(
         .map_err(|_| "the connection timed out")??;
     let mut connection = wire::framed(stream);
     wire::send(&mut connection, hello.clone(), CONNECT_TIMEOUT).await?;
-    match receive(&mut connection, WELCOME_TIMEOUT).await? {
-        Down::Welcome(welcome) => Ok((connection, welcome)),
-        _ => Err("it sent an unexpected message".into()),
-    }
+    let Down::Welcome(welcome) = receive(&mut connection, WELCOME_TIMEOUT).await? else {
+        return Err("it sent an unexpected message".into());
+    };
+    Ok((connection, welcome))
 }
 
 /// The primary's next message, unless that ends the session.

@@ -142,20 +142,22 @@ impl Following<'_> {
         let mut applier = Applier::new(shared, running, served, self.upstream, position)?;
         let mut index = 0;
         loop {
-            match self.next(&mut connection, index).await? {
-                Down::Keys(keys) => Box::pin(applier.keys(self.open(keys, &connection)?)).await?,
-                Down::Changes(changes) => {
-                    let reached = Box::pin(applier.changes(changes)).await?;
-                    index = reached.index;
-                    let mut link = running.links.primary();
-                    if !std::mem::take(&mut link.error).is_empty() {
-                        tracing::info!("DR replication has resumed");
-                    }
-                    link.reached = Some((reached, clock::now_ms()));
-                    (self.has_progressed, self.has_saved) = (true, false);
-                }
-                _ => return Err(UNEXPECTED.into()),
+            let message = self.next(&mut connection, index).await?;
+            if let Down::Keys(keys) = message {
+                Box::pin(applier.keys(self.open(keys, &connection)?)).await?;
+                continue;
             }
+            let Down::Changes(changes) = message else {
+                return Err(UNEXPECTED.into());
+            };
+            let reached = Box::pin(applier.changes(changes)).await?;
+            index = reached.index;
+            let mut link = running.links.primary();
+            if !std::mem::take(&mut link.error).is_empty() {
+                tracing::info!("DR replication has resumed");
+            }
+            link.reached = Some((reached, clock::now_ms()));
+            (self.has_progressed, self.has_saved) = (true, false);
         }
     }
 
@@ -166,14 +168,15 @@ impl Following<'_> {
         let keys = self.open(keys, connection)?;
         let mut copy = FullCopy::begin(self.shared, self.running, self.upstream, keys).await?;
         loop {
-            match self.next(connection, 0).await? {
-                Down::Rows(rows) => {
-                    let staged = Box::pin(copy.stage(rows.rows)).await?;
-                    self.running.links.primary().copied_rows = Some(staged);
-                }
-                Down::Copied(copied) => return Ok(Box::pin(copy.commit(copied)).await?),
-                _ => return Err(UNEXPECTED.into()),
+            let message = self.next(connection, 0).await?;
+            if let Down::Copied(copied) = message {
+                return Ok(Box::pin(copy.commit(copied)).await?);
             }
+            let Down::Rows(rows) = message else {
+                return Err(UNEXPECTED.into());
+            };
+            let staged = Box::pin(copy.stage(rows.rows)).await?;
+            self.running.links.primary().copied_rows = Some(staged);
         }
     }
 

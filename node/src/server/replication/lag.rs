@@ -22,6 +22,8 @@ use crate::{
 const PATH: &str = "core/replication/confirmed";
 /// A position is stored again when it has advanced by this many log entries.
 const STORED_EVERY: u64 = 4096;
+/// How long the log is held after a promotion, so that the other clusters can follow without a full copy.
+const FORK_HELD_MS: u64 = 3600 * 1000;
 /// How much of the log is read to find the oldest change that a secondary lacks.
 const PEEK_BYTES: usize = 4 << 10;
 
@@ -57,12 +59,19 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
         .links
         .secondaries()
         .retain(|certificate, _| active.contains(&certificate));
-    if active.is_empty() {
+    if state.authority.is_none() {
         return Ok(None);
     }
+    let position = Position::load(raft).await?;
+    let is_recent =
+        |fork: &&Position| clock::now_ms() < fork.point.time_ms.saturating_add(FORK_HELD_MS);
+    let fork = position
+        .as_ref()
+        .filter(is_recent)
+        .map(|fork| fork.written_at);
     let (storage, timeline) = (served.core.storage(), raft.state().timeline());
     let stored = load(storage, &hex::encode(timeline)).await?;
-    let last = match Position::load(raft).await?.filter(|_| state.is_secondary()) {
+    let last = match position.filter(|_| state.is_secondary()) {
         Some(demotion) => demotion.written_at,
         None => raft.state().applied(),
     };
@@ -93,7 +102,7 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
             .links
             .secondary(certificate, |link| link.behind = behind);
     }
-    let held = needed.values().copied().min();
+    let held = needed.values().copied().chain(fork).min();
     if leads && is_due {
         let confirmed = Confirmed {
             timeline: hex::encode(timeline),
