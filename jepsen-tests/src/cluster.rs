@@ -8,6 +8,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     process::ExitStatus,
+    sync::Arc,
     time::Duration,
 };
 
@@ -90,9 +91,11 @@ pub struct Cluster {
     tls: Tls,
     init: Option<Init>,
     binary: PathBuf,
-    network: Option<Network>,
+    network: Option<Arc<Network>>,
+    /// How many nodes of the network belong to a cluster before this one.
+    offset: usize,
     dir: Option<TempDir>,
-    _turn: Turn,
+    _turn: Arc<Turn>,
 }
 
 impl Cluster {
@@ -104,19 +107,41 @@ impl Cluster {
 
     /// As [`Cluster::prepare`], the nodes in the network that `network` makes of their number.
     pub fn prepare_in(options: &Options, network: impl FnOnce(usize) -> Option<Network>) -> Self {
-        let turn = Turn::wait();
+        let turn = Arc::new(Turn::wait());
+        Self::assemble(options, turn, network(options.nodes).map(Arc::new), 0, None)
+    }
+
+    /// Two clusters with different HSM tokens and keys. They share a turn, the API's CA, and the network that `network` makes for all nodes.
+    pub fn prepare_pair(
+        options: &Options,
+        network: impl FnOnce(usize) -> Option<Network>,
+    ) -> (Self, Self) {
+        let turn = Arc::new(Turn::wait());
+        let network = network(2 * options.nodes).map(Arc::new);
+        let first = Self::assemble(options, Arc::clone(&turn), network.clone(), 0, None);
+        let tls = Some(first.tls.clone());
+        let second = Self::assemble(options, turn, network, options.nodes, tls);
+        (first, second)
+    }
+
+    fn assemble(
+        options: &Options,
+        turn: Arc<Turn>,
+        network: Option<Arc<Network>>,
+        offset: usize,
+        tls: Option<Tls>,
+    ) -> Self {
         let binary = machine::server(&options.binary);
         assert!(binary.exists(), "{} is not built", binary.display());
         let dir = tempfile::Builder::new()
             .prefix("strongroom-test-")
             .tempdir()
             .expect("temporary directory");
-        let network = network(options.nodes);
         let addresses: Vec<IpAddr> = network
             .iter()
-            .flat_map(|network| (1..=options.nodes).map(|node| network.address(node).into()))
+            .flat_map(|network| (1..=network.nodes()).map(|node| network.address(node).into()))
             .collect();
-        let tls = Tls::make(dir.path(), &addresses);
+        let tls = tls.unwrap_or_else(|| Tls::make(dir.path(), &addresses));
         let golden = Token::make(&dir.path().join("hsm-golden"));
         if options.key_made_before {
             golden.make_key(KEY_LABEL, "5352");
@@ -129,6 +154,7 @@ impl Cluster {
             init: None,
             binary,
             network,
+            offset,
             dir: Some(dir),
             _turn: turn,
         };
@@ -193,7 +219,7 @@ impl Cluster {
         fs::create_dir_all(dir.join("data")).expect("data directory");
         let (host, api_port, cluster_port) = match &self.network {
             None => (Ipv4Addr::LOCALHOST.into(), free_port(), free_port()),
-            Some(network) => (network.address(number).into(), 8200, 8201),
+            Some(network) => (network.address(self.in_network(number)).into(), 8200, 8201),
         };
         let config = NodeConfig {
             name: format!("node-{number}"),
@@ -258,7 +284,7 @@ impl Cluster {
             None => cli::clean(binary),
             Some(network) => {
                 let mut command = cli::clean(&Network::enter());
-                network.prefix(number, &mut command, binary);
+                network.prefix(self.in_network(number), &mut command, binary);
                 command
             }
         };
@@ -657,8 +683,14 @@ impl Cluster {
     #[must_use]
     pub fn network(&self) -> &Network {
         self.network
-            .as_ref()
+            .as_deref()
             .expect("a cluster with a network of its own")
+    }
+
+    /// A node's number in [`Cluster::network`].
+    #[must_use]
+    pub fn in_network(&self, number: usize) -> usize {
+        self.offset + number
     }
 
     /// Path of `strongroom`.

@@ -26,6 +26,7 @@ pub mod cloud_kms;
 pub mod cluster;
 pub mod config;
 pub mod disk;
+pub mod dr;
 pub mod fixture;
 pub mod haproxy;
 pub mod history;

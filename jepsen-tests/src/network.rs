@@ -248,6 +248,12 @@ impl Network {
         (1..=self.nodes).map(packets).sum()
     }
 
+    /// The number of nodes.
+    #[must_use]
+    pub fn nodes(&self) -> usize {
+        self.nodes
+    }
+
     /// Where a node listens.
     #[must_use]
     pub fn address(&self, node: usize) -> Ipv4Addr {
