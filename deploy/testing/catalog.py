@@ -50,6 +50,7 @@ STAGES = (
     # Alone, because it adds network interfaces, and Chromium then aborts its requests (ERR_NETWORK_CHANGED).
     Stage("faults", FAULTS, "every workload under kills, pauses, partitions and power loss", BUILD, alone=True),
     Stage("operator", FAULTS, "one short random sequence of operator procedures, kills and bit flips", BUILD),
+    Stage("dr", FAULTS, "two sites under faults: switchovers, promotions and point-in-time restores; needs root", BUILD, alone=True),
     Stage("unit", DEPLOYMENT, "the systemd unit", BUILD),
     Stage("haproxy", DEPLOYMENT, "the HAProxy configurations"),
     Stage("samples", DEPLOYMENT, "the sample configurations", BUILD),
@@ -60,6 +61,7 @@ STAGES = (
     Stage("faults-full", FAULTS, "every workload under twelve kinds of fault; needs root", BUILD, full=True, alone=True),
     Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, full=True, alone=True),
     Stage("operator-full", FAULTS, "more such sequences, and the workload must fail with each safeguard off", BUILD, full=True, alone=True),
+    Stage("dr-full", FAULTS, "more seeds, with the faults in both directions of replication; needs root", BUILD, full=True, alone=True),
     Stage("slow-tests", RUST, "ignored Rust tests, such as a crash at every step of a seal change", BUILD, full=True, alone=True),
     Stage("fips", RUST, "the FIPS build: Clippy, known answers, and clusters shared with the default build", BUILD, full=True, alone=True),
     Stage("oracle", RUST, "generated access-control cases against real Vault; needs conda-forge", BUILD, full=True),

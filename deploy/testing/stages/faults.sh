@@ -62,6 +62,17 @@ run_operator_full() {
   summarized operator --seed 1 --seeds 5
 }
 
+two_sites() { summarized as_root env STRONGROOM_TEST_BIN="$STRONGROOM_BIN" "$CARGO_TARGET_DIR/debug/jepsen-tests" dr "$@"; }
+
+prepare_dr() {
+  require_namespaces
+  ensure_packages "${RUN_PACKAGES[@]}" iproute2 nftables
+}
+run_dr() { two_sites --seed 0; }
+
+prepare_dr_full() { prepare_dr; }
+run_dr_full() { two_sites --seed 1 --seeds 3 --rounds 4 --restores 8; }
+
 prepare_simulation() {
   need_compiler
   ensure_rust_components

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use strongroom_jepsen_tests::{operator, run, suite};
+use strongroom_jepsen_tests::{dr, operator, run, suite};
 
 /// Breaks a real cluster while clients use it, and checks what they saw.
 ///
@@ -16,6 +16,8 @@ enum Command {
     Run(suite::Plan),
     /// Runs random sequences of operator procedures, and checks that no secret is lost
     Operator(operator::Plan),
+    /// Runs two sites with DR replication and continuous backup under faults (needs root)
+    Dr(dr::proof::Plan),
     /// Tests the checkers: each must find the bugs that are planted for it (needs root)
     Planted {
         /// Directory for the reports [default: a new one among the temporary files]
@@ -28,6 +30,7 @@ fn main() -> ExitCode {
     run::guarded(|| match Command::try_parse() {
         Ok(Command::Run(plan)) => suite::run(&plan).exit_code(),
         Ok(Command::Operator(plan)) => operator::run(&plan),
+        Ok(Command::Dr(plan)) => dr::proof::run(&plan),
         Ok(Command::Planted { out }) => ExitCode::from(u8::from(!suite::all_are_found(out))),
         // Clap's own code for this is 2, which is a verdict here.
         Err(error) if error.use_stderr() => {

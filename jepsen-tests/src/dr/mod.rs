@@ -5,6 +5,11 @@
 //! - Each procedure waits for its result, and repeats a request that got no response or a 5xx status.
 //! - [`Cluster::wait_all`] and [`Cluster::wait_unsealed`] do not work on a secondary; [`wait_healthy`] does.
 
+mod faults;
+mod load;
+mod prefix;
+pub mod proof;
+
 use std::{
     mem, thread,
     time::{Duration, Instant},
@@ -33,7 +38,16 @@ pub struct Sites {
 impl Sites {
     /// Two clusters with no process started, on loopback or in the network that `network` makes for the nodes of both.
     pub fn prepare(options: &Options, network: impl FnOnce(usize) -> Option<Network>) -> Self {
-        let (primary, secondary) = Cluster::prepare_pair(options, network);
+        let (mut primary, mut secondary) = Cluster::prepare_pair(options, network);
+        // Except on loopback, shares otherwise need a token too.
+        let listener = "disable_unauthed_generate_root_endpoints = false";
+        for cluster in [&mut primary, &mut secondary] {
+            for node in 1..=options.nodes {
+                if !cluster.api_socket(node).ip().is_loopback() {
+                    cluster.configure(node, |config| config.listener_extra.push_str(listener));
+                }
+            }
+        }
         Self {
             primary,
             secondary,
