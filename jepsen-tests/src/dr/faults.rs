@@ -146,7 +146,11 @@ fn rotate_seal_key(cluster: &mut Cluster, token: &str, id: u32) {
     let label = format!("seal-{id:08x}");
     cluster.golden().make_key(&label, &format!("{id:08x}"));
     // The leader goes last, which saves elections.
-    for node in [1, 2, 0].map(|distance| after_leader(cluster, distance)) {
+    let last = after_leader(cluster, 0);
+    for node in (1..=cluster.len())
+        .filter(|node| *node != last)
+        .chain([last])
+    {
         cluster.configure(node, |config| config.key_label.clone_from(&label));
         // This also gives the node the new key.
         cluster.kill9(node);
