@@ -86,7 +86,7 @@ pub(crate) fn assert_nowhere(cluster: &Cluster, when: &str, needles: &[(&str, Ve
     }
 }
 
-fn inspect(cluster: &Cluster, node: usize) -> Vec<Value> {
+pub(crate) fn inspect(cluster: &Cluster, node: usize) -> Vec<Value> {
     let data = cluster.data_dir(node).display().to_string();
     let shown = cluster
         .strongroom(

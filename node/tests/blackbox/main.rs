@@ -46,6 +46,7 @@ mod point_in_time;
 mod recovery;
 mod rekey;
 mod replace;
+mod replication;
 mod restore_foreign;
 mod restore_memory;
 mod restore_proof;
