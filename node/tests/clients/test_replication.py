@@ -20,6 +20,11 @@ DISABLED = "path disabled in replication DR secondary mode"
 def sites(tmp_path):
     """Two initialized clusters. The first has a secret in a seal-wrapped mount."""
     nodes = [Node(tmp_path / name, seal={"pkcs11": HSM}).make_token() for name in ("east", "west")]
+    # These listeners trust a proxy, so by default they accept no shares without a token.
+    file = nodes[1].home / "node.json"
+    config = json.loads(file.read_text())
+    config["listener"]["tcp"]["disable_unauthed_generate_root_endpoints"] = False
+    file.write_text(json.dumps(config))
     try:
         for node in nodes:
             init = node.start().write("sys/init", recovery_shares=1, recovery_threshold=1)
@@ -76,6 +81,7 @@ def test_vault_command_line(vault_binary, sites, tmp_path):
         vault(secondary, "operator", "raft", "autopilot", command, f"-dr-token={operation}", token="")
 
     vault(primary, "write", "-force", f"{DR}/primary/demote")
+    assert "this listener does not accept" in vault(primary, "operator", "generate-root", "-dr-token", "-init", token="", code=2)
     vault(secondary, "write", f"{DR}/secondary/promote", f"dr_operation_token={operation}", token="")
     assert status(secondary)["mode"] == "primary"
     assert vault(secondary, "kv", "get", "-field=password", "kv/app", token=primary.token) == "replicated"
