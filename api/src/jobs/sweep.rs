@@ -143,7 +143,8 @@ impl Expiry {
         let first = match self.next.or(stored) {
             // The clock was wrong for a while: nobody knows what was passed over.
             Some(first) if first > current => 0,
-            first => first.unwrap_or(current),
+            // Without a record, no leader has swept yet, and leases may have expired since.
+            first => first.unwrap_or(0),
         };
         self.due.extend(buckets(storage, first, current).await?);
         self.due.retain(|bucket| *bucket < current);

@@ -302,8 +302,10 @@ pub(super) async fn receive<M: Message + Default>(
         Ok(Some(Ok(frame))) => {
             M::decode(frame.freeze()).map_err(|error| format!("a message is malformed: {error}"))
         }
-        Ok(Some(Err(error))) => Err(format!("the connection failed: {error}")),
-        Ok(None) => Err("the other cluster closed the connection".to_owned()),
+        Ok(Some(Err(error))) if error.kind() != std::io::ErrorKind::UnexpectedEof => {
+            Err(format!("the connection failed: {error}"))
+        }
+        Ok(Some(Err(_)) | None) => Err("the other cluster closed the connection".to_owned()),
         Err(_) => Err(format!(
             "the other cluster sent nothing for {} seconds",
             limit.as_secs()
