@@ -44,6 +44,7 @@ fn assert_no_tokens(lab: &Lab) {
 async fn revoking_a_prefix_and_disabling_an_auth_method_are_linear() {
     for request in [REVOKE, "DELETE sys/auth/approle"] {
         let lab = Lab::new(2).await;
+        lab.sweep().await;
         log_in(&lab, MANY).await;
         let keys = scanned(&lab, async {
             let response = lab.ask(1, request, &lab.root, Value::Null).await;
@@ -55,6 +56,16 @@ async fn revoking_a_prefix_and_disabling_an_auth_method_are_linear() {
         assert!(keys < 4 * MANY, "{request}: {keys}");
         assert_no_tokens(&lab);
     }
+}
+
+#[tokio::test]
+async fn the_first_sweep_ends_what_has_expired_before_it() {
+    let lab = Lab::new(1).await;
+    log_in(&lab, 2).await;
+    lab.cluster.pass(120);
+    lab.sweep().await;
+    lab.sweep().await;
+    assert_no_tokens(&lab);
 }
 
 #[tokio::test]
