@@ -32,6 +32,10 @@ use crate::{
 /// Bytes of a body whose parsing would hold up other requests.
 const LARGE_BODY: usize = 32 << 10;
 
+fn is_replication_status(path: &str) -> bool {
+    path.starts_with("sys/replication/") && path.trim_end_matches('/').ends_with("/status")
+}
+
 impl Server {
     /// Leaves `body` where it is unless it is needed.
     pub(super) async fn serve<B: RequestBody>(
@@ -47,6 +51,9 @@ impl Server {
         }
         if head.path == metrics::PATH && !self.from_follower && !head.wants_help {
             return Box::pin(self.metrics(head)).await;
+        }
+        if self.settings.hides_replication_status && is_replication_status(&head.path) {
+            return Err(sys::unsupported());
         }
         if head.path == monitor::PATH && !head.wants_help {
             return Box::pin(self.monitor(head, connection)).await;

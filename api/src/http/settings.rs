@@ -16,6 +16,8 @@ pub struct HttpSettings {
     pub max_request_duration: Duration,
     /// Who may read `sys/metrics`.
     pub metrics: MetricsAccess,
+    /// Whether the replication status is withheld: `disable_replication_status_endpoints`.
+    pub hides_replication_status: bool,
     /// What recovery shares can do here without a token.
     pub shares_suffice: SharesSuffice,
     /// Whose word is taken for a client's address.
@@ -33,6 +35,7 @@ impl Default for HttpSettings {
             json: JsonLimits::DEFAULT,
             max_request_duration: Duration::from_secs(90),
             metrics: MetricsAccess::default(),
+            hides_replication_status: false,
             shares_suffice: SharesSuffice::default(),
             forwarded_for: ForwardedFor::default(),
             has_console: false,

@@ -322,6 +322,23 @@ async fn what_passes_says_when_to_try_again() {
 }
 
 #[tokio::test]
+async fn a_listener_can_withhold_the_replication_status() {
+    let (_cluster, nodes, token) = Cluster::start(1).await;
+    for (hides_replication_status, status) in [(false, 200), (true, 404)] {
+        let settings = HttpSettings {
+            hides_replication_status,
+            ..settings()
+        };
+        let service = Service::for_clients(nodes[0].port(), settings);
+        for path in ["status", "dr/status", "performance/status"] {
+            let path = format!("sys/replication/{path}");
+            let response = Answer::of(&service, request("GET", &path, &token, "")).await;
+            assert_eq!(response.code(), status, "{path}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn metrics_are_for_those_who_may() {
     let (cluster, nodes, token) = Cluster::start(2).await;
     let on = |access| {

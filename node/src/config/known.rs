@@ -103,7 +103,6 @@ pub(super) const LISTENER: &[(&str, &str)] = &[
     ("cors_allowed_origins", CORS),
     ("cors_enabled", CORS),
     ("custom_response_headers", LATER),
-    ("disable_replication_status_endpoints", NO_LEGACY),
     ("disable_request_limiter", OWN_TUNING),
     (
         "disallow_unauthed_generate_root_endpoints",

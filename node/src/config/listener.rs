@@ -60,6 +60,9 @@ settings! {
         Setting::described("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
     /// Require a valid token, in addition to the key shares, to [replace the shares](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_REKEY_ENDPOINTS = Setting::described("disable_unauthed_rekey_endpoints", "`false` on a loopback address, else `true`");
+    /// Respond with 404 to `sys/replication/status` and `sys/replication/*/status`, which need no token and name the other site's addresses.
+    /// `operator dr` needs them
+    DISABLE_REPLICATION_STATUS_ENDPOINTS: bool = Setting::new("disable_replication_status_endpoints", false);
     /// Addresses and CIDR blocks of the load balancers whose `X-Forwarded-For` header is trusted, as a list or a comma-separated string.
     /// Enables the header
     X_FORWARDED_FOR_AUTHORIZED_ADDRS = Setting::described("x_forwarded_for_authorized_addrs", "none");
@@ -237,6 +240,7 @@ fn http(
         DISABLE_UNAUTHED_REKEY_ENDPOINTS,
     ]
     .map(|option| section.take_bool(option, report));
+    let hides_replication_status = section.take_bool(DISABLE_REPLICATION_STATUS_ENDPOINTS, report);
     section.finish(known::LISTENER, report);
 
     // Without a setting: only for clients on this machine, so not behind a load balancer. Unauthenticated clients could disturb the
@@ -253,6 +257,7 @@ fn http(
         max_request_duration,
         http_read_header_timeout,
         metrics,
+        hides_replication_status,
         shares_suffice: SharesSuffice {
             for_root_token,
             for_rekey,

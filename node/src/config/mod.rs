@@ -191,6 +191,8 @@ pub(crate) struct Listener {
     pub(crate) http_read_header_timeout: Duration,
     /// Who may read `sys/metrics` here.
     pub(crate) metrics: MetricsAccess,
+    /// `disable_replication_status_endpoints`.
+    pub(crate) hides_replication_status: bool,
     /// What recovery shares can do here without a token.
     pub(crate) shares_suffice: SharesSuffice,
     /// Whose `X-Forwarded-For` is believed.

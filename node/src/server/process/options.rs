@@ -22,6 +22,7 @@ pub(crate) fn listener_settings(
         json: listener.json_limits,
         max_request_duration: listener.max_request_duration,
         metrics: listener.metrics,
+        hides_replication_status: listener.hides_replication_status,
         shares_suffice: listener.shares_suffice,
         forwarded_for: listener.forwarded_for.clone(),
         limits: limits.clone(),
