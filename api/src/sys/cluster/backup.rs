@@ -18,8 +18,9 @@ use strongroom_kit::{
 
 use super::{
     destination::{Destination, WithDestination},
+    locations::Locations,
     snapshot_auto::{check_name, exclusive_batch, number, rfc3339},
-    snapshot_locations::{self, BucketLocation},
+    snapshot_locations::BucketLocation,
 };
 use crate::{
     ports::RequestId,
@@ -32,10 +33,12 @@ const CONFIG: &str = "core/backup/config";
 /// The configuration's revision again, outside the seal wrap.
 const REVISION: &str = "core/backup/revision";
 const STATUS: &str = "core/backup/status";
-const LOCATIONS: &str = "core/backup/location";
-const USED: &str = "core/backup/used";
-/// When a location was deleted, which tells that from its loss by a restore.
-const DELETED: &str = "core/backup/deleted";
+const LOCATIONS: Locations = Locations {
+    api: "backup",
+    stored: "core/backup/location",
+    used: "core/backup/used",
+    deleted: "core/backup/deleted",
+};
 
 /// The configuration. It contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,8 +141,8 @@ pub fn status_key(core: &Core) -> Result<Vec<u8>, StorageError> {
 /// When one cannot be read or unwrapped.
 pub async fn destinations(core: &Core) -> Result<Vec<Destination>, StorageError> {
     let mut found = Vec::new();
-    for id in core.storage().list(USED).await? {
-        let location = snapshot_locations::get_in(core, LOCATIONS, &id).await?;
+    for id in core.storage().list(LOCATIONS.used).await? {
+        let location = LOCATIONS.get(core, &id).await?;
         found.extend(location.map(|location| location.destination));
     }
     Ok(found)
@@ -154,22 +157,11 @@ pub async fn mark_used(
     destination: &Destination,
     deadline: Instant,
 ) -> Result<(), StorageError> {
-    let (storage, location) = (core.storage(), location_of(destination));
+    let location = location_of(destination);
     let id = location.id();
-    if is_used(core, &id).await? {
-        return Ok(());
-    }
-    let mut batch = Batch::default();
-    // An operator may have deleted it since the caller read the configuration.
-    let path = format!("{LOCATIONS}/{id}");
-    let key = storage.stored_key(&path)?;
-    if storage.mod_index(&key).await?.is_none() {
-        batch.put(path, encode(&location)?, Layer::SealWrapped);
-    }
-    batch.put(format!("{USED}/{id}"), Vec::new(), Layer::Barrier);
-    let request = RequestId::random();
-    storage.commit(batch, &request, deadline).await?;
-    Ok(())
+    LOCATIONS
+        .mark_used(core, &id, Some(&location), deadline)
+        .await
 }
 
 /// When an operator last deleted the location `id`, in seconds since the Unix epoch.
@@ -177,13 +169,7 @@ pub async fn mark_used(
 /// # Errors
 /// When the state cannot be read.
 pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageError> {
-    let path = format!("{DELETED}/{id}");
-    let Some(entry) = core.storage().get(&path, Layer::Barrier).await? else {
-        return Ok(None);
-    };
-    serde_json::from_slice::<u64>(&entry.value)
-        .map(Some)
-        .map_err(|_| StorageError::Malformed("continuous backup"))
+    LOCATIONS.deleted_at(core, id).await
 }
 
 /// The last segment of the destination's path under `sys/storage/raft/backup/location`.
@@ -197,11 +183,6 @@ fn location_of(destination: &Destination) -> BucketLocation {
         destination: destination.clone(),
         file_prefix: String::new(),
     }
-}
-
-async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
-    let path = format!("{USED}/{id}");
-    Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
 }
 
 async fn get<T: DeserializeOwned>(
@@ -277,9 +258,7 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
         .ok_or_else(|| bad("retain must be a number from 1 to 1000"))?;
     let (mut batch, _) = exclusive_batch(core).await?;
     let location = location_of(&destination);
-    location
-        .put_in(core, LOCATIONS, "backup", &mut batch)
-        .await?;
+    LOCATIONS.put(core, &location, &mut batch).await?;
     let config = Config {
         destination,
         interval,
@@ -376,7 +355,7 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
 }
 
 async fn list_locations(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(cx.engine.core()?.storage().list(LOCATIONS).await?)
+    Keys::of(LOCATIONS.ids(cx.engine.core()?).await?)
 }
 
 async fn read_location(
@@ -385,9 +364,10 @@ async fn read_location(
 ) -> Result<Data<Map<String, Value>>, Failure> {
     check_name(&name).map_err(|_| Failure::NotFound)?;
     let core = cx.engine.core()?;
-    let found = snapshot_locations::get_in(core, LOCATIONS, &name).await?;
+    let found = LOCATIONS.get(core, &name).await?;
     let mut data = found.ok_or(Failure::NotFound)?.destination.redacted();
-    data.insert("used".to_owned(), is_used(core, &name).await?.into());
+    let is_used = LOCATIONS.is_used(core, &name).await?;
+    data.insert("used".to_owned(), is_used.into());
     Ok(Data(data))
 }
 
@@ -402,10 +382,7 @@ async fn delete_location(cx: At<'_>, Name { name }: Name) -> Result<(), Failure>
             "continuous backup writes to this location; change or delete its configuration first",
         ));
     }
-    batch.delete(format!("{LOCATIONS}/{name}"));
-    batch.delete(format!("{USED}/{name}"));
-    let now = cx.now().to_string().into_bytes();
-    batch.put(format!("{DELETED}/{name}"), now, Layer::Barrier);
+    LOCATIONS.delete(&name, cx.now(), &mut batch);
     cx.engine.commits(batch);
     Ok(())
 }

@@ -4,6 +4,7 @@ pub mod backup;
 pub mod destination;
 pub(super) mod feature_level;
 pub(super) mod import;
+mod locations;
 pub(super) mod members;
 pub(super) mod nodes;
 pub(crate) mod snapshot;

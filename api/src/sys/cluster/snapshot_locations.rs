@@ -3,7 +3,6 @@
 //! Invariants
 //! - A location is stored seal-wrapped, with its credentials, in the transaction that writes its schedule.
 //! - It outlives its schedule until an operator deletes it, so that its snapshots still count for the seal keys.
-//! - It is marked as used before its first upload. A deletion leaves its time, which tells it from a loss by a restore.
 
 use std::time::Instant;
 
@@ -14,18 +13,19 @@ use strongroom_kit::{
     list as listing, read as reading,
 };
 
-use super::{destination::Destination, snapshot_auto};
+use super::{destination::Destination, locations::Locations, snapshot_auto};
 use crate::{
-    ports::RequestId,
     state::core::Core,
-    storage::{Batch, Layer, StorageError},
+    storage::{Batch, StorageError},
     sys::{At, Sys},
 };
 
-const LOCATIONS: &str = "core/snapshot-auto/location";
-const USED: &str = "core/snapshot-auto/used";
-const DELETED: &str = "core/snapshot-auto/deleted";
-const MAX_LOCATIONS: usize = 128;
+const LOCATIONS: Locations = Locations {
+    api: "snapshot-auto",
+    stored: "core/snapshot-auto/location",
+    used: "core/snapshot-auto/used",
+    deleted: "core/snapshot-auto/deleted",
+};
 
 /// Where the snapshots of one schedule are in a bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,27 +48,7 @@ impl BucketLocation {
     }
 
     pub(super) async fn put(&self, core: &Core, batch: &mut Batch) -> Result<(), Failure> {
-        self.put_in(core, LOCATIONS, "snapshot-auto", batch).await
-    }
-
-    /// Stores it in `folder`, which `sys/storage/raft/{api}/location` lists.
-    pub(super) async fn put_in(
-        &self,
-        core: &Core,
-        folder: &str,
-        api: &str,
-        batch: &mut Batch,
-    ) -> Result<(), Failure> {
-        let (id, known) = (self.id(), core.storage().list(folder).await?);
-        if known.len() >= MAX_LOCATIONS && !known.contains(&id) {
-            return Err(Failure::BadRequest(format!(
-                "cannot store more than {MAX_LOCATIONS} snapshot locations; delete one under sys/storage/raft/{api}/location first"
-            )));
-        }
-        let json =
-            serde_json::to_vec(self).map_err(|error| Failure::Internal(error.to_string()))?;
-        batch.put(format!("{folder}/{id}"), json, Layer::SealWrapped);
-        Ok(())
+        LOCATIONS.put(core, self, batch).await
     }
 }
 
@@ -77,7 +57,7 @@ impl BucketLocation {
 /// # Errors
 /// When the state cannot be read.
 pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
-    core.storage().list(LOCATIONS).await
+    LOCATIONS.ids(core).await
 }
 
 /// One location, with its credentials.
@@ -85,21 +65,7 @@ pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
 /// # Errors
 /// When it cannot be read or unwrapped.
 pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, StorageError> {
-    get_in(core, LOCATIONS, id).await
-}
-
-pub(super) async fn get_in(
-    core: &Core,
-    folder: &str,
-    id: &str,
-) -> Result<Option<BucketLocation>, StorageError> {
-    let path = format!("{folder}/{id}");
-    let Some(entry) = core.storage().get(&path, Layer::SealWrapped).await? else {
-        return Ok(None);
-    };
-    strongroom_kit::record::decode(&entry.value)
-        .map(Some)
-        .map_err(|_| StorageError::Malformed("snapshot location"))
+    LOCATIONS.get(core, id).await
 }
 
 /// Whether an upload to the location was ever started.
@@ -107,8 +73,7 @@ pub(super) async fn get_in(
 /// # Errors
 /// When the state cannot be read.
 pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
-    let path = format!("{USED}/{id}");
-    Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
+    LOCATIONS.is_used(core, id).await
 }
 
 /// To be called before each upload. Only the leader can.
@@ -116,14 +81,7 @@ pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
 /// # Errors
 /// See [`StorageError`].
 pub async fn mark_used(core: &Core, id: &str, deadline: Instant) -> Result<(), StorageError> {
-    if is_used(core, id).await? {
-        return Ok(());
-    }
-    let mut batch = Batch::default();
-    batch.put(format!("{USED}/{id}"), Vec::new(), Layer::Barrier);
-    let request = RequestId::random();
-    core.storage().commit(batch, &request, deadline).await?;
-    Ok(())
+    LOCATIONS.mark_used(core, id, None, deadline).await
 }
 
 /// When an operator last deleted the location, in seconds since the Unix epoch.
@@ -131,13 +89,7 @@ pub async fn mark_used(core: &Core, id: &str, deadline: Instant) -> Result<(), S
 /// # Errors
 /// When the state cannot be read.
 pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageError> {
-    let path = format!("{DELETED}/{id}");
-    let Some(entry) = core.storage().get(&path, Layer::Barrier).await? else {
-        return Ok(None);
-    };
-    serde_json::from_slice::<u64>(&entry.value)
-        .map(Some)
-        .map_err(|_| StorageError::Malformed("snapshot location"))
+    LOCATIONS.deleted_at(core, id).await
 }
 
 #[rustfmt::skip]
@@ -172,10 +124,7 @@ async fn delete(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
             "the schedule {user:?} writes to this location; change or delete it first"
         )));
     }
-    batch.delete(format!("{LOCATIONS}/{name}"));
-    batch.delete(format!("{USED}/{name}"));
-    let now = cx.now().to_string().into_bytes();
-    batch.put(format!("{DELETED}/{name}"), now, Layer::Barrier);
+    LOCATIONS.delete(&name, cx.now(), &mut batch);
     cx.engine.commits(batch);
     Ok(())
 }

@@ -1,0 +1,122 @@
+//! The stored state of the destinations that scheduled snapshots and continuous backup write to.
+//!
+//! Invariants
+//! - A location is stored seal-wrapped, with its credentials.
+//! - It is marked as used before its first upload. A deletion leaves its time, which tells it from a loss by a restore.
+
+use std::time::Instant;
+
+use strongroom_kit::Failure;
+
+use super::snapshot_locations::BucketLocation;
+use crate::{
+    ports::RequestId,
+    state::core::Core,
+    storage::{Batch, Layer, StorageError},
+};
+
+const MAX_LOCATIONS: usize = 128;
+const MALFORMED: &str = "snapshot or backup location";
+
+/// The folders of one feature's locations. Each has one entry per location ID.
+pub(super) struct Locations {
+    /// The feature's endpoints are below `sys/storage/raft/{api}`.
+    pub(super) api: &'static str,
+    pub(super) stored: &'static str,
+    pub(super) used: &'static str,
+    pub(super) deleted: &'static str,
+}
+
+impl Locations {
+    pub(super) async fn ids(&self, core: &Core) -> Result<Vec<String>, StorageError> {
+        core.storage().list(self.stored).await
+    }
+
+    pub(super) async fn get(
+        &self,
+        core: &Core,
+        id: &str,
+    ) -> Result<Option<BucketLocation>, StorageError> {
+        let path = format!("{}/{id}", self.stored);
+        let Some(entry) = core.storage().get(&path, Layer::SealWrapped).await? else {
+            return Ok(None);
+        };
+        strongroom_kit::record::decode(&entry.value)
+            .map(Some)
+            .map_err(|_| StorageError::Malformed(MALFORMED))
+    }
+
+    pub(super) async fn put(
+        &self,
+        core: &Core,
+        location: &BucketLocation,
+        batch: &mut Batch,
+    ) -> Result<(), Failure> {
+        let (id, known) = (location.id(), self.ids(core).await?);
+        if known.len() >= MAX_LOCATIONS && !known.contains(&id) {
+            return Err(Failure::BadRequest(format!(
+                "cannot store more than {MAX_LOCATIONS} snapshot locations; delete one under sys/storage/raft/{}/location first",
+                self.api
+            )));
+        }
+        let path = format!("{}/{id}", self.stored);
+        batch.put(path, encode(location)?, Layer::SealWrapped);
+        Ok(())
+    }
+
+    pub(super) async fn is_used(&self, core: &Core, id: &str) -> Result<bool, StorageError> {
+        let path = format!("{}/{id}", self.used);
+        Ok(core.storage().get(&path, Layer::Barrier).await?.is_some())
+    }
+
+    /// `location` is stored again if an operator has deleted it since the caller read it.
+    pub(super) async fn mark_used(
+        &self,
+        core: &Core,
+        id: &str,
+        location: Option<&BucketLocation>,
+        deadline: Instant,
+    ) -> Result<(), StorageError> {
+        if self.is_used(core, id).await? {
+            return Ok(());
+        }
+        let (storage, mut batch) = (core.storage(), Batch::default());
+        if let Some(location) = location {
+            let path = format!("{}/{id}", self.stored);
+            let key = storage.stored_key(&path)?;
+            if storage.mod_index(&key).await?.is_none() {
+                batch.put(path, encode(location)?, Layer::SealWrapped);
+            }
+        }
+        batch.put(format!("{}/{id}", self.used), Vec::new(), Layer::Barrier);
+        let request = RequestId::random();
+        storage.commit(batch, &request, deadline).await?;
+        Ok(())
+    }
+
+    /// `now` is in seconds since the Unix epoch.
+    pub(super) fn delete(&self, id: &str, now: u64, batch: &mut Batch) {
+        batch.delete(format!("{}/{id}", self.stored));
+        batch.delete(format!("{}/{id}", self.used));
+        let now = now.to_string().into_bytes();
+        batch.put(format!("{}/{id}", self.deleted), now, Layer::Barrier);
+    }
+
+    pub(super) async fn deleted_at(
+        &self,
+        core: &Core,
+        id: &str,
+    ) -> Result<Option<u64>, StorageError> {
+        let path = format!("{}/{id}", self.deleted);
+        let Some(entry) = core.storage().get(&path, Layer::Barrier).await? else {
+            return Ok(None);
+        };
+        serde_json::from_slice::<u64>(&entry.value)
+            .map(Some)
+            .map_err(|_| StorageError::Malformed(MALFORMED))
+    }
+}
+
+fn encode(location: &BucketLocation) -> Result<Vec<u8>, StorageError> {
+    serde_json::to_vec(location).map_err(|_| StorageError::Malformed(MALFORMED))
+}
