@@ -20,6 +20,7 @@ const PHRASES: &[&str] = &[
     "invalid username or password",
     "invalid role or secret ID",
     "no handler for route",
+    "path disabled in replication DR secondary mode",
     "unsupported path",
     "unsupported operation",
     "internal error",

@@ -108,7 +108,7 @@ pub struct Device {
     pub kind: String,
     /// For people.
     pub description: String,
-    /// Kept for clients that set it; there is one cluster.
+    /// Kept for clients that set it; DR replication copies local devices too.
     pub local: bool,
     /// As they were sent.
     pub options: BTreeMap<String, String>,
@@ -264,6 +264,16 @@ impl Audit {
     #[must_use]
     pub fn is_on(&self) -> bool {
         !self.devices.load().all.is_empty()
+    }
+
+    /// Whether devices are enabled, and all of them write over the network.
+    pub(crate) fn is_only_remote(&self) -> bool {
+        let devices = self.devices.load();
+        let is_remote = |device: &Arc<Running>| {
+            let work = device.work.as_ref();
+            work.is_some_and(|(settings, _)| settings.target.is_remote())
+        };
+        !devices.all.is_empty() && devices.all.iter().all(is_remote)
     }
 
     /// Log index of the [`Table`] that the devices are of; 0: none was stored.

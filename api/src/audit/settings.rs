@@ -63,6 +63,24 @@ pub(super) enum Target {
     },
 }
 
+impl Target {
+    /// Its name in the server log.
+    pub(super) fn destination(&self) -> String {
+        match self {
+            Self::File { path, .. } => path.display().to_string(),
+            Self::Stdout => "stdout".to_owned(),
+            Self::Discard => "discard".to_owned(),
+            Self::Syslog { .. } => "syslog".to_owned(),
+            Self::Socket { address, .. } => address.clone(),
+        }
+    }
+
+    /// Whether it is reached over the network.
+    pub(super) fn is_remote(&self) -> bool {
+        matches!(self, Self::Socket { kind, .. } if *kind != SocketKind::Unix)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SocketKind {
     Tcp,

@@ -97,6 +97,7 @@ impl Writer {
         let shared = Arc::<Shared>::default();
         let work = Work {
             name: name.to_owned(),
+            destination: target.destination(),
             sink: Sink::new(target),
             shared: Arc::clone(&shared),
             is_failing: false,
@@ -228,6 +229,7 @@ fn missed(records: usize) {
 
 struct Work {
     name: String,
+    destination: String,
     sink: Sink,
     shared: Arc<Shared>,
     is_failing: bool,
@@ -287,10 +289,10 @@ impl Work {
 
     /// One line when it begins to fail, one when that ends.
     fn tell(&mut self, result: io::Result<()>) {
-        let device = &self.name;
+        let (device, destination) = (&self.name, &self.destination);
         match result {
             Err(error) if !self.is_failing => {
-                tracing::error!(device, %error, "an audit device is failing to write records");
+                tracing::error!(device, destination, %error, "an audit device is failing to write records");
                 self.is_failing = true;
             }
             Ok(()) if self.is_failing => {

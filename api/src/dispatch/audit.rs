@@ -9,6 +9,7 @@ use super::{
     authorize::{Authorized, Refused, Work},
     commit, measure,
     route::Routed,
+    secondary,
     token_use::{self, TokenUse},
     trail::{Subject, Trail},
 };
@@ -124,7 +125,9 @@ async fn written(
         drop(tokio::time::timeout(METRICS_TIMEOUT, record).await);
         return Ok(());
     }
-    record.await
+    record
+        .await
+        .map_err(|error| secondary::explain_audit_failure(routed, error))
 }
 
 /// Records a refused request, and takes a use of its token.

@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{ApiRequest, route::Routed};
 use crate::{
+    audit::AuditError,
     message::error::ApiError,
     ports::replication::{DISABLED_ON_SECONDARY, DrMode},
     state::{core::Core, rights::Caller, token},
@@ -32,11 +33,15 @@ const OPEN: &[&str] = &[
 
 /// Patterns below `sys/` that operators may use. None of them changes replicated data or returns a secret from it.
 const FOR_OPERATORS: &[&str] = &[
+    "config/state/sanitized",
     "ha-status",
+    "host-info",
+    "in-flight-req",
     "key-status",
     "loggers",
     "loggers/{name}",
     "metrics",
+    "monitor",
     "nodes",
     "nodes/{name}",
     "nodes/{name}/restart-check",
@@ -54,6 +59,7 @@ const FOR_OPERATORS: &[&str] = &[
     "rotate/seal",
     "seal",
     "sealwrap/keys",
+    "sealwrap/report",
     "sealwrap/rewrap",
     "step-down",
     "storage/raft/autopilot/configuration",
@@ -180,6 +186,17 @@ pub(crate) async fn operator(
 pub(super) fn not_an_operator() -> ApiError {
     let why = "permission denied: a DR secondary accepts only a DR operation token or a valid batch token of its primary";
     ApiError::DeniedBecause(why.to_owned())
+}
+
+/// Names the cause if `error` is that no audit device works. A secondary's operator can neither list the devices nor change them.
+pub(super) fn explain_audit_failure(routed: &Routed<'_>, error: ApiError) -> ApiError {
+    if !routed.on_secondary || error != ApiError::from(AuditError) {
+        return error;
+    }
+    ApiError::Refused(format!(
+        "{AuditError}: a DR secondary uses the audit devices of its primary; the server log names the destination of each device that \
+         fails; make one of them accept records from the nodes of this cluster, then try again"
+    ))
 }
 
 /// The capabilities that a policy gives, with `sudo` where a secondary does not require it.

@@ -172,25 +172,24 @@ impl Server {
         Ok(answer)
     }
 
-    /// Ends a request that was not admitted. One without a valid token, or that a DR secondary does not serve, counts against
-    /// rate limit quotas and is audited.
+    /// Ends a request that was not admitted. One without a valid token counts against rate limit quotas and is audited.
+    /// One that a DR secondary does not serve is only audited: refused clients must not use up the quota that a promotion needs.
     pub(super) async fn reject(
         &self,
         head: Head,
         facts: Facts,
         error: ApiError,
     ) -> Result<Answer, ApiError> {
-        let has_no_token = is_unauthenticated(&error)
-            || error == namespaces::not_found()
-            || error == secondary::disabled();
-        let Some(core) = self.node.core().filter(|_| has_no_token) else {
+        let has_no_token = is_unauthenticated(&error) || error == namespaces::not_found();
+        let is_audited = has_no_token || error == secondary::disabled();
+        let Some(core) = self.node.core().filter(|_| is_audited) else {
             return Err(error);
         };
         let limits = &self.settings.limits;
         let place = limits.unauthenticated(head.client.ip(), false)?;
         let api = self.without_body(head, Some(&core));
         let rejected = place.hold(async {
-            if !self.from_follower {
+            if has_no_token && !self.from_follower {
                 dispatch::limit(&self.node, &core, &api, facts).await?;
             }
             self.execute(&core, &api, Mode::Reject(&error)).await

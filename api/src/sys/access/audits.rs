@@ -39,7 +39,7 @@ struct Shown {
     r#type: String,
     /// A human-readable description of the device.
     description: String,
-    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local devices too.
     local: bool,
     /// The device's options, which depend on its type.
     options: BTreeMap<String, String>,
@@ -80,7 +80,7 @@ struct New {
     r#type: String,
     /// A human-readable description of the device.
     description: String,
-    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local devices too.
     local: bool,
     /// The device's options, which depend on its type. A `file` device requires `file_path`, and a `socket` device requires `address`.
     options: BTreeMap<String, String>,

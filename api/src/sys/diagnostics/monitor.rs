@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 use crate::{
     message::response::Answer,
     ports::{MonitorFormat, Stream},
-    state::namespaces,
+    state::{namespaces, token},
     sys::{At, Node, Sys},
 };
 
@@ -99,7 +99,13 @@ impl Session {
             }
             let core = self.node.core()?;
             if core.storage().barrier().dr_role().is_secondary() {
-                return None;
+                let dr = self.node.dr();
+                if dr.is_some_and(|dr| dr.is_operation_token(&self.token)) {
+                    continue;
+                }
+                if !token::is_batch(&self.token) {
+                    return None;
+                }
             }
             let caller = core.holder(&self.token, self.node.now_ms()).await.ok()??;
             if !caller.has(&namespaces::ROOT, PATH, Operation::Read, Rights::READ) {

@@ -92,7 +92,7 @@ pub(super) struct Wanted {
     /// value. With `direct-uncached`, it also decrypts the value for every read. `default` follows `sys/sealwrap/config`.
     #[schemars(extend("enum" = ["default", "envelope", "direct", "direct-uncached"]))]
     seal_wrap_mode: String,
-    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local mounts too.
     local: bool,
     /// Stored for compatibility with Vault. It has no effect.
     external_entropy_access: bool,
@@ -114,7 +114,7 @@ struct Described {
     description: String,
     /// Stored for compatibility with Vault. It has no effect.
     external_entropy_access: bool,
-    /// Stored for compatibility with Vault. It has no effect, because clusters are not replicated.
+    /// Stored for compatibility with Vault. It has no effect, because DR replication copies local mounts too.
     local: bool,
     /// Options of the mount's type, such as `version` for `kv`.
     options: Option<BTreeMap<String, String>>,

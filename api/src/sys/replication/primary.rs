@@ -14,6 +14,10 @@ use crate::{
 
 /// Seconds within which an activation token must be used, by default.
 const DEFAULT_TTL: u64 = 30 * 60;
+/// The default maximum TTL of other tokens.
+const MAX_TTL: u64 = 768 * 3600;
+const ONLY_REMOTE_AUDIT: &str = "every audit device is a network socket: a secondary uses the same devices, and cannot be promoted while \
+    it reaches none of them; also enable a file device";
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -37,10 +41,14 @@ struct EnableRequest {
 
 async fn enable(cx: At<'_>, request: EnableRequest) -> Result<Answer, Failure> {
     let sys = cx.engine;
+    let mut warnings = Vec::new();
+    if sys.core()?.audit().is_only_remote() {
+        warnings.push(ONLY_REMOTE_AUDIT.to_owned());
+    }
     dr(sys)?
         .enable_primary(&request.primary_cluster_addr, sys.deadline)
         .await?;
-    Ok(changed(sys, Vec::new()))
+    Ok(changed(sys, warnings))
 }
 
 async fn disable(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
@@ -61,7 +69,8 @@ async fn demote(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
 struct TokenRequest {
     /// A name for the secondary, by which it is shown and revoked.
     id: String,
-    /// The time within which the activation token must be used.
+    /// The time within which the activation token must be used, at most `768h`. Without `secondary_public_key`, a shorter
+    /// `X-Vault-Wrap-TTL` lowers it.
     #[schemars(extend("default" = "30m"))]
     ttl: Seconds,
     /// The key from `sys/replication/dr/secondary/generate-public-key` on the secondary. With it, only that cluster can use the activation
@@ -79,8 +88,21 @@ struct TokenResponse {
 
 async fn secondary_token(cx: At<'_>, request: TokenRequest) -> Result<Answer, Failure> {
     let sys = cx.engine;
-    let ttl = request.ttl.or(DEFAULT_TTL);
+    let mut ttl = request.ttl.or(DEFAULT_TTL);
     let public_key = encoding::trimmed(&request.secondary_public_key);
+    if ttl > MAX_TTL {
+        return Err(Failure::bad("ttl must be at most 768h"));
+    }
+    if request.id.trim() != request.id {
+        return Err(Failure::bad("id must not begin or end with whitespace"));
+    }
+    if public_key.is_empty() {
+        if !request.secondary_public_key.is_empty() {
+            return Err(Failure::bad("secondary_public_key must not be blank"));
+        }
+        // The token takes the place of a wrapping token, whose TTL a policy may limit.
+        ttl = ttl.min(sys.wrap_ttl.unwrap_or(ttl));
+    }
     let wanted = SecondaryTokenRequest {
         id: request.id,
         ttl,

@@ -15,7 +15,7 @@ const DISABLED: &str = "disabled";
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
     let all = [
         read("replication/status",             both,        "Returns the status of DR and performance replication"),
-        read("replication/dr/status",          dr,          "Returns the status of DR replication; only `mode` if it is disabled").gives::<DrStatus>(),
+        read("replication/dr/status",          dr,          "Returns the status of DR replication; only `mode` if it is disabled").gives::<EnabledResponse>(),
         read("replication/performance/status", performance, "Reports that performance replication is disabled"),
     ];
     all.into_iter().map(|endpoint| endpoint.for_anybody().runs(Where::Here)).collect()
@@ -28,9 +28,17 @@ struct ModeResponse {
 }
 
 #[derive(Serialize, JsonSchema)]
+struct EnabledResponse {
+    #[serde(flatten)]
+    status: DrStatus,
+    /// The same as `last_wal`, for compatibility with Vault.
+    last_dr_wal: u64,
+}
+
+#[derive(Serialize, JsonSchema)]
 #[serde(untagged)]
 enum DrResponse {
-    Enabled(Box<DrStatus>),
+    Enabled(Box<EnabledResponse>),
     Inactive(ModeResponse),
 }
 
@@ -52,7 +60,12 @@ async fn dr_response(sys: &Sys) -> DrResponse {
         None => Some(DrStatus::default()),
     };
     match status {
-        Some(status) if status.mode != DrMode::Disabled => DrResponse::Enabled(Box::new(status)),
+        Some(status) if status.mode != DrMode::Disabled => {
+            DrResponse::Enabled(Box::new(EnabledResponse {
+                last_dr_wal: status.last_wal,
+                status,
+            }))
+        }
         Some(_) => DrResponse::Inactive(ModeResponse { mode: DISABLED }),
         None => DrResponse::Inactive(ModeResponse { mode: "unknown" }),
     }

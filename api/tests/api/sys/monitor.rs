@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use http_body_util::{BodyExt as _, Full};
 use serde_json::{Value, json};
-use strongroom_api::Service;
+use strongroom_api::{Service, ports::replication::DrMode};
 use tokio::sync::mpsc;
 
 use crate::support::{
@@ -117,4 +117,9 @@ async fn a_stream_ends_when_its_token_loses_the_capability() {
 #[tokio::test]
 async fn a_stream_ends_when_the_node_seals() {
     assert_ends_after(async |lab, _| lab.nodes[0].sealed.store(true, Ordering::SeqCst)).await;
+}
+
+#[tokio::test]
+async fn the_stream_of_a_service_token_ends_when_the_cluster_is_demoted() {
+    assert_ends_after(async |lab, _| lab.cluster.dr.set_mode(DrMode::Secondary)).await;
 }

@@ -1,6 +1,6 @@
 //! DR replication over HTTP: its endpoints, and what a secondary serves to whom.
 
-use std::{collections::BTreeSet, path::Path, sync::atomic::Ordering};
+use std::{collections::BTreeSet, fs, net::UdpSocket, path::Path, sync::atomic::Ordering};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD_NO_PAD};
 use http::HeaderValue;
@@ -29,6 +29,7 @@ const SECONDARY_TOKEN: &str = "sys/replication/dr/primary/secondary-token";
 const SERVED: &str = "
     GET health, GET init, POST init, GET leader, GET seal-status, GET seal-backend-status, POST unseal, POST seal, POST step-down,
     GET ha-status, GET key-status, GET metrics, LIST version-history, GET nodes*, GET loggers*, POST loggers*, DELETE loggers*,
+    GET config/state/sanitized, GET host-info, GET in-flight-req, GET monitor, GET sealwrap/report,
     GET replication/status, GET replication/dr/status, GET replication/performance/status,
     GET replication/dr/secondary/generate-operation-token/attempt, DELETE replication/dr/secondary/generate-operation-token/attempt,
     POST replication/dr/secondary/generate-*, POST replication/dr/secondary/promote, POST replication/dr/secondary/update-primary,
@@ -99,6 +100,7 @@ async fn every_node_reports_the_status_and_health() {
         let dr = lab.ask(1, "GET sys/replication/dr/status", "", Value::Null);
         let dr = dr.await.json()["data"].clone();
         assert_eq!(dr["mode"], name);
+        assert_eq!(dr["last_dr_wal"] == 7, mode != DrMode::Disabled);
         assert_eq!(dr == disabled, mode == DrMode::Disabled, "{dr}");
         let both = lab.ask(1, "GET sys/replication/status", "", Value::Null);
         let both = both.await.json()["data"].clone();
@@ -160,7 +162,7 @@ async fn requests_reach_the_node_and_tokens_stay_out_of_audit_records() {
          revoke_secondary b; demote; disable_primary; enable_secondary TOKEN; update_primary TOKEN a:1 b:2; promote \"\" true; \
          disable_secondary"
     );
-    let text = std::fs::read_to_string(file).unwrap();
+    let text = fs::read_to_string(file).unwrap();
     assert!(!text.contains(ACTIVATION_TOKEN) && !text.contains(&token));
     let record = text.lines().find(|line| line.contains("secondary/promote"));
     let record: Value = serde_json::from_str(record.unwrap()).unwrap();
@@ -242,7 +244,14 @@ async fn only_operation_tokens_and_permitted_batch_tokens_are_accepted() {
             assert_eq!(answer.code(), code, "{what} {shown}: {answer:?}");
         }
     }
-    for path in ["metrics", "nodes/n0", "storage/raft/snapshot", "ha-status"] {
+    for path in [
+        "metrics",
+        "nodes/n0",
+        "storage/raft/snapshot",
+        "ha-status",
+        "monitor",
+        "in-flight-req",
+    ] {
         let what = format!("GET sys/{path}");
         assert_eq!(lab.codes(&what, &token).await, [200; 2], "{path}");
         assert_eq!(lab.codes(&what, &batch).await, [403; 2], "{path}");
@@ -308,4 +317,88 @@ async fn an_operation_token_generation_needs_a_secondary_and_ends_with_it() {
         generate(&lab, "GET", "attempt", "").await.json()["started"],
         false
     );
+}
+
+#[tokio::test]
+async fn an_activation_token_has_a_bounded_ttl_and_no_blank_fields() {
+    let lab = Lab::new(1).await;
+    #[rustfmt::skip]
+    check(&lab.nodes[0], &lab.root, &[
+        ("POST", SECONDARY_TOKEN, json!({ "id": "a", "ttl": "769h" }), 400, json!("ttl must be at most 768h")),
+        ("POST", SECONDARY_TOKEN, json!({ "id": " " }), 400, json!("id must not begin or end with whitespace")),
+        ("POST", SECONDARY_TOKEN, json!({ "id": "a", "secondary_public_key": " " }), 400, json!("secondary_public_key must not be blank")),
+    ]).await;
+    assert!(lab.cluster.dr.take_calls().is_empty());
+    for (wrap_ttl, ttl) in [("60", 60), ("1h", 1800)] {
+        let mut asked = request("POST", SECONDARY_TOKEN, &lab.root, r#"{"id":"a"}"#);
+        let wrap_ttl = HeaderValue::from_static(wrap_ttl);
+        asked.headers_mut().insert("x-vault-wrap-ttl", wrap_ttl);
+        let answer = lab.nodes[0].send(asked).await;
+        assert_eq!(answer.json()["wrap_info"]["ttl"], ttl);
+        let call = format!("secondary_token a {ttl} \"\" false");
+        assert_eq!(lab.cluster.dr.take_calls(), [call]);
+    }
+}
+
+#[tokio::test]
+async fn refused_clients_are_audited_and_leave_the_quota_to_the_operator() {
+    let (lab, folder) = (Lab::new(2).await, tempfile::tempdir().unwrap());
+    let file = folder.path().join("audit.log");
+    enable_audit(&lab, &file).await;
+    let token = become_secondary(&lab).await;
+    lab.cluster.dr.set_mode(DrMode::Primary);
+    let quota = json!({ "rate": 1, "interval": "1h" });
+    lab.set("sys/quotas/rate-limit/all", quota).await;
+    lab.cluster.dr.set_mode(DrMode::Secondary);
+    for _ in 0..3 {
+        let read = lab.ask(0, "GET kv/a", &lab.root, Value::Null).await;
+        assert!(is_disabled(&read), "{read:?}");
+    }
+    assert_eq!(lab.ask(0, PROMOTE, &token, Value::Null).await.code(), 200);
+    assert_eq!(lab.ask(0, PROMOTE, &token, Value::Null).await.code(), 429);
+    let text = fs::read_to_string(file).unwrap();
+    assert!(text.contains(DISABLED_ON_SECONDARY), "{text}");
+}
+
+#[tokio::test]
+async fn a_promotion_needs_an_audit_device_and_the_error_says_so() {
+    let (lab, folder) = (Lab::new(2).await, tempfile::tempdir().unwrap());
+    let logs = folder.path().join("logs");
+    fs::create_dir(&logs).unwrap();
+    enable_audit(&lab, &logs.join("audit.log")).await;
+    let token = become_secondary(&lab).await;
+    // A file in the place of the directory keeps the device from creating its file again.
+    fs::remove_dir_all(&logs).unwrap();
+    fs::write(&logs, "").unwrap();
+    for node in 0..2 {
+        let refused = lab.ask(node, PROMOTE, &token, Value::Null).await;
+        assert_eq!(refused.code(), 500);
+        assert!(
+            refused.error().starts_with("no audit device"),
+            "{refused:?}"
+        );
+    }
+    assert!(lab.cluster.dr.take_calls().is_empty());
+
+    fs::remove_file(&logs).unwrap();
+    fs::create_dir(&logs).unwrap();
+    assert_eq!(lab.ask(1, PROMOTE, &token, Value::Null).await.code(), 200);
+    let text = fs::read_to_string(logs.join("audit.log")).unwrap();
+    assert!(text.contains("secondary/promote"), "{text}");
+}
+
+#[tokio::test]
+async fn enabling_a_primary_warns_if_every_audit_device_is_remote() {
+    let (lab, folder) = (Lab::new(1).await, tempfile::tempdir().unwrap());
+    let collector = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = collector.local_addr().unwrap().to_string();
+    let options = json!({ "address": address, "socket_type": "udp" });
+    let device = json!({ "type": "socket", "options": options });
+    lab.set("sys/audit/socket", device).await;
+    let enable = "POST sys/replication/dr/primary/enable";
+    let warned = lab.ask(0, enable, &lab.root, Value::Null).await.json();
+    let warning = warned["warnings"][0].as_str().unwrap();
+    assert!(warning.contains("cannot be promoted"), "{warning}");
+    enable_audit(&lab, &folder.path().join("audit.log")).await;
+    assert_eq!(lab.ask(0, enable, &lab.root, Value::Null).await.code(), 204);
 }
