@@ -157,6 +157,24 @@ impl Sites {
         self.update_primary(operator);
         self.wait_caught_up();
     }
+
+    /// [`Sites::switch_over`] with `strongroom operator dr switchover`, as soon as its checks pass.
+    pub fn switch_over_with_cli(&mut self) {
+        let address = format!("-secondary-address={}", self.secondary.url(1));
+        let command = ["operator", "dr", "switchover", &address, "-max-lag=20s"];
+        let output = poll("the checks of the switchover", || {
+            let output = self.primary.strongroom(1, &command);
+            if output.stderr.contains("The checks failed") {
+                return Err(output.stderr);
+            }
+            Ok(output)
+        });
+        for line in output.ok().stdout.lines() {
+            println!("    {line}");
+        }
+        mem::swap(&mut self.primary, &mut self.secondary);
+        self.wait_caught_up();
+    }
 }
 
 /// Polls until `probe` succeeds.

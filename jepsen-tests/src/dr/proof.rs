@@ -17,7 +17,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use serde_json::json;
 
 use super::{
-    DISABLED, Sites, applied_index, as_root, batch_token, call, describe,
+    DISABLED, Sites, applied_index, as_root, call, describe,
     faults::{self, Fault, TRAILING_LOGS, full_copies},
     get, leader,
     load::{self, Load, SLOW},
@@ -137,9 +137,8 @@ impl Proof {
     fn run(&mut self, plan: &Plan) -> Checked {
         self.first_copy();
         let backup = self.faults_with_backup(plan);
-        let operator = batch_token(&self.sites.primary);
-        self.switch_over(&operator)?;
-        self.switch_over(&operator)?;
+        self.switch_over()?;
+        self.switch_over()?;
         self.promote_behind_a_partition()?;
         let load = self.load();
         self.faults(plan, plan.rounds / 2, &load);
@@ -211,7 +210,7 @@ impl Proof {
     }
 
     /// Clients write to both sites. No acknowledged write may be lost, and neither site may need a full copy.
-    fn switch_over(&mut self, operator: &str) -> Checked {
+    fn switch_over(&mut self) -> Checked {
         self.step("a planned switchover");
         self.sites.wait_caught_up();
         wait_healthy(&self.sites.secondary);
@@ -220,7 +219,7 @@ impl Proof {
         let both = [&self.sites.primary, &self.sites.secondary];
         let load = Load::start(&both, &self.history, self.random.random());
         load.wait_for_writes(self.random.random_range(10..40));
-        self.sites.switch_over(operator);
+        self.sites.switch_over_with_cli();
         load.wait_for_writes(20);
         drop(load);
         wait_healthy(&self.sites.secondary);

@@ -230,6 +230,11 @@ impl Api {
         self.headers.remove(WRAP_TTL);
     }
 
+    /// Sends requests to the root namespace from now on, whatever `-namespace` says.
+    pub(crate) fn without_namespace(&mut self) {
+        self.headers.remove(NAMESPACE);
+    }
+
     /// Lets the node respond to reads from its own state, without a leader.
     pub(crate) fn allow_stale(&mut self) {
         let stale = HeaderValue::from_static("stale");

@@ -16,6 +16,7 @@ mod data;
 mod debug;
 mod dev;
 mod diagnose;
+mod dr;
 mod generate_root;
 mod hcl;
 mod import;

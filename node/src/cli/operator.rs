@@ -8,6 +8,7 @@ use super::{
     Context, Failure,
     convert::Convert,
     diagnose::Diagnose,
+    dr::Dr,
     generate_root::GenerateRoot,
     import::Import,
     init::Init,
@@ -43,6 +44,9 @@ pub(crate) enum Operator {
         after_help = "Example:\n  $ strongroom operator diagnose -config=/etc/strongroom/strongroom.hcl"
     )]
     Diagnose(WithFormat<Diagnose>),
+    /// Check disaster recovery (DR) replication, and switch to a secondary.
+    #[command(subcommand)]
+    Dr(Dr),
     /// Generate a root token from recovery or unseal key shares.
     ///
     /// Start with -init, then run the command once for each share until the threshold is reached. Without SHARE, the command prompts for
@@ -143,6 +147,7 @@ impl Run for Operator {
         match self {
             Self::Convert(command) => command.run(cx),
             Self::Diagnose(command) => command.run(cx),
+            Self::Dr(command) => command.run(cx),
             Self::GenerateRoot(command) => command.run(cx),
             Self::Import(command) => command.run(cx),
             Self::Init(command) => command.run(cx),

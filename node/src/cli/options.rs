@@ -135,6 +135,9 @@ pub(crate) struct ServerOptions {
     /// Environment: STRONGROOM_SKIP_VERIFY, VAULT_SKIP_VERIFY, BAO_SKIP_VERIFY.
     #[arg(long)]
     pub(crate) tls_skip_verify: bool,
+    /// Overrides `tls_skip_verify` and its environment variables.
+    #[arg(skip)]
+    pub(crate) must_verify: bool,
     /// Wrap the response in a token with this TTL, such as 30s or 5m.
     ///
     /// Environment: STRONGROOM_WRAP_TTL, VAULT_WRAP_TTL, BAO_WRAP_TTL.

@@ -136,7 +136,8 @@ fn tls(given: &ServerOptions, environment: &Environment) -> Result<TlsParameters
         client,
         server_name: server_name.filter(|name| !name.is_empty()),
         // A value that is no boolean leaves verification on.
-        skip_verify: given.tls_skip_verify || switch(environment, "SKIP_VERIFY").unwrap_or(false),
+        skip_verify: !given.must_verify
+            && (given.tls_skip_verify || switch(environment, "SKIP_VERIFY").unwrap_or(false)),
     })
 }
 

@@ -26,7 +26,7 @@ pub(super) const MAX_ADDRESSES: usize = 64;
 pub(super) type Connection = wire::Connection<TlsStream<TcpStream>>;
 
 /// `host:port` of an address that may also be an `https` URL.
-pub(super) fn host_and_port(address: &str) -> Result<String, String> {
+pub(crate) fn host_and_port(address: &str) -> Result<String, String> {
     let text = address.trim();
     let text = text
         .strip_prefix("https://")

@@ -32,6 +32,7 @@ use std::{sync::Arc, time::Duration};
 use strongroom_raft::{GuestProtocol, PeerStream};
 use tokio::{sync::mpsc, task::JoinSet};
 
+pub(crate) use self::dial::host_and_port;
 use crate::server::{
     keys::replication::{ReplicationState, Upstream},
     shared::{Running, Shared},

@@ -5,6 +5,7 @@ mod lifecycle;
 mod promotion;
 mod secondary;
 mod storage;
+mod switchover;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 

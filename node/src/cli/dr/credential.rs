@@ -1,0 +1,74 @@
+//! The temporary policy and batch token of a switchover without `-dr-token`.
+//!
+//! A batch token cannot be revoked; deleting its only policy leaves it without capabilities. Each run has its own policy, so a `-check`
+//! does not disturb a switchover in progress.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use strongroom_kit::made;
+use zeroize::Zeroizing;
+
+use super::site::{self, ELECTION, Error, Site, retry, text};
+
+pub(super) const CREATE_TOKEN: &str = "auth/token/create-orphan";
+const POLICIES: &str = "sys/policies/acl";
+const PREFIX: &str = "dr-switchover-";
+
+const RULES: &[(&str, &[&str])] = &[
+    (site::PROMOTE, &["update"]),
+    (site::PUBLIC_KEY, &["update"]),
+    (site::UPDATE_PRIMARY, &["update"]),
+    (site::CAPABILITIES, &["update"]),
+    (site::LOOKUP, &["read"]),
+    (site::AUTOPILOT, &["read"]),
+    (site::FEATURE_LEVEL, &["read"]),
+    (site::NODES, &["read"]),
+    (site::REWRAP, &["read", "sudo"]),
+    (site::MANAGED_KEYS, &["list"]),
+];
+
+/// A new name for the policy.
+pub(super) fn policy_name() -> Result<String, String> {
+    let id = made::uuid().map_err(|error| error.to_string())?;
+    Ok(format!("{PREFIX}{id}"))
+}
+
+pub(super) fn policy_path(name: &str) -> String {
+    format!("{POLICIES}/{name}")
+}
+
+/// Writes the policy, and returns an orphan batch token that has only that policy.
+pub(super) fn create(
+    primary: &mut Site,
+    caller: &str,
+    name: &str,
+    ttl: Duration,
+) -> Result<Zeroizing<String>, Error> {
+    let rules: Map<String, Value> = RULES
+        .iter()
+        .map(|(path, granted)| ((*path).to_owned(), json!({ "capabilities": granted })))
+        .collect();
+    let policy = json!({ "policy": json!({ "path": rules }).to_string() });
+    let path = policy_path(name);
+    retry(ELECTION, || primary.put(caller, &path, &policy))?;
+    let request = json!({
+        "type": "batch",
+        "policies": [name],
+        "no_default_policy": true,
+        "display_name": "dr-switchover",
+        "ttl": format!("{}s", ttl.as_secs()),
+    });
+    let created = retry(ELECTION, || primary.put(caller, CREATE_TOKEN, &request))?;
+    Ok(text(&created, "/auth/client_token")?.to_owned().into())
+}
+
+/// The policies of earlier runs. Empty if the caller may not list policies.
+pub(super) fn leftovers(primary: &mut Site, caller: &str) -> Vec<String> {
+    let mut names = primary.list(caller, POLICIES).unwrap_or_default();
+    names.retain(|name| {
+        let id = name.strip_prefix(PREFIX);
+        id.is_some_and(|id| uuid::Uuid::parse_str(id).is_ok())
+    });
+    names
+}

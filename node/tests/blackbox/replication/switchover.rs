@@ -1,0 +1,214 @@
+//! `strongroom operator dr status` and `switchover`. `jepsen-tests/src/dr` runs the switchover under load.
+
+use std::mem;
+
+use serde_json::json;
+use strongroom_jepsen_tests::{
+    Cluster,
+    cli::Output,
+    cluster::{read, write},
+    dr::{self, Sites},
+};
+
+use super::{activation_token, assert_no_panics, call, create_token, ok, replaced, status};
+use crate::BINARY;
+
+fn replicating() -> Sites {
+    let mut sites = Sites::start(1, BINARY);
+    sites.primary.mount_kv("secret", true);
+    write(&sites.primary.client(1), "secret/before", "kept");
+    sites.replicate();
+    sites
+}
+
+/// Runs the command against `from`, and checks that it prints no token.
+#[track_caller]
+fn switchover(from: &Cluster, to: &Cluster, flags: &[&str]) -> Output {
+    let address = format!("-secondary-address={}", to.url(1));
+    let mut args = vec!["operator", "dr", "switchover", &address];
+    args.extend_from_slice(flags);
+    let output = from.strongroom(1, &args);
+    let given = flags.iter().filter_map(|it| it.strip_prefix("-dr-token="));
+    for secret in given.chain(["hvs.", "hvb."]) {
+        assert!(!output.all().contains(secret), "{}", output.all());
+    }
+    output
+}
+
+fn dr_status(cluster: &Cluster) -> Output {
+    cluster.strongroom(1, &["operator", "dr", "status"])
+}
+
+#[track_caller]
+fn assert_says(output: &Output, parts: &[&str]) {
+    for part in parts {
+        assert!(output.all().contains(part), "{part}: {}", output.all());
+    }
+}
+
+#[track_caller]
+fn assert_no_temporary_policy(primary: &Cluster) {
+    let policies = primary.client(1).list("sys/policies/acl");
+    let is_temporary = |name: &String| name.starts_with("dr-switchover-");
+    assert!(!policies.iter().any(is_temporary), "{policies:?}");
+}
+
+/// Checks that the two sites have changed roles, and swaps the fields.
+#[track_caller]
+fn assert_switched(sites: &mut Sites) {
+    mem::swap(&mut sites.primary, &mut sites.secondary);
+    assert_eq!(status(&sites.primary)["mode"], "primary");
+    assert_eq!(status(&sites.secondary)["state"], "stream-wals");
+    let value = read(&sites.primary.client(1), "secret/before");
+    assert_eq!(value.as_deref(), Some("kept"));
+    assert_no_temporary_policy(&sites.primary);
+    sites.wait_caught_up();
+}
+
+#[test]
+fn a_switchover_and_the_switch_back_lose_nothing_and_need_no_full_copy() {
+    let mut sites = replicating();
+    let copies = |sites: &Sites| replaced(&sites.primary).len() + replaced(&sites.secondary).len();
+    let before = copies(&sites);
+    assert_says(&dr_status(&sites.primary).ok(), &["primary", "connected"]);
+    let json = ["operator", "dr", "status", "-format=json"];
+    let printed = sites.secondary.strongroom(1, &json).ok().json();
+    assert_eq!(printed["state"], "stream-wals");
+
+    let checked = switchover(&sites.primary, &sites.secondary, &["-check"]).ok();
+    assert_says(&checked, &["All checks passed"]);
+    assert_eq!(status(&sites.primary)["mode"], "primary");
+    assert_no_temporary_policy(&sites.primary);
+
+    for path in ["secret/there", "secret/back"] {
+        write(&sites.primary.client(1), path, path);
+        let switched = switchover(&sites.primary, &sites.secondary, &[]).ok();
+        assert_says(&switched, &["Clients were not served for", "Success!"]);
+        let again = switchover(&sites.primary, &sites.secondary, &[]).ok();
+        assert_says(&again, &["already been switched"]);
+        assert_switched(&mut sites);
+        assert_eq!(read(&sites.primary.client(1), path).as_deref(), Some(path));
+    }
+    assert_eq!(status(&sites.primary)["epoch"], 3);
+    assert_eq!(copies(&sites), before);
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn failed_checks_are_reported_together_and_change_nothing() {
+    let mut sites = replicating();
+    let (primary, secondary) = (&sites.primary, &sites.secondary);
+    let root = primary.client(1);
+    activation_token(primary, &json!({ "id": "third-site" }));
+    let request = json!({ "type": "batch", "policies": ["default"], "ttl": "100s" });
+    let weak = format!("-dr-token={}", create_token(&root, &request));
+    let refused = switchover(primary, secondary, &[&weak]).expect(2);
+    let parts = [
+        "needs update on sys/replication/dr/secondary/promote",
+        "needs update on sys/replication/dr/secondary/update-primary",
+        "expires in",
+        "third-site",
+        "The roles are unchanged",
+    ];
+    assert_says(&refused, &parts);
+
+    let service = format!("-dr-token={}", primary.root_token().unwrap());
+    let refused = switchover(primary, secondary, &[&service]).expect(2);
+    assert_says(&refused, &["it must be a batch token"]);
+
+    let refused = switchover(primary, primary, &[]).expect(2);
+    assert_says(&refused, &["is not a DR secondary"]);
+    let flags = [
+        "-tls-skip-verify",
+        "-secondary-tls-server-name=other.invalid",
+    ];
+    let refused = switchover(primary, secondary, &flags).expect(2);
+    assert_says(&refused, &["Error reading the DR replication status"]);
+    let refused = switchover(primary, secondary, &["-primary-cluster-addr=no-port"]).expect(1);
+    assert_says(&refused, &["is not a cluster address"]);
+
+    ok(call(
+        &root,
+        "primary/revoke-secondary",
+        &json!({ "id": "secondary-1" }),
+    ));
+    let refused = switchover(primary, secondary, &[]).expect(2);
+    assert_says(&refused, &["not one of this primary's secondaries"]);
+    assert_says(&dr_status(primary).expect(2), &["no activated secondary"]);
+
+    sites.secondary.kill9(1);
+    let refused = switchover(&sites.primary, &sites.secondary, &[]).expect(2);
+    assert_says(&refused, &["serves clients"]);
+    assert_eq!(status(&sites.primary)["mode"], "primary");
+    assert_eq!(status(&sites.primary)["epoch"], 1);
+    assert_no_temporary_policy(&sites.primary);
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn a_second_run_finishes_an_interrupted_switchover() {
+    let mut sites = replicating();
+    let batch = dr::batch_token(&sites.primary);
+    let with_batch = format!("-dr-token={batch}");
+
+    // After the demotion, with a token for both clusters.
+    sites.demote_and_drain();
+    assert_says(&dr_status(&sites.primary).expect(2), &["has no primary"]);
+    let stuck = switchover(&sites.primary, &sites.secondary, &[]).expect(2);
+    let parts = ["no cluster serves clients", "generate-root -dr-token -init"];
+    assert_says(&stuck, &parts);
+    let _ = switchover(&sites.primary, &sites.secondary, &[&with_batch, "-check"]).expect(2);
+    assert_eq!(status(&sites.secondary)["mode"], "secondary");
+    let _ = switchover(&sites.primary, &sites.secondary, &[&with_batch]).ok();
+    assert_switched(&mut sites);
+
+    // After the demotion, with a token for the demoted cluster only.
+    sites.demote_and_drain();
+    let operator = format!("-dr-token={}", dr::operation_token(&sites.primary));
+    let finished = switchover(&sites.primary, &sites.secondary, &[&operator]).ok();
+    assert_says(&finished, &["starts over"]);
+    assert_switched(&mut sites);
+
+    // After the promotion and an activation token that was never used.
+    sites.demote_and_drain();
+    sites.promote(&batch);
+    let seal_status = sites.secondary.seal_status(1);
+    let id = format!(
+        "cluster-{}",
+        &seal_status["cluster_id"].as_str().unwrap()[..8]
+    );
+    activation_token(&sites.primary, &json!({ "id": id }));
+    mem::swap(&mut sites.primary, &mut sites.secondary);
+    let stuck = switchover(&sites.primary, &sites.secondary, &[]).expect(2);
+    assert_says(&stuck, &["is the primary and serves clients", "-dr-token"]);
+    let operator = format!("-dr-token={}", dr::operation_token(&sites.primary));
+    let _ = switchover(&sites.primary, &sites.secondary, &[&operator]).ok();
+    assert_switched(&mut sites);
+    assert_eq!(status(&sites.primary)["known_secondaries"], json!([id]));
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn a_rejected_promotion_is_rolled_back() {
+    let sites = replicating();
+    let root = sites.primary.client(1);
+    // The checks see capabilities, and not constraints on parameters.
+    let policy = r#"path "sys/replication/dr/secondary/*" {
+        capabilities = ["update"]
+        denied_parameters = { "primary_cluster_addr" = [] }
+    }"#;
+    ok(root.put("sys/policies/acl/constrained", &json!({ "policy": policy })));
+    let request = json!({ "type": "batch", "policies": ["constrained"], "ttl": "1h" });
+    let operator = format!("-dr-token={}", create_token(&root, &request));
+    let address = format!(
+        "-primary-cluster-addr={}",
+        sites.secondary.cluster_socket(1)
+    );
+
+    let failed = switchover(&sites.primary, &sites.secondary, &[&operator, &address]).expect(2);
+    assert_says(&failed, &["Error promoting the secondary", "rolled back"]);
+    write(&root, "secret/after", "served");
+    assert_eq!(read(&root, "secret/before").as_deref(), Some("kept"));
+    sites.wait_caught_up();
+    assert_no_panics(&sites);
+}
