@@ -195,9 +195,18 @@ impl Findings {
                     .push(format!("the {role}'s node {id:?} cannot use its seal"));
             }
         }
-        if rewrap.as_ref().is_some_and(is_rotating_seal_key) {
+        let rewrap = rewrap.unwrap_or_default();
+        if !seal_types(&rewrap, "prepared").is_empty() {
             self.problems.push(format!(
                 "a seal key rotation is in progress on the {role}; {} shows its progress",
+                site::REWRAP
+            ));
+        } else if flag(&rewrap, "/is_running") == Some(true)
+            && !seal_types(&rewrap, "decrypt-only").is_empty()
+        {
+            // Every promotion starts a rewrap, which must not prevent the switch back.
+            self.warnings.push(format!(
+                "a rewrap is in progress on the {role}; keep its older seal keys until {} allows their destruction",
                 site::REWRAP
             ));
         }
@@ -205,11 +214,7 @@ impl Findings {
     }
 
     /// Checks that the new primary will accept the old one as a secondary.
-    pub(super) fn hsm(&mut self, old: &mut Site, new: &mut Site) {
-        let has_hsm = |cluster: &mut Site| -> Result<bool, Error> {
-            let status = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS))?;
-            Ok(site::text(&status, "/type")? == "pkcs11")
-        };
+    pub(super) fn hsm(&mut self, old: (&mut Site, Option<&str>), new: (&mut Site, Option<&str>)) {
         match (has_hsm(old), has_hsm(new)) {
             (Ok(false), Ok(true)) => self.problem(
                 "the secondary has an HSM and the primary has none, so the primary could not follow it after the switchover; to allow \
@@ -273,12 +278,21 @@ fn members<'v>(data: Option<&'v Value>, name: &str) -> Vec<(&'v String, &'v Valu
     members.into_iter().flatten().collect()
 }
 
-/// A rewrap without an older seal key only replaces a barrier key, as after every promotion.
-fn is_rotating_seal_key(rewrap: &Value) -> bool {
-    let is_running = flag(rewrap, "/is_running") == Some(true);
+/// The seal type of each seal key in `state`.
+fn seal_types<'v>(rewrap: &'v Value, state: &str) -> Vec<&'v str> {
     let keys = rewrap.get("seal_keys").and_then(Value::as_array);
-    keys.into_iter().flatten().any(|key| {
-        let state = key.get("state").and_then(Value::as_str);
-        state == Some("prepared") || (is_running && state == Some("decrypt-only"))
-    })
+    let keys = keys.into_iter().flatten();
+    keys.filter(|key| key.get("state").and_then(Value::as_str) == Some(state))
+        .filter_map(|key| key.get("type")?.as_str())
+        .collect()
+}
+
+/// Whether all seals are HSMs. Without a token that can read the seal keys, only the first seal is known.
+fn has_hsm((cluster, token): (&mut Site, Option<&str>)) -> Result<bool, Error> {
+    let status = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS))?;
+    let rewrap = token.and_then(|token| cluster.get(Some(token), site::REWRAP).ok());
+    let rewrap = rewrap.unwrap_or_default();
+    let mut types = seal_types(rewrap.get("data").unwrap_or(&Value::Null), "active");
+    types.push(site::text(&status, "/type")?);
+    Ok(types.iter().all(|kind| *kind == "pkcs11"))
 }

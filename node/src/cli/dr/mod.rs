@@ -2,6 +2,7 @@
 
 mod checks;
 mod credential;
+mod session;
 mod site;
 mod status;
 mod steps;
