@@ -7,7 +7,8 @@
 //!
 //! Invariants
 //! - Everything that a page shows or changes goes through [`Api::ask`] with the user's own token: the same policies, limits and audit
-//!   records as for any other client. This crate knows neither storage nor keys.
+//!   records as for any other client. A DR secondary has no sessions: its forms take a token for one request.
+//!   This crate knows neither storage nor keys.
 //! - The token is in an encrypted cookie that no script can read ([`client::session`]). Any unsealed node can open it.
 //! - Only forms change something, and only forms of our own pages ([`guard`]).
 //! - A value of a secret is sent when it was asked for, never before.
@@ -98,6 +99,14 @@ pub fn router() -> Router {
         .route(
             "/ui/cluster/keys",
             get(cluster::keys).post(cluster::change_keys),
+        )
+        .route(
+            "/ui/cluster/replication",
+            get(cluster::replication::show).post(cluster::replication::change),
+        )
+        .route(
+            "/ui/replication",
+            get(cluster::replication::show_secondary).post(cluster::replication::change_secondary),
         )
         .route("/ui/cluster/seal-report", get(cluster::seal_report))
         .route("/ui/cluster/upgrade", get(cluster::upgrade))

@@ -51,11 +51,11 @@ class Api:
 
 
 class Node(Api):
-    def __init__(self, home, tls=None, raft=(), **settings):
+    def __init__(self, home, tls=None, raft=(), listener=(), **settings):
         self.home, self.name, self.port, self.process = home, home.name, free_port(), None
         self.env = {"SOFTHSM2_CONF": f"{home}/hsm.conf"}
         super().__init__(f"{'https' if tls else 'http'}://127.0.0.1:{self.port}", ca=f"{tls}/ca" if tls else True)
-        listener = {"tls_cert_file": f"{tls}/cert", "tls_key_file": f"{tls}/key"} if tls else {"tls_disable": True}
+        listener = dict(listener) | ({"tls_cert_file": f"{tls}/cert", "tls_key_file": f"{tls}/key"} if tls else {"tls_disable": True})
         balancer = {"x_forwarded_for_authorized_addrs": "127.0.0.1", "x_forwarded_for_client_cert_header": "Client-Cert"}
         settings |= {
             "listener": {"tcp": {"address": f"127.0.0.1:{self.port}", **listener, **balancer}},
@@ -84,7 +84,8 @@ class Node(Api):
         return self.http("GET", "/v1/sys/health?standbyok=true").ok
 
     def initialise(self):
-        self.token = self.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+        keys = self.write("sys/init", recovery_shares=1, recovery_threshold=1)
+        self.token, self.share = keys["root_token"], keys["recovery_keys"][0]
         wait_for(self.serves)
         return self
 

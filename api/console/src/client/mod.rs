@@ -3,4 +3,5 @@
 pub(crate) mod api;
 pub(crate) mod ask;
 pub(crate) mod lifecycle;
+pub(crate) mod replication;
 pub(crate) mod session;

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     client::{
         api::{Asked, Method, Said, at, text_at},
-        ask,
+        ask, replication,
     },
     layout::{
         page::{self, Area, Mood},
@@ -125,7 +125,7 @@ pub(crate) async fn open(parts: Parts, Form(given): Form) -> Outcome {
     let said = ask::ask(&*api, Some(token), Method::Post, "sys/wrapping/unwrap").await;
     if !said.is_ok() {
         let why = match said.status {
-            400 | 403 => {
+            400 | 403 if !replication::is_disabled_on_secondary(&said) => {
                 "The wrapping token is invalid, has expired or has already been used. If you are the only intended recipient, tell the sender: someone else may have read the secret."
             }
             _ => &said.why(),

@@ -19,7 +19,7 @@ impl<S: Send + Sync> FromRequest<S> for Form {
         let chosen = namespace::chosen(request.headers()).to_owned();
         let is_users = !matches!(
             request.uri().path(),
-            "/ui/namespace" | "/ui/once" | "/ui/setup" | "/ui/unseal"
+            "/ui/namespace" | "/ui/once" | "/ui/replication" | "/ui/setup" | "/ui/unseal"
         );
         let body = Bytes::from_request(request, state).await;
         let body = body.map_err(|refused| {

@@ -18,7 +18,7 @@ use super::{
 use crate::{
     client::{
         api::{Asked, Method, Said, SharedApi, at},
-        ask, lifecycle,
+        ask, lifecycle, replication,
         session::Session,
     },
     layout::{
@@ -46,6 +46,17 @@ const CLUSTER: [&str; 10] = [
     "sys/leases/lookup/",
     "sys/quotas/rate-limit/",
     "sys/storage/raft/feature-level",
+];
+/// The paths of the disaster recovery page, which is part of the cluster area too.
+pub(crate) const DISASTER_RECOVERY: [&str; 8] = [
+    "sys/replication/dr/primary/enable",
+    "sys/replication/dr/primary/secondary-token",
+    "sys/replication/dr/primary/revoke-secondary",
+    "sys/replication/dr/primary/demote",
+    "sys/replication/dr/primary/disable",
+    "sys/replication/dr/secondary/generate-public-key",
+    "sys/replication/dr/secondary/enable",
+    "sys/storage/raft/backup/status",
 ];
 /// What decides about single buttons.
 const BUTTONS: [&str; 4] = [
@@ -183,7 +194,8 @@ impl User {
                 ..ask::plainly(token, method, path, body)
             })
         };
-        let areas = Rights::question(&[&ACCESS[..], &CLUSTER, &BUTTONS].concat());
+        let areas =
+            Rights::question(&[&ACCESS[..], &CLUSTER, &DISASTER_RECOVERY, &BUTTONS].concat());
         let (mounts, known, rights, seal, below, is_open) = join!(
             asks(Method::Get, "sys/internal/ui/mounts", None),
             asks(Method::Get, "auth/token/lookup-self", None),
@@ -192,6 +204,10 @@ impl User {
             asks(Method::Get, namespace::BELOW, None),
             lifecycle::is_open(&*api, &session, stale),
         );
+        // On a DR secondary, the login page leads to the replication status.
+        if replication::is_disabled_on_secondary(&mounts) {
+            return Err(Stop::LogIn(afterwards(uri)));
+        }
         if !api.namespace().is_empty() && matches!(mounts.status, 404 | 503) {
             return Err(namespace::closed(&*api, &mounts.why()));
         }
@@ -307,7 +323,10 @@ impl User {
         match area {
             Area::Secrets => true,
             Area::Access => self.rights.any(&ACCESS),
-            Area::Cluster => self.api.namespace().is_empty() && self.rights.any(&CLUSTER),
+            Area::Cluster => {
+                self.api.namespace().is_empty()
+                    && (self.rights.any(&CLUSTER) || self.rights.any(&DISASTER_RECOVERY))
+            }
         }
     }
 }

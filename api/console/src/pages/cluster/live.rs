@@ -18,7 +18,7 @@ use futures_util::stream;
 use http::StatusCode;
 use tokio::sync::Semaphore;
 
-use super::{health::Health, keys};
+use super::{health::Health, keys, replication};
 use crate::request::{pairs::Query, user::User};
 
 /// Streams of one node.
@@ -27,9 +27,21 @@ const MOST: usize = 200;
 const LONGEST: Duration = Duration::from_secs(600);
 const PAUSE: Duration = Duration::from_secs(3);
 
+/// The page that a stream updates.
+#[derive(Clone, Copy)]
+enum Part {
+    Health,
+    Keys,
+    Replication,
+}
+
 /// `/ui/cluster/live`
 pub(crate) async fn stream(user: User, Query(query): Query) -> Response {
-    let of_keys = query.get("of") == "keys";
+    let part = match query.get("of") {
+        "keys" => Part::Keys,
+        "replication" => Part::Replication,
+        _ => Part::Health,
+    };
     static ROOM: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(MOST));
     let Ok(place) = ROOM.try_acquire() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
@@ -38,7 +50,7 @@ pub(crate) async fn stream(user: User, Query(query): Query) -> Response {
     let events = stream::unfold((Some(user), place), move |(user, place)| async move {
         let user = user.filter(|_| Instant::now() < until)?;
         tokio::time::sleep(PAUSE).await;
-        let (event, user) = next(user, of_keys).await.unzip();
+        let (event, user) = next(user, part).await.unzip();
         let event = event.unwrap_or_else(|| "event: end\ndata:\n\n".to_owned());
         Some((Ok::<_, Infallible>(Bytes::from(event)), (user, place)))
     });
@@ -51,15 +63,16 @@ pub(crate) async fn stream(user: User, Query(query): Query) -> Response {
 }
 
 /// `None`: there is nothing more to say.
-async fn next(user: User, of_keys: bool) -> Option<(String, User)> {
+async fn next(user: User, part: Part) -> Option<(String, User)> {
     let user = user.again().await?;
     let node = user.get("sys/health").await;
     if node.status == 503 {
         return None;
     }
-    let part = match of_keys {
-        true => keys::state(&user).await.ok()?,
-        false => Health::of(&user).await.ok()?.shown(&user),
+    let part = match part {
+        Part::Keys => keys::state(&user).await.ok()?,
+        Part::Replication => replication::state(&user).await.ok()?,
+        Part::Health => Health::of(&user).await.ok()?.shown(&user),
     };
     let lines: String = part
         .0

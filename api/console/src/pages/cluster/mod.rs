@@ -1,12 +1,14 @@
 //! Pages for operators: live status of every node, actions on a node, snapshots.
 
 mod audit;
+mod backup;
 mod health;
 mod keys;
 mod leases;
 mod live;
 mod node;
 mod quotas;
+pub(crate) mod replication;
 mod seal_report;
 mod snapshots;
 mod upgrade;
@@ -27,12 +29,15 @@ pub(crate) use self::{
 };
 use crate::{
     layout::page::{self, Area},
-    request::{outcome::Outcome, user::User},
+    request::{
+        outcome::Outcome,
+        user::{DISASTER_RECOVERY, User},
+    },
 };
 
 /// Name and address of each page, and the paths at one of which it takes a right.
 #[rustfmt::skip]
-const PAGES: [(&str, &str, &[&str]); 8] = [
+const PAGES: [(&str, &str, &[&str]); 9] = [
     ("Health",       "/ui/cluster",           &["sys/nodes", "sys/storage/raft/autopilot/state"]),
     ("HSM and keys", "/ui/cluster/keys",      &["sys/sealwrap/rewrap"]),
     (seal_report::TITLE, "/ui/cluster/seal-report", &[seal_report::PATH]),
@@ -41,6 +46,7 @@ const PAGES: [(&str, &str, &[&str]); 8] = [
     ("Leases",       "/ui/cluster/leases",    &["sys/leases/lookup/"]),
     ("Quotas",       "/ui/cluster/quotas",    &["sys/quotas/rate-limit/"]),
     ("Upgrade",      "/ui/cluster/upgrade",   &[upgrade::PATH]),
+    (replication::TITLE, replication::ADDRESS, &DISASTER_RECOVERY),
 ];
 
 fn pages(user: &User) -> impl Iterator<Item = (&'static str, &'static str)> {

@@ -16,13 +16,14 @@ use super::{
 use crate::{
     client::{
         api::{Api, Method},
-        ask,
+        ask, replication,
         session::Session,
     },
+    pages::cluster::replication::SECONDARY_ADDRESS,
     request::{
         form::Form,
-        namespace::api_of,
-        outcome::Outcome,
+        namespace::{api_of, root_api_of},
+        outcome::{Outcome, Stop},
         pairs::{Pairs, Query},
     },
 };
@@ -41,12 +42,16 @@ pub(crate) async fn start(request: Request) -> Outcome {
 /// The form.
 pub(crate) async fn form(Query(query): Query, request: Request) -> Outcome {
     let (parts, _) = request.into_parts();
+    let root = root_api_of(&parts)?;
+    redirect_on_secondary(&*root).await?;
     let api = api_of(&parts)?;
     Ok(shown(&*api, &query, None).await.into_response())
 }
 
 /// Logs in.
 pub(crate) async fn log_in(parts: Parts, Form(given): Form) -> Outcome {
+    let root = root_api_of(&parts)?;
+    redirect_on_secondary(&*root).await?;
     let api = api_of(&parts)?;
     let next = if given.get("way") == "oidc" {
         elsewhere::begin(&*api, &parts.headers, &given).await
@@ -54,6 +59,14 @@ pub(crate) async fn log_in(parts: Parts, Form(given): Form) -> Outcome {
         attempt(&*api, &given).await
     };
     enter(&*api, &parts.headers, &given, next).await
+}
+
+/// Nobody can log in on a DR secondary, so the browser is sent to the replication status.
+async fn redirect_on_secondary(root: &dyn Api) -> Result<(), Stop> {
+    if replication::is_secondary(&replication::status(root).await) {
+        return Err(Stop::with(Redirect::to(SECONDARY_ADDRESS)));
+    }
+    Ok(())
 }
 
 async fn attempt(api: &dyn Api, given: &Pairs) -> Result<Next, String> {

@@ -1,0 +1,18 @@
+//! Disaster recovery: the status of DR replication, and the operations that change it.
+
+mod action;
+mod primary;
+mod secondary;
+mod status;
+
+pub(super) use self::primary::state;
+pub(crate) use self::{
+    primary::{change, show},
+    secondary::{change as change_secondary, show as show_secondary},
+};
+
+pub(super) const TITLE: &str = "Disaster recovery";
+/// The page for users who are logged in.
+pub(super) const ADDRESS: &str = "/ui/cluster/replication";
+/// The page of a secondary, which needs no login.
+pub(crate) const SECONDARY_ADDRESS: &str = "/ui/replication";

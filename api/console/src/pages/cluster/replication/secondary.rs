@@ -1,0 +1,183 @@
+//! The page of a secondary. Nobody can log in there: the status is public, and each form takes a token for its one request.
+
+use axum::response::{IntoResponse as _, Redirect};
+use http::{StatusCode, request::Parts};
+use maud::{Markup, html};
+
+use super::{
+    ADDRESS, SECONDARY_ADDRESS, TITLE,
+    action::{Action, CLUSTER_ADDRESS, Field, Kind},
+    status,
+};
+use crate::{
+    client::{
+        api::{Method, Said},
+        ask, replication,
+    },
+    layout::page,
+    request::{
+        form::Form,
+        namespace::root_api_of,
+        outcome::Outcome,
+        pairs::{Pairs, Query},
+    },
+};
+
+const STANDING: &str = "DR secondary";
+
+const OPERATION_TOKEN: Field = Field {
+    name: "dr_operation_token",
+    label: "DR operation token",
+    hint: "Generate one with `strongroom operator generate-root -dr-token`, or use a batch token of the primary whose policy allows this operation. The console does not store it.",
+    kind: Kind::Token,
+    is_required: true,
+};
+
+const PROMOTE: Action = Action {
+    name: "promote",
+    path: "sys/replication/dr/secondary/promote",
+    label: "Promote to primary",
+    effect: "The cluster starts serving clients. Writes that it has not received from the primary are lost. Demote or stop the primary first: if it cannot be reached, it may keep accepting writes.",
+    fields: &[
+        OPERATION_TOKEN,
+        CLUSTER_ADDRESS,
+        Field {
+            name: "force",
+            label: "Force the promotion",
+            hint: "Promotes even if a demoted primary has writes that this cluster lacks, or another cluster has already been promoted.",
+            kind: Kind::Checkbox,
+            is_required: false,
+        },
+    ],
+    confirmation: Some("Yes, make this cluster the primary."),
+};
+const UPDATE_PRIMARY: Action = Action {
+    name: "update-primary",
+    path: "sys/replication/dr/secondary/update-primary",
+    label: "Update primary",
+    effect: "Connects to a new primary, or to other addresses of the current one. Writes that only this cluster has are replaced, after its leader has saved a snapshot in `replaced/` in its data directory.",
+    fields: &[
+        OPERATION_TOKEN,
+        Field {
+            name: "token",
+            label: "Activation token",
+            hint: "Issue it on the new primary. Leave empty to change only the addresses.",
+            kind: Kind::Token,
+            is_required: false,
+        },
+        Field {
+            name: "update_primary_addrs",
+            label: "Cluster addresses of the primary (optional)",
+            hint: "As `host:port`, separated by commas.",
+            kind: Kind::List,
+            is_required: false,
+        },
+    ],
+    confirmation: Some("Yes, replicate from that primary."),
+};
+
+const ACTIONS: &[&Action] = &[&PROMOTE, &UPDATE_PRIMARY];
+
+/// `/ui/replication`
+pub(crate) async fn show(Query(query): Query, parts: Parts) -> Outcome {
+    let api = root_api_of(&parts)?;
+    let dr = replication::status(&*api).await;
+    if !dr.is_ok() {
+        return Ok(page::trouble(&dr));
+    }
+    if !replication::is_secondary(&dr) {
+        return Ok(Redirect::to(ADDRESS).into_response());
+    }
+    if let Some(action) = Action::chosen(ACTIONS, &query) {
+        return Ok(form(action, &dr, &Pairs::default(), None).into_response());
+    }
+    let content = html! {
+        (status::summary(&dr, api.now_ms()))
+        (status::peers(&dr, false))
+        div.split.even.after {
+            (status::facts(&dr))
+            section {
+                h2 { "No login on a secondary" }
+                p { "This cluster holds a copy of the primary’s data and serves no clients until it is promoted. To work with secrets, log in on the primary." }
+                p.after { "To check this cluster’s own continuous backup, read " code { "sys/storage/raft/backup/status" } " with a DR operation token." }
+                p.after { a.button href=(SECONDARY_ADDRESS) { "Refresh status" } }
+            }
+        }
+        section { h2 { "Actions" } @for action in ACTIONS { (action.offer(SECONDARY_ADDRESS)) } }
+    };
+    Ok(page::open(TITLE, STANDING, &content).into_response())
+}
+
+fn form(action: &Action, dr: &Said, given: &Pairs, refused: Option<&Said>) -> Markup {
+    let notice = html! { @if action.name == PROMOTE.name { (status::loss(dr)) } };
+    let content = action.form(SECONDARY_ADDRESS, given, refused, &notice);
+    page::open(action.label, STANDING, &content)
+}
+
+/// Runs an operation with the token in the form.
+pub(crate) async fn change(parts: Parts, Form(given): Form) -> Outcome {
+    let api = root_api_of(&parts)?;
+    let Some(action) = Action::chosen(ACTIONS, &given) else {
+        return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
+    };
+    let dr = replication::status(&*api).await;
+    if !dr.is_ok() {
+        return Ok(page::trouble(&dr));
+    }
+    if !replication::is_secondary(&dr) {
+        let text =
+            "The cluster has been promoted, or this node is sealed. This request changed nothing.";
+        let content = page::plain("This node is not serving as a DR secondary", text);
+        return Ok((StatusCode::CONFLICT, content).into_response());
+    }
+    let said = match action.body(&given) {
+        Ok(body) => ask::send(&*api, None, Method::Post, action.path, Some(&body)).await,
+        Err(refused) => refused,
+    };
+    if !said.is_ok() {
+        let content = form(action, &dr, &given, Some(&said));
+        return Ok((page::shown_status(&said), content).into_response());
+    }
+    if action.name != PROMOTE.name {
+        return Ok(Redirect::to(SECONDARY_ADDRESS).into_response());
+    }
+    let content = html! {
+        div.card.narrow {
+            h1 { "This cluster is the primary" }
+            p { "Direct clients to this cluster. It has no secondary yet: log in as on the former primary, and issue an activation token for each other cluster." }
+            (page::warnings(&said.body))
+            p.after { a.button.main href=(ADDRESS) { "Continue" } }
+        }
+    };
+    Ok(page::open(TITLE, "", &content).into_response())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{Canned, visit};
+
+    fn secondary() -> Canned {
+        let status = json!({ "data": { "mode": "secondary", "last_error": "<i>refused", "primaries": [{ "api_address": "<i>east" }] } });
+        Canned::default().says(Method::Get, "sys/replication/dr/status", status)
+    }
+
+    #[tokio::test]
+    async fn text_from_the_primary_is_escaped() {
+        let (_, page, _) = visit(secondary(), "GET", SECONDARY_ADDRESS, "").await;
+        assert!(page.contains("&lt;i&gt;refused") && page.contains("&lt;i&gt;east"));
+        assert!(!page.contains("<i>"));
+    }
+
+    #[tokio::test]
+    async fn a_refused_form_keeps_addresses_but_no_tokens() {
+        let form = "do=update-primary&sure=on&dr_operation_token=SECRET1&token=SECRET2&update_primary_addrs=a:1,+b:2";
+        let (response, page, api) = visit(secondary(), "POST", SECONDARY_ADDRESS, form).await;
+        assert_eq!(response.status(), StatusCode::FORBIDDEN);
+        assert!(page.contains("a:1, b:2") && !page.contains("SECRET"));
+        let sent = json!({ "dr_operation_token": "SECRET1", "token": "SECRET2", "update_primary_addrs": ["a:1", "b:2"] });
+        assert_eq!(api.asked.lock().unwrap().last().unwrap().2, sent);
+    }
+}

@@ -1,0 +1,222 @@
+//! The response of `sys/replication/dr/status` for people: a summary with the next step, the peers, and the details.
+
+use maud::{Markup, html};
+use serde_json::Value;
+
+use super::ADDRESS;
+use crate::{
+    client::{
+        api::{Said, at, text_at, texts},
+        replication::is_secondary,
+    },
+    layout::{
+        page::{self, Mood},
+        text::{self, with_query},
+    },
+};
+
+/// The lag above which the page warns, as the alert `StrongroomReplicationLag` does.
+const HIGH_LAG_MS: u64 = 30_000;
+
+/// The severity, a heading, and what to do next.
+type Verdict = (Mood, &'static str, &'static str);
+
+fn word<'s>(dr: &'s Said, name: &str) -> &'s str {
+    dr.field(name).as_str().unwrap_or_default()
+}
+
+fn number(value: &Value) -> u64 {
+    value.as_u64().unwrap_or_default()
+}
+
+fn list<'s>(dr: &'s Said, name: &str) -> &'s [Value] {
+    dr.field(name).as_array().map_or(&[][..], Vec::as_slice)
+}
+
+fn has_disconnected(peers: &[Value]) -> bool {
+    let mut peers = peers.iter();
+    peers.any(|peer| text_at(peer, "connection_status") == "disconnected")
+}
+
+fn lag(value: &Value) -> String {
+    match number(value) {
+        ms @ 0..1_000 => format!("{ms} ms"),
+        ms => text::seconds(ms / 1_000),
+    }
+}
+
+#[rustfmt::skip]
+fn of_primary(dr: &Said) -> Verdict {
+    if list(dr, "known_secondaries").is_empty() {
+        (Mood::Look, "This primary has no secondary.", "Issue an activation token, and use it on the other cluster.")
+    } else if has_disconnected(list(dr, "secondaries")) {
+        (Mood::Act, "A secondary is not connected.", "Check that it is running and can reach this cluster’s cluster port. Its own console shows the error.")
+    } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
+        (Mood::Look, "A secondary is lagging.", "Unless it is receiving a full copy, check the network, and its disks and HSM.")
+    } else {
+        (Mood::Sound, "Every secondary is connected.", "No action is needed. For a planned switchover, run `strongroom operator dr switchover`.")
+    }
+}
+
+#[rustfmt::skip]
+fn of_secondary(dr: &Said) -> Verdict {
+    let has_primary = !list(dr, "primaries").is_empty();
+    if !has_primary && dr.field("superseded") == true {
+        (Mood::Act, "Another cluster has been promoted.", "Issue an activation token on the new primary, and choose “Update primary” here.")
+    } else if !has_primary {
+        (Mood::Act, "This secondary has no primary.", "Promote another secondary and then choose “Update primary” here, or promote this cluster.")
+    } else if word(dr, "state") == "merkle-sync" {
+        (Mood::Look, "This secondary is receiving a full copy.", "Wait until the copy is complete.")
+    } else if dr.field("drained") == true {
+        (Mood::Look, "The primary has been demoted.", "Promote this cluster. If another cluster has been promoted, choose “Update primary” instead.")
+    } else if has_disconnected(list(dr, "primaries")) {
+        (Mood::Act, "The primary is not connected.", "Check the primary and the network to its cluster port. Promote this cluster only if the primary is lost.")
+    } else if word(dr, "state") != "stream-wals" {
+        (Mood::Look, "This secondary is not receiving changes.", "It retries automatically. If that takes long, check the last error and the server log.")
+    } else if number(dr.field("lag_ms")) > HIGH_LAG_MS {
+        (Mood::Look, "This secondary is lagging.", "Check the network, this cluster’s disks and HSM, and the clocks of both clusters.")
+    } else {
+        (Mood::Sound, "This secondary is following its primary.", "No action is needed.")
+    }
+}
+
+#[rustfmt::skip]
+fn verdict(dr: &Said) -> Verdict {
+    match word(dr, "mode") {
+        "primary" => of_primary(dr),
+        "secondary" => of_secondary(dr),
+        "disabled" => (Mood::Look, "DR replication is disabled.", "To keep a copy at another site, enable the cluster that has the data as the primary, and a new cluster as its secondary."),
+        _ => (Mood::Act, "The replication status is unknown.", "Unseal this node, or use another one."),
+    }
+}
+
+/// The heading, what is wrong, and what to do next.
+pub(super) fn summary(dr: &Said, now_ms: u64) -> Markup {
+    let (mood, heading, next) = verdict(dr);
+    let error = word(dr, "last_error");
+    html! {
+        div.head { div { h1 { (heading) } p.soft { "Disaster recovery, " (text::moment(now_ms)) } } }
+        @if dr.field("former_primary_unconfirmed") == true {
+            (page::alert(Mood::Act, &html! { b { "The former primary has not confirmed its demotion. " } "If it is running, it may still accept writes. Stop it, or keep clients away from it." }))
+        }
+        @if !error.is_empty() { (page::alert(Mood::Act, &html! { b { "Last error: " } (error) })) }
+        (page::alert(mood, &page::words(next)))
+    }
+}
+
+/// What a promotion would lose.
+pub(super) fn loss(dr: &Said) -> Markup {
+    let (mood, content) = if dr.field("promotable") != true {
+        (
+            Mood::Act,
+            html! { "This cluster has no complete copy, so it cannot be promoted." },
+        )
+    } else if dr.field("superseded") == true {
+        (
+            Mood::Act,
+            html! { "Another cluster has been promoted. This cluster may lack the writes that it has accepted since." },
+        )
+    } else if dr.field("drained") == true {
+        (
+            Mood::Sound,
+            html! { "This cluster has every write of the demoted primary. A promotion loses nothing." },
+        )
+    } else if list(dr, "primaries").is_empty() {
+        (
+            Mood::Look,
+            html! { "This cluster has no primary. Make sure that no other cluster has been promoted." },
+        )
+    } else {
+        (
+            Mood::Look,
+            html! { "This copy is " (lag(dr.field("lag_ms"))) " behind. A promotion loses the primary’s later writes." },
+        )
+    };
+    page::alert(mood, &content)
+}
+
+/// The details.
+pub(super) fn facts(dr: &Said) -> Markup {
+    let mode = match word(dr, "mode") {
+        "primary" => "Primary",
+        "secondary" => "Secondary",
+        "disabled" => "Disabled",
+        _ => "Unknown",
+    };
+    let state = match word(dr, "state") {
+        "running" => "Running",
+        "idle" => "Idle",
+        "connecting" => "Connecting",
+        "merkle-sync" => "Receiving a full copy",
+        "stream-wals" => "Receiving changes",
+        other => other,
+    };
+    let records = number(dr.field("synced_records"));
+    let addresses = texts(dr.field("known_primary_cluster_addrs")).join(", ");
+    let optional = [
+        ("Replication set", word(dr, "cluster_id")),
+        ("Secondary ID", word(dr, "secondary_id")),
+        ("Address for secondaries", word(dr, "primary_cluster_addr")),
+        ("Addresses of the primary", addresses.as_str()),
+    ];
+    html! {
+        section {
+            h2 { "Replication" }
+            dl.facts {
+                dt { "Mode" } dd { (mode) }
+                @if !state.is_empty() {
+                    dt { "State" } dd { (state) @if records > 0 { ": " (text::number(records)) " records" } }
+                    dt { "Epoch" } dd { (number(dr.field("epoch"))) }
+                    dt { "Last log index" } dd { (text::number(number(dr.field("last_wal")))) }
+                }
+                @for (label, value) in optional { @if !value.is_empty() { dt { (label) } dd.path { (value) } } }
+            }
+            @if is_secondary(dr) { (loss(dr)) }
+        }
+    }
+}
+
+/// The table of the primary and the secondaries; nothing if there are none.
+pub(super) fn peers(dr: &Said, may_revoke: bool) -> Markup {
+    let peers = list(dr, "primaries").iter().chain(list(dr, "secondaries"));
+    let peers: Vec<_> = peers.collect();
+    html! {
+        @if !peers.is_empty() {
+            section {
+                h2 { "Peers" }
+                div.scroll #peers tabindex="0" role="region" aria-label="Peer status" {
+                    table.listing {
+                        caption.unseen { "Status of each peer" }
+                        thead { tr {
+                            @for title in ["Peer", "Connection", "Lag", "Replicated index", "Last heartbeat", "API address"] { th scope="col" { (title) } }
+                            @if may_revoke { th scope="col" { span.unseen { "Action" } } }
+                        } }
+                        tbody { @for peer in peers { (row(peer, may_revoke)) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn row(peer: &Value, may_revoke: bool) -> Markup {
+    let id = text_at(peer, "node_id");
+    let connection = text_at(peer, "connection_status");
+    html! {
+        tr {
+            @if id.is_empty() { td { "Primary" } } @else { td.path { (id) } }
+            td {
+                @if connection == "connected" { "Connected" }
+                @else if connection == "pending" { b.look { "Not activated" } }
+                @else { b.act { "Disconnected" } }
+            }
+            td { @if connection != "pending" { (lag(at(peer, "lag_ms"))) } }
+            td { (text::number(number(at(peer, "last_remote_wal")))) }
+            td { (text::time(text_at(peer, "last_heartbeat"))) }
+            td.path { (text_at(peer, "api_address")) }
+            @if may_revoke {
+                td.num { a.button.slim.danger id={ "revoke-" (id) } href=(with_query(ADDRESS, &[("do", "revoke"), ("id", id)])) { "Revoke" span.unseen { " " (id) } } }
+            }
+        }
+    }
+}
