@@ -1,5 +1,6 @@
 # Prometheus alert rules for the job `strongroom`. docs/operations/monitoring.md describes them and the scrape configuration.
 #
+# With DR replication, the target label `site` tells the clusters apart.
 # `severity: page` needs immediate action; `severity: ticket` can wait for working hours. alerts_test.yml tests the rules.
 groups:
   - name: strongroom
@@ -19,7 +20,7 @@ groups:
           summary: "{{ $labels.instance }} is sealed"
           description: "`strongroom status` on the node gives the cause. With auto-unseal, it unseals when its HSM is available."
       - alert: StrongroomNoLeader
-        expr: sum(vault_core_active{job="strongroom"}) != 1
+        expr: sum by (site) (vault_core_active{job="strongroom"}) != 1
         for: 10s
         labels: { severity: page }
         annotations:
@@ -128,6 +129,41 @@ groups:
         annotations:
           summary: "The continuous backup of {{ $labels.instance }} has a gap"
           description: "The times between the end of one chain and the start of the next cannot be restored. The server log has the cause."
+      # Only a leader reports on replication. Aggregating by site keeps these alerts active across a leader change.
+      - alert: StrongroomReplicationLag
+        expr: max by (site) (strongroom_replication_lag_seconds{job="strongroom"}) > 30
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "DR replication is more than 30 seconds behind"
+          description: "A failover would lose the writes of that time. Run `strongroom operator dr status` on both clusters."
+      - alert: StrongroomReplicationDisconnected
+        expr: max by (site) (strongroom_replication_disconnected{job="strongroom"}) > 0
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "A DR replication peer is disconnected"
+          description: "New writes are not replicated. `strongroom operator dr status` on the secondary gives the cause. See docs/operations/disaster-recovery.md."
+      - alert: StrongroomReplicationUnprotected
+        expr: max by (site) (strongroom_replication_unprotected{job="strongroom"}) == 1
+        for: 15m
+        labels: { severity: ticket }
+        annotations:
+          summary: "DR replication is enabled, but no current copy can be promoted"
+          description: "A primary has no secondary, or a secondary has no primary or no complete copy. See docs/operations/disaster-recovery.md."
+      - alert: StrongroomReplicationFullCopies
+        expr: sum by (site) (increase(strongroom_replication_full_copies_total{job="strongroom"}[6h])) > 3.5
+        labels: { severity: ticket }
+        annotations:
+          summary: "DR replication has started more than three full copies in six hours"
+          description: "A secondary cannot resume from the log, or its copies are interrupted. The server logs of both clusters have the cause."
+      - alert: StrongroomReplicationTwoPrimaries
+        expr: count(max by (site) (vault_core_replication_dr_primary{job="strongroom"} and on (instance) vault_core_active == 1) == 1) > 1
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "More than one site is a DR primary"
+          description: "Both accept writes, and those of the former primary will be lost. Demote or stop the cluster with the lower epoch."
       - alert: StrongroomKeyNotRotated
         expr: strongroom_barrier_key_encryptions > 3.9e9
         labels: { severity: page }
@@ -135,7 +171,7 @@ groups:
           summary: "The barrier key was not rotated automatically"
           description: "Writes are rejected at 4,294,967,296 encryptions. Run `strongroom operator rotate`, and see docs/operations/key-rotation.md."
       - alert: StrongroomLeadershipMoves
-        expr: sum(increase(strongroom_role_changes_total{job="strongroom"}[1h])) > 12
+        expr: sum by (site) (increase(strongroom_role_changes_total{job="strongroom"}[1h])) > 12
         labels: { severity: ticket }
         annotations:
           summary: "The leader changes often"

@@ -109,3 +109,67 @@ tests:
           - { labels: '{alertname="StrongroomBackupBehind",instance="a"}', value: 1 }
           - { labels: '{alertname="StrongroomBackupFails",instance="a"}', value: 1 }
           - { labels: '{alertname="StrongroomBackupGap",instance="c"}', value: 1 }
+  - name: two healthy sites with a first full copy, a short outage and a switchover
+    interval: 1m
+    input_series:
+      - { series: 'vault_core_active{job="strongroom",site="east",instance="a"}', values: "1x20" }
+      - { series: 'vault_core_active{job="strongroom",site="west",instance="b"}', values: "1x20" }
+      - { series: 'vault_core_replication_dr_primary{job="strongroom",site="east",instance="a"}', values: "1x10 0x9" }
+      - { series: 'vault_core_replication_dr_primary{job="strongroom",site="west",instance="b"}', values: "0x10 1x9" }
+      - { series: 'strongroom_replication_full_copies_total{job="strongroom",site="west",instance="b"}', values: "0 1x19" }
+      - { series: 'strongroom_replication_unprotected{job="strongroom",site="west",instance="b"}', values: "1x3 0x16" }
+      - { series: 'strongroom_replication_lag_seconds{job="strongroom",site="west",instance="b"}', values: "0x5 60 0x13" }
+      - { series: 'strongroom_replication_disconnected{job="strongroom",site="west",instance="b"}', values: "0x5 1 0x13" }
+    promql_expr_test:
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 7m
+        exp_samples: []
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples: []
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+  - name: a secondary is cut off, and changes its leader meanwhile
+    interval: 1m
+    input_series:
+      - { series: 'vault_core_active{job="strongroom",site="west",instance="a"}', values: "1x4 0x5" }
+      - { series: 'vault_core_active{job="strongroom",site="west",instance="b"}', values: "0x4 1x5" }
+      - { series: 'strongroom_replication_lag_seconds{job="strongroom",site="west",instance="a"}', values: "0+60x4 0x5" }
+      - { series: 'strongroom_replication_lag_seconds{job="strongroom",site="west",instance="b"}', values: "0x4 300+60x5" }
+      - { series: 'strongroom_replication_disconnected{job="strongroom",site="west",instance="a"}', values: "1x4 0x5" }
+      - { series: 'strongroom_replication_disconnected{job="strongroom",site="west",instance="b"}', values: "0x4 1x5" }
+    promql_expr_test:
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="StrongroomReplicationLag",site="west"}', value: 1 }
+          - { labels: '{alertname="StrongroomReplicationDisconnected",site="west"}', value: 1 }
+  - name: a secondary never completes its copy
+    interval: 1m
+    input_series:
+      - { series: 'strongroom_replication_unprotected{job="strongroom",site="west",instance="a"}', values: "1x20" }
+      - { series: 'strongroom_replication_full_copies_total{job="strongroom",site="west",instance="a"}', values: "0x4 1x4 2x4 3x2 4x2" }
+    promql_expr_test:
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="StrongroomReplicationUnprotected",site="west"}', value: 1 }
+          - { labels: '{alertname="StrongroomReplicationFullCopies",site="west"}', value: 1 }
+  - name: two primaries, and a third site without a leader
+    interval: 1m
+    input_series:
+      - { series: 'vault_core_active{job="strongroom",site="east",instance="a"}', values: "1x5" }
+      - { series: 'vault_core_active{job="strongroom",site="west",instance="b"}', values: "1x5" }
+      - { series: 'vault_core_active{job="strongroom",site="north",instance="c"}', values: "0x5" }
+      - { series: 'vault_core_replication_dr_primary{job="strongroom",site="east",instance="a"}', values: "1x5" }
+      - { series: 'vault_core_replication_dr_primary{job="strongroom",site="west",instance="b"}', values: "1x5" }
+    promql_expr_test:
+      - expr: count by (alertname, site) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="StrongroomReplicationTwoPrimaries"}', value: 1 }
+          - { labels: '{alertname="StrongroomNoLeader",site="north"}', value: 1 }
