@@ -43,7 +43,7 @@ def replicate(east, west):
     token = east.write("auth/token/create-orphan", type="batch", policies=["failover"], ttl="1h")["auth"]["client_token"]
     east.write(f"{DR}/primary/enable")
     west.write(f"{DR}/secondary/enable", token=activation_token(east, "west"))
-    wait_for(lambda: status(west)["state"] == "stream-wals")
+    wait_for(lambda: status(west).get("state") == "stream-wals")
     west.token = east.token
     return token
 
@@ -132,7 +132,7 @@ def operation_token(secondary, share):
     path = f"/v1/{DR}/secondary/generate-operation-token"
     attempt = secondary.http("PUT", f"{path}/attempt", json={}).json()
     encoded = secondary.http("PUT", f"{path}/update", json={"key": share, "nonce": attempt["nonce"]}).json()["encoded_token"]
-    return bytes(a ^ b for a, b in zip(base64.b64decode(encoded + "=="), attempt["otp"].encode())).decode()
+    return bytes(a ^ b for a, b in zip(base64.b64decode(encoded + "=="), attempt["otp"].encode(), strict=True)).decode()
 
 
 def test_the_backup_is_shown_to_a_user_who_can_change_nothing(browser, sites, tmp_path):
@@ -160,4 +160,7 @@ def test_a_healthy_secondary_reports_the_metrics_that_keep_the_alerts_quiet(site
     zeros = ["strongroom_replication_disconnected", "strongroom_replication_unprotected", "strongroom_keys_are_old", "strongroom_leases_to_take_back"]
     wanted = dict.fromkeys(ones, 1) | dict.fromkeys(zeros, 0)
     wait_for(lambda: wanted.items() <= scrape().items())
+    verified = west.http("POST", "/v1/sys/storage/raft/verify", json={}, headers={"X-Vault-Token": operation_token(west, east.share)})
+    assert verified.ok, verified.text
+    wait_for(lambda: all(scrape()[f"strongroom_storage_last_{check}_timestamp_seconds"] for check in ("scrub", "comparison")))
     assert west.http("GET", "/v1/sys/metrics", headers={"X-Vault-Token": east.token}).status_code == 403

@@ -85,6 +85,10 @@ pub(crate) async fn show(Query(query): Query, parts: Parts) -> Outcome {
     if !dr.is_ok() {
         return Ok(page::trouble(&dr));
     }
+    if dr.field("mode") == "unknown" {
+        let text = "This node is sealed, or is switching to a full copy from its primary. Reload the page in a moment, or go to the home page for the seal status.";
+        return Ok(page::plain("The replication status is unknown", text).into_response());
+    }
     if !replication::is_secondary(&dr) {
         return Ok(Redirect::to(ADDRESS).into_response());
     }
