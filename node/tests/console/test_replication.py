@@ -157,9 +157,11 @@ def test_a_healthy_secondary_reports_the_metrics_that_keep_the_alerts_quiet(site
         return {name: float(value) for name, value in re.findall(r"^(\w+)(?:\{.*\})? (\S+)$", text, re.M)}
 
     ones = ["vault_core_active", "vault_core_unsealed", "vault_core_replication_dr_secondary", "strongroom_raft_has_leader", "strongroom_could_unseal"]
-    zeros = ["strongroom_replication_disconnected", "strongroom_replication_unprotected", "strongroom_keys_are_old", "strongroom_leases_to_take_back"]
+    zeros = ["strongroom_replication_disconnected", "strongroom_replication_unprotected", "strongroom_keys_are_old"]
     wanted = dict.fromkeys(ones, 1) | dict.fromkeys(zeros, 0)
     wait_for(lambda: wanted.items() <= scrape().items())
+    # A node that has never swept does not export it.
+    assert not scrape().get("strongroom_leases_to_take_back")
     verified = west.http("POST", "/v1/sys/storage/raft/verify", json={}, headers={"X-Vault-Token": operation_token(west, east.share)})
     assert verified.ok, verified.text
     wait_for(lambda: all(scrape()[f"strongroom_storage_last_{check}_timestamp_seconds"] for check in ("scrub", "comparison")))
