@@ -42,6 +42,13 @@ has_secret() { succeeds 'strongroom read -field=value kv/app'; prints "$1"; }
 # launcher BINARY: a small stand-in for a copy of it.
 launcher() { printf '#!/bin/sh\nexec %s "$@"\n' "$1"; }
 
+# A token with a new seal key, on the current host.
+make_token() {
+  runuser -u strongroom -- softhsm2-util --init-token --free --label strongroom --so-pin 87654321 --pin 12345678
+  runuser -u strongroom -- pkcs11-tool --module /usr/lib/softhsm/libsofthsm2.so --token-label strongroom --login --pin 12345678 \
+    --keygen --key-type AES:32 --label strongroom-seal --id 01 --sensitive --private --usage-decrypt
+}
+
 # install_hosts BINARY: six hosts with the same HSM key. None is started.
 install_hosts() {
   local node
@@ -55,9 +62,7 @@ install_hosts() {
   hsm_pin /etc/strongroom
   cp -r /run/tls /etc/strongroom/
   chown strongroom: /var/{lib,log}/strongroom /var/lib/softhsm/tokens
-  runuser -u strongroom -- softhsm2-util --init-token --free --label strongroom --so-pin 87654321 --pin 12345678
-  runuser -u strongroom -- pkcs11-tool --module /usr/lib/softhsm/libsofthsm2.so --token-label strongroom --login --pin 12345678 \
-    --keygen --key-type AES:32 --label strongroom-seal --id 01 --sensitive --private --usage-decrypt
+  make_token
   for node in {2..6}; do cp -a /run/host-1 "/run/host-$node"; done
   for node in {1..6}; do
     sed "s/0.0.0.0/127.0.0.$node/; /leader_api_addr/!s/strongroom-3/strongroom-$node/" \

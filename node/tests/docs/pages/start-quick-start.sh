@@ -1,5 +1,6 @@
 take 'server -dev'
 background server bash -c "$COMMAND"
+SERVER=$!
 started server
 enter -version=1; prints first
 enter 'APP_TOKEN strongroom kv get'; prints second
@@ -12,3 +13,22 @@ enter tail; prints hmac-sha256:
 strongroom auth enable -path=people userpass
 strongroom write auth/people/users/ada password=lovelace
 succeeds 'vault login -no-store -method=userpass -path=people username=ada password=lovelace'; prints token_meta_username
+
+# The demo, and the commands that it prints.
+kill "$SERVER"
+wait "$SERVER" || true
+export STRONGROOM_DEMO_BINARY=/run/bin/strongroom CARGO_TARGET_DIR=/run/unbuilt
+enter 'try-it dr'; prints 'DR secondary (stream-wals)'
+mapfile -t PRINTED < <(sed -n '/^    source /,$s/^    //p' <<<"$OUT")
+for COMMAND in "${PRINTED[@]}"; do
+  if [ "$COMMAND" = 'deploy/try-it stop' ]; then
+    succeeds 'deploy/try-it stop --keep'
+    succeeds deploy/try-it; prints 'DR primary'; prints 'DR secondary'
+    succeeds 'deploy/try-it kill-node 5 && deploy/try-it start-node 5'
+    succeeds 'strongroom kv get dr-demo/app'
+    prints correct-horse
+  fi
+  again
+  if [[ $COMMAND == *'kv get'* ]]; then prints correct-horse; fi
+done
+prints 'is deleted'

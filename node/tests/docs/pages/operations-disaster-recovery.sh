@@ -1,0 +1,122 @@
+. "$HERE/cluster.sh"
+# Site A is host 1, and site B host 4. Hosts 2 and 5 are the isolated ones, with the HSM key of site A and of site B.
+install_hosts /run/bin/strongroom
+on 4
+find /var/lib/softhsm/tokens -mindepth 1 -delete
+make_token
+rm -r /run/host-5/var/lib/softhsm/tokens
+cp -a /run/host-4/var/lib/softhsm/tokens /run/host-5/var/lib/softhsm/
+sed -i '/retry_join {/,/}/d; /^listener/a disable_unauthed_generate_root_endpoints = false' /run/host-{1,2,4,5}/etc/strongroom/strongroom.hcl
+sed -i '/^seal/a generate_key = true' /run/host-4/etc/strongroom/strongroom.hcl
+form_cluster 1
+strongroom audit enable file file_path=/var/log/strongroom/audit.log
+start 4
+wait_for api 4 sys/init
+TOKEN_B=$(strongroom operator init -address=https://strongroom-4.example.com:8200 -format=json | jq -r .root_token)
+wait_for api 4 sys/health
+
+dr() { api "$1" sys/replication/dr/status | jq -e ".data | ., ($2)"; }
+# follows SECONDARY PRIMARY: until it has all that the primary has now.
+follows() {
+  local index
+  index=$(api "$2" sys/replication/dr/status | jq .data.last_wal)
+  wait_for dr "$1" ".state == \"stream-wals\" and .promotable and .last_remote_wal >= $index and .last_error == \"\""
+  wait_for dr "$2" '.secondaries[0].connection_status == "connected"'
+}
+# at COMMAND-INDEX FUNCTION ARGUMENT…: repeats an earlier part of the page.
+at() { local next=$NEXT; NEXT=$1; "${@:2}"; NEXT=$next; }
+operation_token() {
+  local otp
+  enter '-dr-token -init'
+  otp=$(value 'OTP  ')
+  by_owners -nonce NONCE "$(value Nonce)"
+  enter -decode =OTP "=$otp" ENCODED_TOKEN "$(value 'Encoded Token')"
+}
+open_on() { # HOST
+  start "$1"
+  wait_for api "$1" sys/init
+  enter ISOLATED= strongroom-5 "strongroom-$1"
+  enter 'kv get'
+}
+
+enter secondary/enable
+follows 4 1
+enter 'dr status'
+enter '$DR/status'; prints stream-wals
+VAULT_ADDR=$SITE_B fails 'strongroom read kv/app' 'path disabled in replication DR secondary mode'
+fails "strongroom write -address=$SITE_B -f $DR/secondary/promote" 'permission denied'
+enter -type=batch
+BATCH=$DR_TOKEN GENERATE=$NEXT
+operation_token
+
+enter -check
+dr 1 '.mode == "primary"'
+enter switchover
+VAULT_ADDR=$SITE_B has_secret before
+follows 1 4
+SITE_A=$SITE_B SITE_B=$SITE_A again
+follows 4 1
+fails "strongroom write -address=$SITE_B $DR/secondary/promote dr_operation_token=$DR_TOKEN" 'permission denied'
+
+# Site A is lost with a write that site B lacks.
+on 4
+systemctl stop strongroom
+strongroom write kv/app value=unsent
+crash 1
+start 4
+wait_for api 4 'sys/health?drsecondarycode=200'
+at "$GENERATE" operation_token
+enter secondary/promote; prints 'are lost'
+VAULT_ADDR=$SITE_B has_secret before
+dr 4 .former_primary_unconfirmed
+
+start 1
+wait_for dr 1 '.mode == "secondary" and .superseded'
+DR_TOKEN=$BATCH
+enter update-primary
+follows 1 4
+enter replaced; prints .snap
+REPLACED=(/var/lib/strongroom/replaced/*.snap)
+cp "${REPLACED[-1]}" unsent.snap
+
+# The rest of the page has site A as the primary again.
+strongroom operator dr switchover -address="$SITE_B" -secondary-address="$SITE_A"
+follows 4 1
+at "$GENERATE" operation_token
+enter 'snapshot save'
+OPEN=$NEXT
+open_on 5; prints before
+dr 5 '.mode == "disabled"'
+mv unsent.snap copy.snap
+at "$OPEN" open_on 2; prints unsent
+
+enter sys/rotate/root
+on_secondary() { VAULT_ADDR=$SITE_B VAULT_TOKEN=$DR_TOKEN strongroom "$@"; }
+succeeds 'on_secondary operator upgrade status && on_secondary operator raft autopilot state && on_secondary read sys/nodes/strongroom-4/restart-check'
+fails 'on_secondary operator rotate' 'path disabled'
+fails 'on_secondary operator raft snapshot restore copy.snap' 'path disabled'
+succeeds 'on_secondary operator seal rotate'
+is_rewrapped() { [ "$(on_secondary read -field=fully_wrapped sys/sealwrap/rewrap)" = true ]; }
+wait_for is_rewrapped
+fails 'on_secondary operator seal may-destroy strongroom-seal' replaced
+rm /run/host-4/var/lib/strongroom/replaced/*
+wait_for on_secondary operator seal may-destroy strongroom-seal
+strongroom operator rotate
+follows 4 1
+has_secret before
+
+# New replication credentials.
+strongroom write "$DR/primary/revoke-secondary" id="$(api 1 "$DR/status" | jq -r '.data.secondaries[0].node_id')"
+strongroom write -address="$SITE_B" "$DR/secondary/update-primary" dr_operation_token="$DR_TOKEN" \
+  token="$(strongroom write -field=wrapping_token "$DR/primary/secondary-token" id=renewed)"
+follows 4 1
+
+# No promotion without a working audit device.
+on 4
+systemctl stop strongroom
+rm -f /var/log/strongroom/audit.log
+chown root: /var/log/strongroom
+start 4
+wait_for api 4 'sys/health?drsecondarycode=200'
+fails "on_secondary write -f $DR/secondary/promote" 'Code: 500'
+dr 4 '.mode == "secondary"'
