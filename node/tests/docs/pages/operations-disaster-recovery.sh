@@ -32,6 +32,7 @@ operation_token() {
   by_owners -nonce NONCE "$(value Nonce)"
   enter -decode =OTP "=$otp" ENCODED_TOKEN "$(value 'Encoded Token')"
 }
+switch_back() { succeeds "strongroom operator dr switchover -address=$SITE_B -secondary-address=$SITE_A"; }
 open_on() { # HOST
   start "$1"
   wait_for api "$1" sys/init
@@ -54,7 +55,7 @@ dr 1 '.mode == "primary"'
 enter switchover
 VAULT_ADDR=$SITE_B has_secret before
 follows 1 4
-SITE_A=$SITE_B SITE_B=$SITE_A again
+switch_back
 follows 4 1
 fails "strongroom write -address=$SITE_B $DR/secondary/promote dr_operation_token=$DR_TOKEN" 'permission denied'
 
@@ -80,7 +81,7 @@ REPLACED=(/var/lib/strongroom/replaced/*.snap)
 cp "${REPLACED[-1]}" unsent.snap
 
 # The rest of the page has site A as the primary again.
-strongroom operator dr switchover -address="$SITE_B" -secondary-address="$SITE_A"
+switch_back
 follows 4 1
 at "$GENERATE" operation_token
 enter 'snapshot save'
