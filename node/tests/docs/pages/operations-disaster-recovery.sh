@@ -43,7 +43,7 @@ open_on() { # HOST
 enter secondary/enable
 follows 4 1
 enter 'dr status'
-enter '$DR/status'; prints stream-wals
+enter DR/status; prints stream-wals
 VAULT_ADDR=$SITE_B fails 'strongroom read kv/app' 'path disabled in replication DR secondary mode'
 fails "strongroom write -address=$SITE_B -f $DR/secondary/promote" 'permission denied'
 enter -type=batch
