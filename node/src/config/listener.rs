@@ -257,7 +257,7 @@ fn http(
         max_request_duration,
         http_read_header_timeout,
         metrics,
-        hides_replication_status,
+        hides_replication_status: hides_replication_status.unwrap_or_default(),
         shares_suffice: SharesSuffice {
             for_root_token,
             for_rekey,
