@@ -49,6 +49,14 @@ pub(super) fn has_hsm(config: &SealConfig) -> bool {
     config.active_parts().all(|part| part.kept.is_none())
 }
 
+/// Ends a session after a seal migration to or from an HSM: the primary must decide again whether the secondary's seal is acceptable.
+pub(super) fn check_seal(running: &Running, had_hsm: bool) -> Result<(), &'static str> {
+    if has_hsm(&running.bundle.load().config) == had_hsm {
+        return Ok(());
+    }
+    Err("the cluster has migrated to another type of seal")
+}
+
 pub(super) fn own_addresses(shared: &Shared) -> Addresses {
     let info = peer_info(&shared.config);
     Addresses {
@@ -128,7 +136,8 @@ async fn greet(
 
 /// The primary's next message, unless that ends the session.
 pub(super) async fn receive(connection: &mut Connection, limit: Duration) -> Result<Down, Stop> {
-    match wire::receive::<DownMessage>(connection, limit).await?.down {
+    let message: DownMessage = wire::receive_large(connection, limit).await?;
+    match message.down {
         None => Err("the primary sent an unknown message; upgrade this cluster".into()),
         Some(Down::NotLeader(_)) => Err("it is not the leader".into()),
         Some(Down::Refused(why)) => Err(Stop::Refused(format!("the primary refused: {why}"))),

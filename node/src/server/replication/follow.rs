@@ -3,9 +3,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use strongroom_seal::keyring::RootKey;
-use zeroize::Zeroizing;
-
 use super::{
     apply::{Applier, NOT_FOLLOWING},
     dial::{self, Connection},
@@ -15,7 +12,7 @@ use super::{
     position::Position,
     primary_keys::PrimaryKeys,
     state_change::served,
-    wire::{self, Ack, Down, Hello, KEY_LABEL, Purpose, Stop},
+    wire::{self, Ack, Down, Hello, Purpose, Stop},
 };
 use crate::{
     clock,
@@ -30,7 +27,7 @@ const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 /// A full copy that fails is costly for both clusters.
 const LONGEST_COPY_PAUSE: Duration = Duration::from_secs(60);
-/// Several [heartbeats](wire::HEARTBEAT), and time for the largest message.
+/// Several [heartbeats](wire::HEARTBEAT).
 const SILENCE: Duration = Duration::from_secs(10);
 const UNEXPECTED: &str = "the primary sent an unexpected message";
 
@@ -45,6 +42,8 @@ struct Following<'f> {
     has_saved: bool,
     /// The last session has stored changes.
     has_progressed: bool,
+    /// What the primary was told of this cluster's seal.
+    has_hsm: bool,
 }
 
 impl Drop for Following<'_> {
@@ -62,6 +61,7 @@ pub(super) async fn run(shared: Arc<Shared>, running: Arc<Running>, upstream: Up
         wants_full_copy: false,
         has_saved: false,
         has_progressed: false,
+        has_hsm: false,
     };
     let mut pause = FIRST_PAUSE;
     loop {
@@ -121,6 +121,7 @@ impl Following<'_> {
             wants_full_copy: self.wants_full_copy,
             ..dial::hello(shared, running, upstream, Purpose::Replicate, state.epoch)
         };
+        self.has_hsm = hello.has_hsm;
         let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
         running.links.primary().node = welcome.node.unwrap_or_default();
         if welcome.has_diverged && !self.has_saved {
@@ -183,6 +184,7 @@ impl Following<'_> {
     /// Acknowledges the last message, and returns the next one.
     async fn next(&self, connection: &mut Connection, index: u64) -> Result<Down, Stop> {
         loop {
+            dial::check_seal(self.running, self.has_hsm)?;
             // What has arrived may say why the primary has closed the connection.
             let sent = wire::send(connection, Ack { index }, SILENCE).await;
             let message = dial::receive(connection, SILENCE).await?;
@@ -198,11 +200,7 @@ impl Following<'_> {
     }
 
     fn open(&self, keys: wire::Keys, connection: &Connection) -> Result<PrimaryKeys, String> {
-        let mut key = Zeroizing::new([0; 32]);
-        let (_, session) = connection.get_ref().get_ref();
-        let exported = session.export_keying_material(&mut *key, KEY_LABEL, None);
-        let key =
-            RootKey::from_bytes(exported.map_err(failed)?).ok_or("the TLS session has no key")?;
+        let key = wire::transit_key(connection.get_ref().get_ref().1)?;
         let state = served(self.running)?.keys.replication();
         PrimaryKeys::accept(keys, key, self.running, &state)
     }

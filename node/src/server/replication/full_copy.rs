@@ -3,6 +3,7 @@
 //! Invariants
 //! - The previous copy stays whole and promotable until the one command that commits the new one.
 //! - The cluster keeps its seal, root key, CA, replication state and local values, which are re-encrypted by the primary's keys.
+//! - All values of a copy are wrapped by the seal key that is active when it is committed: a rewrap does not see staged values.
 //! - Memory does not grow with the data.
 
 use std::{os::unix::fs::DirBuilderExt as _, sync::Arc};
@@ -86,6 +87,8 @@ pub(super) struct FullCopy<'c> {
     /// By the primary's keys.
     barrier: Barrier,
     local: LocalKeys,
+    /// Version of the seal key that was active at the beginning.
+    seal_key: u32,
     turn: Turn,
     chunks: u64,
     sum: RowSum,
@@ -100,8 +103,10 @@ impl<'c> FullCopy<'c> {
         keys: PrimaryKeys,
     ) -> Result<Self, String> {
         let barrier = Barrier::new(keys.keyring()?);
+        let served = served(running)?;
         let copy = Self {
-            served: served(running)?,
+            seal_key: served.keys.in_use().seal_key,
+            served,
             local: LocalKeys::new(&barrier)?,
             turn: shared.restorer.turn(false).map_err(failed)?,
             shared,
@@ -126,6 +131,13 @@ impl<'c> FullCopy<'c> {
         }
     }
 
+    fn check_seal_key(&self) -> Result<(), String> {
+        if self.served.keys.in_use().seal_key == self.seal_key {
+            return Ok(());
+        }
+        Err("this cluster's seal key was replaced, so the full copy starts again".to_owned())
+    }
+
     async fn step(&self, step: RestoreStep, more: Vec<Op>) -> Result<bool, String> {
         let stepped = one_step(&self.running.raft, step, more, || Ok(())).await;
         stepped.map_err(|error| format!("storing a full copy failed: {error}"))
@@ -136,8 +148,8 @@ impl<'c> FullCopy<'c> {
         if rows.iter().any(|row| self.local.contains(&row.key)) {
             return Err("the primary sent a value that is local to each cluster".to_owned());
         }
-        let seal_key = self.served.keys.in_use().seal_key;
-        let effects = self.layers().wrap_all(rows, seal_key).await?;
+        self.check_seal_key()?;
+        let effects = self.layers().wrap_all(rows, self.seal_key).await?;
         let (mut chunk, mut bytes) = (Vec::new(), 0);
         for effect in effects {
             self.has_partial |= is_partial(&effect);
@@ -200,6 +212,7 @@ impl<'c> FullCopy<'c> {
         // First: whatever is read later is as old, or the command fails.
         let rows = Rows::read(running)?;
         self.served.keys.catch_up().await.map_err(failed)?;
+        self.check_seal_key()?;
         let is_first = Position::load(&running.raft).await?.is_none();
         let mut puts = Vec::new();
         for name in [SEAL_CONFIG, SEAL_INTENT, ROOT_KEY, RECOVERY_KEY] {
@@ -287,10 +300,7 @@ impl<'c> FullCopy<'c> {
                 form: row.form,
             });
         }
-        let effects = self
-            .layers()
-            .wrap_all(rows, self.served.keys.in_use().seal_key)
-            .await?;
+        let effects = self.layers().wrap_all(rows, self.seal_key).await?;
         if self.has_partial || effects.iter().any(is_partial) {
             ops.push(self.layers().partly_wrapped()?);
         }

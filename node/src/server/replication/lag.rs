@@ -81,7 +81,8 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
         let known = stored.get(certificate).copied().unwrap_or_default();
         let link = running.links.secondary(certificate, |link| {
             link.enter(timeline);
-            if !link.is_connected() {
+            // The stored index may be that of a full copy that was never completed.
+            if !link.is_connected() && known > link.copied_at {
                 link.confirmed = link.confirmed.max(known);
             }
             link.clone()
@@ -93,7 +94,7 @@ pub(super) async fn update(running: &Running, served: &Served) -> Result<Option<
         }
         let behind = match link.behind {
             _ if !leads || link.confirmed >= last => None,
-            Some(behind) if behind.0 == link.confirmed => Some(behind),
+            Some(behind) if link.confirmed <= behind.0 => Some(behind),
             Some(_) | None => oldest_change(running, link.confirmed)
                 .await
                 .map(|ms| (link.confirmed, ms)),

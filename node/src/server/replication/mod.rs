@@ -8,6 +8,7 @@
 //! - Every command of a secondary is conditional on its keyring, so none follows a promotion.
 //! - A primary never waits for a secondary.
 
+mod activation;
 mod apply;
 mod credentials;
 mod dial;
@@ -19,6 +20,7 @@ mod measure;
 pub(crate) mod operations;
 mod position;
 mod primary_keys;
+mod promotion;
 mod rows;
 mod send;
 mod source;

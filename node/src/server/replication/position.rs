@@ -12,6 +12,8 @@ use super::wire::Point;
 use crate::{clock, server::keys::rows::failed};
 
 const PATH: &str = "core/replication-position";
+/// How many log entries are searched for the last change before a point.
+const LOOK_BACK: u64 = 16;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -130,6 +132,21 @@ pub(super) fn relate(theirs: Option<&Point>, head: &Point, fork: Option<&Positio
         Some(fork) if theirs.index < fork.point.index => Relation::Behind,
         Some(_) | None => Relation::Diverged,
     }
+}
+
+/// Whether this cluster wrote its log at `point` after a secondary had reached that point. Storage that is reverted to an earlier copy,
+/// such as a disk snapshot, keeps its timeline and uses the same indexes again.
+pub(super) async fn is_rewritten(raft: &Raft, point: &Point) -> bool {
+    for after in (point.index.saturating_sub(LOOK_BACK)..point.index).rev() {
+        let Ok(entry) = raft.changes(after, 0).await else {
+            return false;
+        };
+        if let Some(change) = entry.changes.first().filter(|change| change.time_ms > 0) {
+            // A time in the future is from a wrong clock, and would cause one full copy after another.
+            return change.time_ms > point.time_ms && change.time_ms <= clock::now_ms();
+        }
+    }
+    false
 }
 
 #[cfg(test)]

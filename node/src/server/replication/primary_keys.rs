@@ -5,7 +5,7 @@
 use strongroom_api::ports::RECOVERY_KEY_LEN;
 use strongroom_raft::Op;
 use strongroom_seal::{
-    config::{KeptBy, Recovery, SealConfig},
+    config::{KeptBy, Recovery, SealConfig, SealKey},
     constant_time_eq,
     hsm::shared_key,
     keyring::{Keyring, RootKey},
@@ -82,6 +82,14 @@ pub(super) fn terms(keyring: &Keyring) -> Vec<u32> {
     keyring.terms().iter().map(|term| term.term).collect()
 }
 
+/// Whether the cluster's shares unseal it, or will when a seal migration has ended.
+fn needs_own_shares(config: &SealConfig) -> bool {
+    let keys = config.active().into_iter().chain(config.prepared());
+    keys.flat_map(SealKey::parts)
+        .filter_map(|part| part.kept.as_ref())
+        .any(|kept| kept.by == KeptBy::Shares)
+}
+
 /// The keys of a primary, on a secondary.
 pub(super) struct PrimaryKeys {
     transit_key: RootKey,
@@ -148,7 +156,8 @@ impl PrimaryKeys {
         has_changed
     }
 
-    /// The core parameters that make the primary's shares this cluster's; none if they are, or if its own shares unseal it.
+    /// The core parameters that make the primary's shares this cluster's; none if they are, if the primary has none, or if its own
+    /// shares unseal it.
     pub(super) async fn recovery_rows(
         &self,
         shared: &Shared,
@@ -156,8 +165,7 @@ impl PrimaryKeys {
         rows: &Rows,
     ) -> Result<Vec<(&'static str, Vec<u8>)>, String> {
         let config = rows.config()?;
-        let mut kept = config.active_parts().filter_map(|part| part.kept.as_ref());
-        if kept.any(|kept| kept.by == KeptBy::Shares) {
+        if self.message.shares == 0 || needs_own_shares(&config) {
             return Ok(Vec::new());
         }
         let recovery = Recovery {

@@ -4,6 +4,7 @@
 //! - The secondary's authorization and the cluster's mode are checked after data is read, and before it is sent.
 //! - Keys are sent before the values that need them. A value whose key is gone ends the changes; a full copy does not need it.
 //! - A demoted primary sends nothing past its demotion.
+//! - A point's time is not before that of its last change; see [`is_rewritten`](super::position::is_rewritten).
 
 use std::{
     sync::Arc,
@@ -19,6 +20,7 @@ use strongroom_seal::{
 use tokio::sync::mpsc;
 
 use super::{
+    dial,
     position::Position,
     primary_keys,
     rows::{Layers, LocalKeys, OpenError, key_of, size_of},
@@ -29,7 +31,7 @@ use crate::{
     clock,
     server::{
         keys::{
-            bundle::{KEYRING, RECOVERY_KEY},
+            bundle::{KEYRING, RECOVERY_KEY, SEAL_CONFIG},
             rows::failed,
         },
         shared::{Running, Served, Shared},
@@ -55,6 +57,8 @@ pub(super) fn head(timeline: [u8; 16], index: u64) -> Point {
 struct Sent {
     keyring_at: Option<u64>,
     recovery_key_at: Option<u64>,
+    /// It has the feature level.
+    seal_config_at: Option<u64>,
     addresses: Vec<String>,
 }
 
@@ -71,6 +75,8 @@ pub(super) struct Sender<'s> {
     sent: Sent,
     /// The terms of the last keyring that was sent.
     terms: Vec<u32>,
+    /// This cluster's seal when the secondary was accepted.
+    has_hsm: bool,
 }
 
 impl<'s> Sender<'s> {
@@ -93,6 +99,7 @@ impl<'s> Sender<'s> {
             queue,
             sent: Sent::default(),
             terms: Vec::new(),
+            has_hsm: dial::has_hsm(&running.bundle.load().config),
         })
     }
 
@@ -128,6 +135,7 @@ impl<'s> Sender<'s> {
         self.served.keys.catch_up().await.map_err(failed)?;
         let state = self.served.keys.replication();
         known(&state, self.certificate)?;
+        dial::check_seal(self.running, self.has_hsm)?;
         let demotion = match state.is_secondary() {
             true => Position::load(raft)
                 .await?
@@ -149,6 +157,10 @@ impl<'s> Sender<'s> {
             keyring_at: raft.mod_index(&core_key(KEYRING)).await.map_err(failed)?,
             recovery_key_at: raft
                 .mod_index(&core_key(RECOVERY_KEY))
+                .await
+                .map_err(failed)?,
+            seal_config_at: raft
+                .mod_index(&core_key(SEAL_CONFIG))
                 .await
                 .map_err(failed)?,
             addresses: primary_keys::addresses(self.running, state.authority.as_ref())?,
@@ -216,6 +228,9 @@ impl<'s> Sender<'s> {
                     .retain(|change| change.index <= demotion.written_at);
                 through = final_point(&demotion, now_ms);
             }
+            if let Some(last) = read.changes.last() {
+                through.time_ms = through.time_ms.max(last.time_ms);
+            }
             self.keys().await?;
             self.send_changes(read.changes, through).await?;
             (after, sent_at) = (read.through, Some(Instant::now()));
@@ -272,15 +287,15 @@ impl<'s> Sender<'s> {
     async fn full_copy(&mut self) -> Result<(), Stop> {
         self.keys().await?;
         let state = self.running.raft.state();
-        let (mut at, links) = (head(self.timeline, state.applied()), &self.running.links);
-        links.secondary(self.certificate, |link| link.copied_at = at.index);
+        let (applied, links) = (state.applied(), &self.running.links);
+        links.secondary(self.certificate, |link| link.copied_at = applied);
         let checkpoint = tokio::task::spawn_blocking(move || state.checkpoint()).await;
         let checkpoint = checkpoint.map_err(failed)?.map_err(failed)?;
+        let mut at = head(self.timeline, checkpoint.index());
         let demotion = self.check().await?;
-        if self.current_keys().await?.keyring_at != self.sent.keyring_at {
+        if self.current_keys().await? != self.sent {
             return Err("the keys have just changed".into());
         }
-        at.index = checkpoint.index();
         if let Some(demotion) = demotion {
             at = final_point(&demotion, at.time_ms);
         }

@@ -11,7 +11,6 @@ use strongroom_raft::PeerStream;
 use strongroom_seal::{constant_time_eq, keyring::RootKey};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_util::sync::CancellationToken;
-use zeroize::Zeroizing;
 
 use super::{
     credentials::fingerprint,
@@ -21,7 +20,7 @@ use super::{
     send::{self, Sender},
     state_change::{change, served},
     takeover,
-    wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, KEY_LABEL, Purpose, Stop, Welcome},
+    wire::{self, Ack, Down, DownMessage, HEARTBEAT, Hello, Purpose, Stop, Welcome},
 };
 use crate::{
     clock,
@@ -38,8 +37,9 @@ use crate::{
 const STEP: Duration = Duration::from_secs(10);
 /// A secondary may take this long for one message: its HSM may be slow.
 const SILENCE: Duration = Duration::from_secs(120);
-/// How long the last message is given to arrive: closing with unread acknowledgments would reset the connection.
-const LINGER: Duration = Duration::from_secs(30);
+/// How long a secondary that keeps acknowledging is given for the messages in the socket buffers, which may be megabytes. Closing
+/// earlier would reset the connection, and lose the end of a full copy.
+const LINGER: Duration = Duration::from_secs(3600);
 /// Messages that wait for the connection.
 const QUEUE: usize = 2;
 
@@ -137,9 +137,10 @@ async fn respond(
         }
         // The response to its first attempt was lost.
         Purpose::Activate => {}
+        // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
         Purpose::Promoted => takeover::step_aside(shared, running, hello.epoch, deadline)
             .await
-            .map_err(stopped)?,
+            .map_err(failed)?,
         Purpose::Replicate => {
             replicate(shared, running, (id, certificate), hello, connection).await?;
             return Ok(None);
@@ -204,7 +205,17 @@ async fn replicate(
     let timeline = running.raft.state().timeline();
     let fork = Position::load(&running.raft).await?;
     let head = send::head(timeline, running.raft.state().applied());
-    let relation = position::relate(hello.position.as_ref(), &head, fork.as_ref());
+    let mut relation = position::relate(hello.position.as_ref(), &head, fork.as_ref());
+    if let Some(theirs) = &hello.position
+        && theirs.timeline == head.timeline
+        && (theirs.index > head.index || position::is_rewritten(&running.raft, theirs).await)
+    {
+        tracing::warn!(
+            secondary = id,
+            "a DR secondary has changes that this cluster has lost; its storage may have been reverted to an earlier copy"
+        );
+        relation = Relation::Diverged;
+    }
     let after = match relation {
         Relation::At(index) => Some(index).filter(|_| !hello.wants_full_copy),
         Relation::Behind | Relation::Diverged => None,
@@ -254,19 +265,10 @@ async fn replicate(
 }
 
 fn transit_key(connection: &Connection) -> Result<RootKey, String> {
-    let mut key = Zeroizing::new([0; 32]);
-    let exported = match connection.get_ref() {
-        tokio_rustls::TlsStream::Server(stream) => stream
-            .get_ref()
-            .1
-            .export_keying_material(&mut *key, KEY_LABEL, None),
-        tokio_rustls::TlsStream::Client(stream) => stream
-            .get_ref()
-            .1
-            .export_keying_material(&mut *key, KEY_LABEL, None),
-    };
-    RootKey::from_bytes(exported.map_err(failed)?)
-        .ok_or_else(|| "the TLS session has no key".to_owned())
+    match connection.get_ref() {
+        tokio_rustls::TlsStream::Server(stream) => wire::transit_key(stream.get_ref().1),
+        tokio_rustls::TlsStream::Client(stream) => wire::transit_key(stream.get_ref().1),
+    }
 }
 
 /// Writes what `produce` queues and reads the acknowledgments, until either fails. Returns why.

@@ -75,8 +75,12 @@ pub(super) async fn step_aside(
     change(shared, running, deadline, |state, _| {
         if state.authority.is_none() {
             return Ok(Vec::new());
-        } else if epoch < state.epoch {
-            return Err(format!("it is at the later epoch {}", state.epoch).into());
+        } else if epoch < state.epoch && !state.is_secondary() {
+            return Err(format!(
+                "it is a primary at the later epoch {}; demote one of the two",
+                state.epoch
+            )
+            .into());
         }
         state.superseded_by = state.superseded_by.max(epoch);
         was_primary = std::mem::replace(&mut state.mode, DrMode::Secondary) == DrMode::Primary;

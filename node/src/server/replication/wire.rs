@@ -7,19 +7,22 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures_util::{Sink, SinkExt as _, Stream, StreamExt as _};
 use prost::Message;
+use rustls::ConnectionCommon;
+use strongroom_seal::keyring::RootKey;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::timeout,
 };
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
+use zeroize::Zeroizing;
 
 /// ALPN name; the number is the version of the messages.
 pub(super) const ALPN: &str = "strongroom-dr/1";
 /// The TLS exporter label of the key that encrypts a keyring in transit.
-pub(super) const KEY_LABEL: &[u8] = b"EXPORTER-strongroom-dr-keyring";
+const KEY_LABEL: &[u8] = b"EXPORTER-strongroom-dr-keyring";
 /// A primary sends something this often.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// Bytes of log or of values in a message, about. One command or value may be larger.
@@ -109,7 +112,7 @@ pub(super) struct Welcome {
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(super) struct Keys {
-    /// Encrypted by the session's [`KEY_LABEL`] key.
+    /// Encrypted by the session's [`transit_key`].
     #[prost(bytes = "vec", tag = "1")]
     pub(super) keyring: Vec<u8>,
     /// See [`strongroom_seal::hsm::shared_key`].
@@ -283,6 +286,14 @@ pub(super) fn framed<S: AsyncRead + AsyncWrite>(stream: S) -> Connection<S> {
     Framed::new(stream, codec)
 }
 
+/// The key that encrypts a keyring on this TLS session.
+pub(super) fn transit_key<D>(session: &ConnectionCommon<D>) -> Result<RootKey, String> {
+    let mut key = Zeroizing::new([0; 32]);
+    let exported = session.export_keying_material(&mut *key, KEY_LABEL, None);
+    RootKey::from_bytes(exported.map_err(|error| error.to_string())?)
+        .ok_or_else(|| "the TLS session has no key".to_owned())
+}
+
 pub(super) async fn send(
     to: &mut (impl Sink<Bytes, Error = std::io::Error> + Unpin),
     message: impl Message,
@@ -295,20 +306,71 @@ pub(super) async fn send(
 }
 
 pub(super) async fn receive<M: Message + Default>(
-    from: &mut (impl Stream<Item = std::io::Result<bytes::BytesMut>> + Unpin),
+    from: &mut (impl Stream<Item = std::io::Result<BytesMut>> + Unpin),
     limit: Duration,
 ) -> Result<M, String> {
-    match timeout(limit, from.next()).await {
-        Ok(Some(Ok(frame))) => {
+    let next = timeout(limit, from.next()).await;
+    message_in(next.map_err(|_| silence(limit))?)
+}
+
+/// As [`receive`], but `limit` starts again as long as parts of the message arrive, so a slow link can carry the largest one.
+pub(super) async fn receive_large<M: Message + Default>(
+    from: &mut Connection<impl AsyncRead + Unpin>,
+    limit: Duration,
+) -> Result<M, String> {
+    loop {
+        let buffered = from.read_buffer().len();
+        let next = timeout(limit, from.next()).await;
+        if let Ok(next) = next {
+            return message_in(next);
+        } else if from.read_buffer().len() == buffered {
+            return Err(silence(limit));
+        }
+    }
+}
+
+fn message_in<M: Message + Default>(next: Option<std::io::Result<BytesMut>>) -> Result<M, String> {
+    match next {
+        Some(Ok(frame)) => {
             M::decode(frame.freeze()).map_err(|error| format!("a message is malformed: {error}"))
         }
-        Ok(Some(Err(error))) if error.kind() != std::io::ErrorKind::UnexpectedEof => {
+        Some(Err(error)) if error.kind() != std::io::ErrorKind::UnexpectedEof => {
             Err(format!("the connection failed: {error}"))
         }
-        Ok(Some(Err(_)) | None) => Err("the other cluster closed the connection".to_owned()),
-        Err(_) => Err(format!(
-            "the other cluster sent nothing for {} seconds",
-            limit.as_secs()
-        )),
+        Some(Err(_)) | None => Err("the other cluster closed the connection".to_owned()),
+    }
+}
+
+fn silence(limit: Duration) -> String {
+    let seconds = limit.as_secs();
+    format!("the other cluster sent nothing for {seconds} seconds")
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_may_take_longer_than_the_limit_while_it_arrives() {
+        let limit = Duration::from_secs(10);
+        let (near, mut far) = tokio::io::duplex(64);
+        let mut near = framed(near);
+        let body = Ack { index: u64::MAX }.encode_to_vec();
+        let length = u32::try_from(body.len()).unwrap().to_be_bytes();
+        let trickle = async {
+            far.write_all(&length).await.unwrap();
+            for byte in &body {
+                far.write_u8(*byte).await.unwrap();
+                tokio::time::sleep(limit / 3).await;
+            }
+            // The next message stalls.
+            far.write_all(&length).await.unwrap();
+        };
+        let (received, ()) = tokio::join!(receive_large::<Ack>(&mut near, limit), trickle);
+        assert_eq!(received.unwrap().index, u64::MAX);
+        let stalled = receive_large::<Ack>(&mut near, limit).await;
+        assert_eq!(stalled.unwrap_err(), silence(limit));
     }
 }

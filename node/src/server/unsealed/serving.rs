@@ -29,7 +29,7 @@ use crate::server::{
     },
     process::{chain, jittered, options::cluster_identity},
     shared::{Running, Served, Shared},
-    unsealed::keyring,
+    unsealed::{backup, keyring},
 };
 
 /// First and longest pause between attempts to open new keys.
@@ -77,6 +77,8 @@ pub(crate) async fn keep(shared: Arc<Shared>, running: Arc<Running>, keyring: Ke
             }
             former = Arc::downgrade(&served.core);
             let keys = Arc::clone(&served.keys);
+            // Before the first write: backups and DR replication rely on its time.
+            backup::stamp_commands(&running, bundle.config.level());
             running.core.store(Some(Arc::new(served)));
             running.between.store(false, Ordering::Release);
             drop(timing.take());

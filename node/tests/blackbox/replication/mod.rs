@@ -1,6 +1,7 @@
 //! DR replication between two sites with different HSM tokens, without faults. Those are in `jepsen-tests/src/dr`.
 
 mod activation;
+mod incidents;
 mod lifecycle;
 mod promotion;
 mod secondary;

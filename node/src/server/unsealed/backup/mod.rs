@@ -141,6 +141,13 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
     }
 }
 
+/// Has commands carry their time, if the feature `level` allows that.
+pub(crate) fn stamp_commands(running: &Running, level: u32) {
+    let is_allowed = Feature::ContinuousBackup.require(level).is_ok();
+    let now: fn() -> u64 = clock::now_ms;
+    running.raft.stamp_commands(is_allowed.then_some(now));
+}
+
 async fn look(
     shared: &Arc<Shared>,
     running: &Arc<Running>,
@@ -154,11 +161,7 @@ async fn look(
         running.raft.stamp_commands(None);
         return Ok(());
     };
-    let is_allowed = Feature::ContinuousBackup
-        .require(core.storage().feature_level())
-        .is_ok();
-    let now: fn() -> u64 = clock::now_ms;
-    running.raft.stamp_commands(is_allowed.then_some(now));
+    stamp_commands(running, core.storage().feature_level());
     let Some(version) = backup::config_version(&core).await? else {
         *active = None;
         running.log_hold.set(&running.raft, Consumer::Backup, None);

@@ -1,0 +1,108 @@
+//! Makes a secondary serve clients: as the primary, or without replication.
+
+use std::time::{Duration, Instant};
+
+use strongroom_api::ports::{ClusterError, replication::DrMode};
+
+use super::{
+    operations::{Operation, authority_at, require},
+    position::Position,
+    takeover::SOUGHT_FOR_MS,
+    wire::HEARTBEAT,
+};
+use crate::{
+    clock,
+    server::{
+        keys::replication::{FormerPrimary, ReplicationState},
+        rotation,
+    },
+};
+
+/// How long a promotion waits for the last changes.
+const PATIENCE: Duration = Duration::from_secs(10);
+const PAUSE: Duration = Duration::from_millis(50);
+
+impl Operation<'_> {
+    /// The position, after a wait for the last changes of a primary that is connected and has been demoted.
+    async fn drained_position(&self, force: bool) -> Result<Position, ClusterError> {
+        let until = self.deadline.min(Instant::now() + PATIENCE);
+        let began_ms = clock::now_ms();
+        // A demotion just before this request is reported within a heartbeat.
+        let heartbeat = Instant::now() + HEARTBEAT;
+        loop {
+            let position = Position::load(&self.running.raft)
+                .await
+                .map_err(ClusterError::Unavailable)?;
+            let why =
+                "this secondary has no complete copy of the data yet, so it cannot be promoted";
+            let position = position.ok_or_else(|| ClusterError::Refused(why.to_owned()))?;
+            let link = self.running.links.primary().clone();
+            let is_settled = link.heard_ms > began_ms || Instant::now() >= heartbeat;
+            if force
+                || position.point.is_final
+                || !link.is_connected
+                || (is_settled && !link.is_demoted)
+            {
+                return Ok(position);
+            } else if Instant::now() >= until {
+                let why = "the demoted primary's last changes are still being received; try again, or set force=true to lose them";
+                return Err(ClusterError::Refused(why.to_owned()));
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    pub(crate) async fn promote(
+        &self,
+        cluster_addr: &str,
+        force: bool,
+    ) -> Result<Vec<String>, ClusterError> {
+        require(&self.served.keys.replication(), DrMode::Secondary)
+            .map_err(ClusterError::Refused)?;
+        self.drained_position(force).await?;
+        self.change(DrMode::Secondary, |state, keyring| {
+            if state.superseded_by > 0 && !force {
+                let why = "another cluster has been promoted, and has writes that this one lacks; use update-primary to follow it, or set \
+                    force=true";
+                return Err(why.into());
+            }
+            let former = state.upstream.take().map(|upstream| FormerPrimary {
+                upstream,
+                until_ms: clock::now_ms().saturating_add(SOUGHT_FOR_MS),
+            });
+            *state = ReplicationState {
+                mode: DrMode::Primary,
+                set_id: std::mem::take(&mut state.set_id),
+                epoch: state.epoch.max(state.superseded_by).saturating_add(1),
+                authority: Some(authority_at(state, cluster_addr)?),
+                former: former.or(state.former.take()),
+                ..ReplicationState::default()
+            };
+            rotation::add_term(&self.served, keyring)?;
+            Ok(Vec::new())
+        })
+        .await?;
+        tracing::warn!("this cluster was promoted to the DR primary");
+        let position = Position::load(&self.running.raft).await.ok().flatten();
+        Ok(Vec::from_iter(position.filter(|it| !it.point.is_final).map(|position| {
+            format!(
+                "the former primary was not demoted first: its writes and revocations after its log index {} are lost, and it may serve \
+                 clients until this cluster reaches it",
+                position.point.index
+            )
+        })))
+    }
+
+    pub(crate) async fn disable_secondary(&self) -> Result<Vec<String>, ClusterError> {
+        self.change(DrMode::Secondary, |state, keyring| {
+            *state = ReplicationState::default();
+            rotation::add_term(&self.served, keyring)?;
+            Ok(Vec::new())
+        })
+        .await?;
+        tracing::warn!("disabled DR replication; this cluster serves the data that it has");
+        let warning = "this cluster now expires leases and rotates credentials by itself; if its primary still runs, both change the same \
+            external systems";
+        Ok(vec![warning.to_owned()])
+    }
+}
