@@ -1,5 +1,7 @@
 //! The status of replication, which every node reports without a token, sealed or not.
 
+use std::time::{Duration, Instant};
+
 use schemars::JsonSchema;
 use serde::Serialize;
 use strongroom_kit::{Data, Endpoint, Failure, Where, read};
@@ -10,6 +12,7 @@ use crate::{
 };
 
 const DISABLED: &str = "disabled";
+const KEYS_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub(super) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -54,8 +57,10 @@ struct StatusResponse {
 }
 
 async fn dr_response(sys: &Sys) -> DrResponse {
+    // A node that has just received a full copy is opening its keys.
+    let core = sys.node.core_soon(Instant::now() + KEYS_TIMEOUT).await;
     let status = match sys.node.dr() {
-        _ if sys.unsealed.is_none() => None,
+        _ if core.is_none() => None,
         Some(dr) => dr.status().await,
         None => Some(DrStatus::default()),
     };

@@ -101,9 +101,16 @@ impl Keys {
         };
         let mut known = self.in_use.subscribe();
         self.wanted.notify_one();
-        let newer = known.wait_for(|known| known.since >= stored);
+        let state = self.raft.state();
+        let newer = async {
+            tokio::select! {
+                _ = known.wait_for(|known| known.since >= stored) => {}
+                // These keys are not followed any more, and whatever uses them is superseded.
+                _ = state.restored(self.in_use().restores) => {}
+            }
+        };
         match tokio::time::timeout(PATIENCE, newer).await {
-            Ok(_) => Ok(()),
+            Ok(()) => Ok(()),
             Err(_) => Err(BarrierError::HsmUnavailable(
                 "the cluster's keys were rotated, and this node's HSM has not decrypted the new keys yet"
                     .to_owned(),

@@ -149,6 +149,10 @@ impl Operation<'_> {
                 epoch: token.epoch,
                 upstream: Some(token.upstream.clone()),
                 operation_tokens: std::mem::take(&mut state.operation_tokens),
+                former: state
+                    .former
+                    .take()
+                    .filter(|former| former.upstream.primary_id != token.upstream.primary_id),
                 ..ReplicationState::default()
             };
             Ok(ops.clone())

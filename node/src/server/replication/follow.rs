@@ -6,11 +6,12 @@ use std::{sync::Arc, time::Duration};
 use super::{
     apply::{Applier, NOT_FOLLOWING},
     dial::{self, Connection},
-    full_copy::{self, FullCopy},
+    full_copy::FullCopy,
     links::Uplink,
     measure,
     position::Position,
     primary_keys::PrimaryKeys,
+    replaced,
     state_change::served,
     wire::{self, Ack, Down, Hello, Purpose, Stop},
 };
@@ -38,8 +39,6 @@ struct Following<'f> {
     /// Identifies the primary; the addresses are those in the current state.
     upstream: &'f Upstream,
     wants_full_copy: bool,
-    /// The data that the next full copy replaces is in a snapshot.
-    has_saved: bool,
     /// The last session has stored changes.
     has_progressed: bool,
     /// What the primary was told of this cluster's seal.
@@ -59,7 +58,6 @@ pub(super) async fn run(shared: Arc<Shared>, running: Arc<Running>, upstream: Up
         running: &running,
         upstream: &upstream,
         wants_full_copy: false,
-        has_saved: false,
         has_progressed: false,
         has_hsm: false,
     };
@@ -124,18 +122,18 @@ impl Following<'_> {
         self.has_hsm = hello.has_hsm;
         let (mut connection, welcome) = dial::dial(upstream, &hello).await?;
         running.links.primary().node = welcome.node.unwrap_or_default();
-        if welcome.has_diverged && !self.has_saved {
+        let name = replaced::name_of(position.as_ref(), upstream);
+        if welcome.has_diverged && !replaced::is_saved(shared, &name)? {
             drop(connection);
             running.links.primary().copied_rows = Some(0);
-            Box::pin(full_copy::save_replaced(shared, running)).await?;
-            self.has_saved = true;
+            Box::pin(replaced::save(shared, running, &name)).await?;
             return Ok(());
         }
         if welcome.is_full_copy {
             running.links.primary().copied_rows = Some(0);
             measure::full_copy();
             Box::pin(self.copy(&mut connection)).await?;
-            (self.wants_full_copy, self.has_saved) = (false, false);
+            self.wants_full_copy = false;
             running.links.primary().reached = None;
             return Ok(());
         }
@@ -158,7 +156,7 @@ impl Following<'_> {
                 tracing::info!("DR replication has resumed");
             }
             link.reached = Some((reached, clock::now_ms()));
-            (self.has_progressed, self.has_saved) = (true, false);
+            self.has_progressed = true;
         }
     }
 

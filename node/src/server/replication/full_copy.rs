@@ -6,13 +6,10 @@
 //! - All values of a copy are wrapped by the seal key that is active when it is committed: a rewrap does not see staged values.
 //! - Memory does not grow with the data.
 
-use std::{os::unix::fs::DirBuilderExt as _, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use strongroom_api::{
-    snapshot_auto::Schedule,
-    storage::{LOCAL_PATHS, PARTLY_WRAPPED},
-};
+use strongroom_api::storage::{LOCAL_PATHS, PARTLY_WRAPPED};
 use strongroom_raft::{Effect, Expect, Op, RestoreStep, RowSum, fail_point};
 use strongroom_seal::barrier::Barrier;
 
@@ -33,12 +30,9 @@ use crate::server::{
     },
     rotation,
     shared::{Running, Served, Shared},
-    unsealed::{auto, backup},
+    unsealed::backup,
 };
 
-/// The folder in the data directory for snapshots of replaced data, and how many it keeps.
-const REPLACED: &str = "replaced";
-const REPLACED_KEPT: u32 = 3;
 /// Local values that describe the replaced data.
 const NOT_CARRIED: [&str; 4] = [
     "core/replication",
@@ -49,33 +43,6 @@ const NOT_CARRIED: [&str; 4] = [
 const MAX_LOCAL_VALUES: usize = 10_000;
 /// Attempts to commit while the cluster's own keys or settings change.
 const COMMIT_ATTEMPTS: usize = 8;
-
-/// Saves this cluster's data in a snapshot on this node.
-pub(super) async fn save_replaced(shared: &Shared, running: &Running) -> Result<(), String> {
-    let dir = shared.config.storage.path.join(REPLACED);
-    let schedule = Schedule {
-        path_prefix: dir.display().to_string(),
-        file_prefix: REPLACED.to_owned(),
-        retain: REPLACED_KEPT,
-        local_max_space: u64::MAX,
-        interval: 0,
-        location: String::new(),
-        revision: None,
-    };
-    let saved = async {
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir)
-            .map_err(failed)?;
-        auto::take(shared, running, &schedule).await
-    };
-    let path = saved
-        .await
-        .map_err(|why| format!("saving the data that a full copy would replace failed: {why}"))?;
-    tracing::warn!(path = %path.display(), "this cluster has data that its primary lacks; saved a snapshot before replacing it");
-    Ok(())
-}
 
 /// A copy in progress. If it is dropped, the leader's cleanup forgets what was staged.
 pub(super) struct FullCopy<'c> {

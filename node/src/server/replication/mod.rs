@@ -21,6 +21,7 @@ pub(crate) mod operations;
 mod position;
 mod primary_keys;
 mod promotion;
+mod replaced;
 mod rows;
 mod send;
 mod source;
