@@ -6,55 +6,20 @@ import json
 import math
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
-from clients import Client, Samples, post
+from clients import Samples
 from cluster import wait_for
+from paced import Row, cost, warm_up, warn_if_slow, write_at_rate
 from production import DATA, Deployment, deploy, start_strongrooms
 from report import number, print_table
 
 BACKUP = "sys/storage/raft/backup"
-CLIENTS = 32
 SAMPLE_SECONDS = 0.05
 LAST = f"{DATA}/last"
-
-Row = dict[str, Any]
-
-
-def call(deployment: Deployment, method: str, path: str, body: object = None) -> Any:
-    cluster = deployment.cluster
-    return cluster.api.call(method, f"{cluster.leader().url}/v1/{path}", body)
-
-
-def write_at_rate(args: argparse.Namespace, deployment: Deployment) -> Samples:
-    """A client that is late catches up, but only until the time is up."""
-    target = deployment.target(deployment.cluster.leader(), deployment.token)
-    request = post(DATA + "/backup-{n}", {"data": {"value": "x" * args.size}})
-    tls, started = target.tls(), time.monotonic()
-
-    def work(first: int) -> Samples:
-        samples = Samples()
-        with contextlib.closing(Client(target, tls)) as client:
-            for n in range(first, args.rate * args.seconds, CLIENTS):
-                time.sleep(max(started + n / args.rate - time.monotonic(), 0))
-                begun = time.monotonic()
-                if begun > started + args.seconds:
-                    break
-                if cause := client.send(request, n % args.keys)[0]:
-                    samples.failures[cause] += 1
-                else:
-                    samples.latencies_ms.append((time.monotonic() - begun) * 1000)
-        return samples
-
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        total = sum(pool.map(work, range(CLIENTS)), Samples())
-    total.seconds = time.monotonic() - started
-    return total
 
 
 def newest_change(directory: Path) -> float:
@@ -76,13 +41,6 @@ def measure(args: argparse.Namespace, deployment: Deployment, directory: Path | 
     return load.result(), deployment.cluster.processor_seconds() - before, ages
 
 
-def summarize(parts: list[tuple[Samples, float, list[float]]]) -> Row:
-    row = sum((samples for samples, _, _ in parts), Samples()).summary()
-    if not row["served"]:
-        sys.exit(f"no write succeeded: {row['failures']}")
-    return row | {"cpu_us": 1e6 * sum(seconds for _, seconds, _ in parts) / row["served"]}
-
-
 def restore_seconds(args: argparse.Namespace, deployment: Deployment, directory: Path) -> float:
     cluster = deployment.cluster
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("VAULT_", "BAO_", "STRONGROOM_"))}
@@ -96,19 +54,18 @@ def restore_seconds(args: argparse.Namespace, deployment: Deployment, directory:
 def compare(args: argparse.Namespace, deployment: Deployment, directory: Path) -> Row:
     """Measures without the backup before and after, for half the time each, so that a drift affects both sides alike."""
     half = argparse.Namespace(**{**vars(args), "seconds": math.ceil(args.seconds / 2)})
-    # Creates the keys, so that all measured writes are updates.
-    write_at_rate(argparse.Namespace(**{**vars(args), "seconds": math.ceil(args.keys / args.rate)}), deployment)
+    warm_up(args, deployment)
     without = [measure(half, deployment, None)]
-    call(deployment, "PUT", f"{BACKUP}/config", {"storage_type": "local", "path_prefix": str(directory)})
-    wait_for("the base snapshot", 60, lambda: call(deployment, "GET", f"{BACKUP}/status")["data"]["chain"])
+    deployment.cluster.call("PUT", f"{BACKUP}/config", {"storage_type": "local", "path_prefix": str(directory)})
+    wait_for("the base snapshot", 60, lambda: deployment.cluster.call("GET", f"{BACKUP}/status")["data"]["chain"])
     enabled = measure(args, deployment, directory)
     last = time.time()
-    call(deployment, "POST", LAST, {"data": {"in": "the backup"}})
+    deployment.cluster.call("POST", LAST, {"data": {"in": "the backup"}})
     wait_for("the last change file", 60, lambda: newest_change(directory) >= math.floor(last * 1000) / 1000)
-    call(deployment, "DELETE", f"{BACKUP}/config")
+    deployment.cluster.call("DELETE", f"{BACKUP}/config")
     without.append(measure(half, deployment, None))
     ages = sorted(enabled[2])
-    result: Row = {"without": summarize(without), "with": summarize([enabled])}
+    result: Row = {"without": cost([part[:2] for part in without]), "with": cost([enabled[:2]])}
     return result | {
         "cpu_ratio": result["with"]["cpu_us"] / result["without"]["cpu_us"],
         "age_p99_seconds": ages[math.ceil(len(ages) * 0.99) - 1],
@@ -123,8 +80,7 @@ def print_result(args: argparse.Namespace, result: Row) -> None:
     print_table(f"KV 2 writes at {args.rate:,} per second, on three nodes", ["Continuous backup", *columns], rows)
     print(f"\nCPU per write with / without the backup: {result['cpu_ratio']:.2f}")
     print(f"Age of the backup: p99 {result['age_p99_seconds']:.1f} s, maximum {result['age_max_seconds']:.1f} s")
-    if min(result[side]["per_second"] for side in ("without", "with")) < 0.95 * args.rate:
-        print("The rate was not reached: these figures are for a lower one.")
+    warn_if_slow(args, [result["without"], result["with"]])
 
 
 def run(args: argparse.Namespace) -> None:
@@ -137,9 +93,9 @@ def run(args: argparse.Namespace) -> None:
         result = compare(args, deployment, directory)
         print_result(args, result)
         if not args.no_restore:
-            call(deployment, "POST", LAST, {"data": {"in": "no backup"}})
+            deployment.cluster.call("POST", LAST, {"data": {"in": "no backup"}})
             result["restore_seconds"] = restore_seconds(args, deployment, directory)
-            wait_for("the restored data", 30, lambda: call(deployment, "GET", LAST)["data"]["data"] == {"in": "the backup"})
+            wait_for("the restored data", 30, lambda: deployment.cluster.call("GET", LAST)["data"]["data"] == {"in": "the backup"})
             print(f"Restore of {result['with']['served']:,} writes ({result['backup_bytes'] / 2**20:.1f} MiB): {result['restore_seconds']:.1f} s")
     if args.json:
         settings = {name: getattr(args, name) for name in ("seconds", "rate", "keys", "size", "hsm_delay")}

@@ -1,6 +1,6 @@
 """Measures three-node clusters of Strongroom, Vault and OpenBao; started by deploy/bench/run.
 
-The default run is in headline.py, --isolation in isolation.py, --backup in backup.py, and the other modes are here.
+The default run is in headline.py, --isolation in isolation.py, --backup in backup.py, --dr in dr.py, and the other modes are here.
 
 In: the binaries. Out: a table on standard output and, if asked, JSON. Everything runs on 127.0.0.1 in a temporary
 directory that is removed at the end; every process started is ended by its pid.
@@ -28,6 +28,7 @@ import urllib.error
 from pathlib import Path
 
 import backup
+import dr
 import headline
 import isolation
 from cluster import Cluster, Node, bao_cluster, login_body, median, strongroom_cluster, telling_steal, wait_for, wrk
@@ -473,11 +474,14 @@ def main():
     parser.add_argument("--isolation", action="store_true", help="measure only the latency of reads beside CPU-heavy requests")
     parser.add_argument("--revocations", type=positive, default=10_000, metavar="N", help="with --isolation: entries of the CRL")
     parser.add_argument("--backup", action="store_true", help="measure only the cost and age of continuous backup, and a restore")
-    parser.add_argument("--rate", type=positive, default=1000, metavar="N", help="with --backup: writes per second")
+    parser.add_argument("--dr", action="store_true", help="measure only DR replication: lag, cost, promotion and the first sync")
+    parser.add_argument("--only", choices=("stream", "sync"), help="with --dr: only the writes at --rate, or only the first sync")
+    parser.add_argument("--sync-keys", type=positive, nargs="+", default=[100_000, 1_000_000], metavar="N", help="with --dr: sizes of the first sync")
+    parser.add_argument("--rate", type=positive, default=1000, metavar="N", help="with --backup or --dr: writes per second")
     parser.add_argument("--no-restore", action="store_true", help="with --backup: skip the restore")
     parser.add_argument("--kv1", action="store_true", help="measure KV 1 with the root token, restarts and memory, beside OpenBao")
     parser.add_argument("--train", action="store_true", help="measure nothing: load for deploy/build, without OpenBao")
-    parser.add_argument("--seconds", type=positive, help="of one measurement; default: 4, 8 with --isolation, 20 with --backup")
+    parser.add_argument("--seconds", type=positive, help="of one measurement; default: 4, 8 with --isolation, 10 with --dr, 20 with --backup")
     parser.add_argument("--rounds", type=positive, default=3)
     parser.add_argument("--json", type=Path)
     parser.add_argument("--size", type=int, default=256, help="bytes of a value")
@@ -492,13 +496,17 @@ def main():
     parser.add_argument("--quick", action="store_true", help="implies --kv1: only 64 connections to the leader")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="implies --kv1: also write flame graphs of the leader under load there")
     args = parser.parse_args()
-    args.seconds = args.seconds or (20 if args.backup else 8 if args.isolation else 4)
+    args.seconds = args.seconds or (20 if args.backup else 10 if args.dr else 8 if args.isolation else 4)
     without_peer = args.train or args.scale or args.many_keys or args.scrub
     other_mode = without_peer or args.layers or args.kv1 or args.quick or args.failovers or args.profile
     if other_mode and (args.isolation or args.compare):
         parser.error("--isolation and --compare cannot be combined with another mode")
     if args.backup and (other_mode or args.isolation or args.compare):
         parser.error("--backup cannot be combined with another mode or --compare")
+    if args.dr and (other_mode or args.isolation or args.backup or args.compare):
+        parser.error("--dr cannot be combined with another mode or --compare")
+    if args.only and not args.dr:
+        parser.error("--only needs --dr or --growth")
     if args.compare and not shutil.which(args.compare.resolve()):
         parser.error(f"--compare: {args.compare} is not an executable file")
     if other_mode and not (without_peer or args.bao):
@@ -511,6 +519,8 @@ def main():
             run(args)
         elif args.backup:
             backup.run(args)
+        elif args.dr:
+            dr.run(args)
         elif args.isolation:
             isolation.run(args)
         else:

@@ -52,6 +52,8 @@ class Client:
         if not keep_alive:
             self.headers["Connection"] = "close"
         self.keep_alive = keep_alive
+        # The `X-Vault-Index` header of the last response.
+        self.vault_index = ""
 
     def send(self, request: Request, number: int = 0) -> tuple[str | None, bytes]:
         """Returns the cause of a failure, if any, and the response body. A redirect is a failure."""
@@ -62,6 +64,7 @@ class Client:
         except (OSError, http.client.HTTPException) as error:
             self.close()
             return type(error).__name__, b""
+        self.vault_index = response.getheader("X-Vault-Index", "")
         if not self.keep_alive:
             self.close()
         return (None if 200 <= response.status < 300 else f"status {response.status}"), body

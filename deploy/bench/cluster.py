@@ -114,11 +114,12 @@ class Node:
                     total += sum(map(int, fields[11:15]))
         return total / os.sysconf("SC_CLK_TCK")
 
-    def resident_mib(self) -> float:
+    def resident_mib(self, field: str = "VmRSS") -> float:
+        """`VmHWM` is the peak."""
         for line in Path(f"/proc/{self.pid}/status").read_text().splitlines():
-            if line.startswith("VmRSS:"):
+            if line.startswith(f"{field}:"):
                 return int(line.split()[1]) / 1024
-        raise ValueError("no VmRSS")
+        raise ValueError(f"no {field}")
 
 
 class Cluster:
@@ -146,6 +147,10 @@ class Cluster:
             if node := self.find_leader():
                 return node
         sys.exit(f"{self.name} keeps losing its leader")
+
+    def call(self, method: str, path: str, body: object = None) -> Any:
+        """A request to the leader, for a path below /v1/."""
+        return self.api.call(method, f"{self.leader().url}/v1/{path}", body, timeout=60)
 
     def processor_seconds(self) -> float:
         return sum(node.processor_seconds() for node in self.nodes)
