@@ -5,6 +5,7 @@ use std::time::Duration;
 use http::StatusCode;
 use serde_json::{Value, json};
 use strongroom_api::ports::replication::{DrConnection, DrMode, DrState, DrStatus};
+use url::Url;
 
 use super::site::{self, ELECTION, Error, Outcome, Site, poll, retry, strings};
 
@@ -92,6 +93,29 @@ impl Findings {
         is_streaming
     }
 
+    /// Checks that the address of `primary` is that of one node. Behind a load balancer, it could not be promoted again.
+    pub(super) fn direct_address(&mut self, primary: &mut Site, token: &str) {
+        let response = retry(ELECTION, || primary.get(Some(token), site::HA_STATUS));
+        let Some(response) = self.optional("primary", response) else {
+            return;
+        };
+        let nodes = response.pointer("/data/nodes").and_then(Value::as_array);
+        let addresses: Vec<_> = nodes
+            .into_iter()
+            .flatten()
+            .filter_map(|node| node.get("api_address")?.as_str())
+            .collect();
+        let origin = |address: &str| Url::parse(address).ok().map(|url| url.origin());
+        let given = origin(&primary.address);
+        if addresses.iter().filter(|it| origin(it) == given).count() != 1 {
+            self.problems.push(format!(
+                "-address (VAULT_ADDR) is not the api_addr of a single node ({}), and a load balancer sends no requests to a demoted \
+                 cluster; use a node's address, or pass -direct-address if this one does not depend on a health check",
+                addresses.join(", ")
+            ));
+        }
+    }
+
     /// Checks that `token` has the `needed` capabilities, and stays valid for `lifetime`. Policies and tokens are replicated, so the
     /// primary's response holds for both clusters. Returns whether the checks passed.
     pub(super) fn token(
@@ -111,8 +135,14 @@ impl Findings {
         let (granted, lookup) = match responses {
             Ok(responses) => responses,
             Err(error) => {
-                self.problems
-                    .push(format!("{name} cannot be checked on the primary: {error}"));
+                let hint = if error.is_denied() {
+                    " (it must be valid, and have the default policy or its rules for this path)"
+                } else {
+                    ""
+                };
+                self.problems.push(format!(
+                    "{name} cannot be checked on the primary{hint}: {error}"
+                ));
                 return false;
             }
         };
@@ -186,11 +216,23 @@ impl Findings {
                 ));
             }
         }
+        let seal = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS));
+        let seal = self.optional(role, seal).unwrap_or_default();
+        // A Shamir seal is never reported as available.
+        let auto_unseals = flag(&seal, "/recovery_seal") == Some(true);
         for (id, node) in members(nodes.as_ref(), "nodes") {
-            if flag(node, "/unsealed") != Some(true) {
-                self.problems
-                    .push(format!("the {role}'s node {id:?} is sealed or unreachable"));
-            } else if flag(node, "/hsm/available") == Some(false) {
+            let error = node.get("error").and_then(Value::as_str);
+            if error.is_some_and(|error| error.ends_with("status 403")) {
+                self.warnings.push(format!(
+                    "a check of the {role}'s node {id:?} was skipped: it requires read on {}",
+                    site::EACH_NODE
+                ));
+            } else if flag(node, "/unsealed") != Some(true) {
+                let error = error.unwrap_or("the node is sealed");
+                self.problems.push(format!(
+                    "the {role}'s node {id:?} is not available: {error}"
+                ));
+            } else if auto_unseals && flag(node, "/hsm/available") == Some(false) {
                 self.problems
                     .push(format!("the {role}'s node {id:?} cannot use its seal"));
             }

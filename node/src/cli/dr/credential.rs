@@ -23,7 +23,9 @@ const RULES: &[(&str, &[&str])] = &[
     (site::LOOKUP, &["read"]),
     (site::AUTOPILOT, &["read"]),
     (site::FEATURE_LEVEL, &["read"]),
+    (site::HA_STATUS, &["read"]),
     (site::NODES, &["read"]),
+    (site::EACH_NODE, &["read"]),
     (site::REWRAP, &["read", "sudo"]),
     (site::MANAGED_KEYS, &["list"]),
 ];
@@ -64,11 +66,14 @@ pub(super) fn create(
 }
 
 /// The policies of earlier runs. Empty if the caller may not list policies.
-pub(super) fn leftovers(primary: &mut Site, caller: &str) -> Vec<String> {
-    let mut names = primary.list(caller, POLICIES).unwrap_or_default();
+pub(super) fn leftovers(primary: &mut Site, caller: &str) -> Result<Vec<String>, Error> {
+    let mut names = match retry(ELECTION, || primary.list(caller, POLICIES)) {
+        Err(error) if error.is_denied() => Vec::new(),
+        names => names?,
+    };
     names.retain(|name| {
         let id = name.strip_prefix(PREFIX);
         id.is_some_and(|id| uuid::Uuid::parse_str(id).is_ok())
     });
-    names
+    Ok(names)
 }

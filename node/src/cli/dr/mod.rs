@@ -27,7 +27,7 @@ pub(crate) enum Dr {
     Status(OnServer<WithFormat<Status>>),
     /// Swap the roles of the primary and a secondary without losing a write.
     ///
-    /// Run it against the primary, with a token that has sudo. It checks both clusters, demotes the primary, waits until the secondary has
+    /// Run it against a node of the primary, with a token that has sudo. It checks both clusters, demotes the primary, waits until the secondary has
     /// every write, promotes the secondary, and makes the former primary follow it. Clients are not served between the demotion and the
     /// promotion. To continue an interrupted switchover, run it again with the same addresses.
     #[command(after_help = "Examples:

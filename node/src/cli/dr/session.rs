@@ -108,9 +108,16 @@ impl Session<'_, '_> {
             Phase::Attached if old.state == DrState::Connecting && self.operator.is_some() => {
                 self.attach()
             }
+            // Deletes no policies, because a switchover in the other direction may be using one.
             Phase::Attached => {
-                self.say("The clusters have already been switched. To switch back, swap the two addresses.");
-                self.finish()
+                self.wait_until_following()?;
+                self.say(&format!(
+                    "Nothing was changed: the clusters have already been switched, or the addresses are in the wrong order. {} is the \
+                     primary, and {old} is its secondary. To make {old} the primary, swap the two addresses.",
+                    self.new.address,
+                    old = self.old.address
+                ));
+                Ok(())
             }
         }
     }
@@ -133,8 +140,8 @@ impl Session<'_, '_> {
                 let errors = [old.err(), new.err()].into_iter().flatten();
                 let errors: Vec<_> = errors.map(|error| error.to_string()).collect();
                 Err(format!(
-                    "Error reading the DR replication status:\n  * {}\n{serving} A switchover needs both clusters; run this command again \
-                     when they respond.",
+                    "Error reading the DR replication status:\n  * {}\n{serving} A switchover needs the address of a node of each \
+                     cluster, not of a load balancer. Run this command again when both respond.",
                     errors.join("\n  * ")
                 ))
             }
@@ -146,7 +153,21 @@ impl Session<'_, '_> {
         for warning in &warnings {
             self.warn(warning);
         }
-        let unchanged = if old.mode == DrMode::Primary {
+        let are_rivals = new.mode == DrMode::Primary
+            && old.cluster_id == new.cluster_id
+            && old.epoch != new.epoch;
+        let unchanged = if old.mode == DrMode::Primary && are_rivals {
+            let former = if old.epoch < new.epoch {
+                &self.old
+            } else {
+                &self.new
+            };
+            format!(
+                "Both clusters are primaries and serve clients. {} has the lower epoch; demote it at {}.",
+                former.address,
+                site::DEMOTE
+            )
+        } else if old.mode == DrMode::Primary {
             format!(
                 "The roles are unchanged: {} serves clients.",
                 self.old.address
@@ -209,6 +230,9 @@ impl Session<'_, '_> {
         if self.operator.is_none() {
             self.operator = self.create_operator(&mut findings, lifetime + TTL_MARGIN);
             reader = self.operator.clone().unwrap_or(reader);
+        }
+        if !self.flags.direct_address {
+            findings.direct_address(&mut self.old, &reader);
         }
         let level = findings.health(&mut self.old, "primary", &reader);
         findings.managed_keys(&mut self.old, &reader);
@@ -308,7 +332,11 @@ impl Session<'_, '_> {
         let sites = (&mut self.old, &mut self.new);
         if let Err(error) = steps::drain(sites, self.flags.timeout, &self.interrupted) {
             let is_certain = demoted_at.is_some() || self.is_unpromoted();
-            let why = format!("The secondary was not drained: {error}");
+            let why = if self.interrupted.load(Ordering::Relaxed) {
+                "Interrupted.".to_owned()
+            } else {
+                format!("The secondary was not drained: {error}")
+            };
             return Err(self.abort(&why, operator, is_certain, demoted_at));
         }
         self.say(&format!("Promoting {}.", self.new.address));
@@ -393,11 +421,29 @@ impl Session<'_, '_> {
             self.flags.allow_without_hsm,
             self.flags.timeout,
         );
-        attached.map_err(|error| self.unprotected(&error.to_string()))?;
-        self.finish()
+        attached.map_err(|error| {
+            self.unprotected(&format!(
+                "{error}\nIts nodes must be able to reach the cluster port of the new primary's nodes."
+            ))
+        })?;
+        self.wait_until_following()?;
+        match credential::leftovers(&mut self.new, &self.caller) {
+            Ok(mut names) => {
+                names.retain(|name| !self.policies.contains(name));
+                self.policies.extend(names);
+            }
+            Err(error) => self.warn(&format!(
+                "the temporary policies of earlier runs cannot be listed: {error}"
+            )),
+        }
+        self.say(&format!(
+            "Success! {} is the primary, and {} is its secondary. Send clients to the new primary.",
+            self.new.address, self.old.address
+        ));
+        Ok(())
     }
 
-    fn finish(&mut self) -> Result<(), String> {
+    fn wait_until_following(&mut self) -> Result<(), String> {
         let streaming = steps::stream((&mut self.new, &mut self.old), self.flags.timeout);
         streaming.map_err(|error| {
             format!(
@@ -405,17 +451,7 @@ impl Session<'_, '_> {
                  again to keep waiting.",
                 self.new.address, self.old.address
             )
-        })?;
-        for name in credential::leftovers(&mut self.new, &self.caller) {
-            if !self.policies.contains(&name) {
-                self.policies.push(name);
-            }
-        }
-        self.say(&format!(
-            "Success! {} is the primary, and {} is its secondary. Send clients to the new primary.",
-            self.new.address, self.old.address
-        ));
-        Ok(())
+        })
     }
 
     pub(super) fn delete_policies(&mut self) {
@@ -440,7 +476,7 @@ impl Session<'_, '_> {
 
     fn unprotected(&self, why: &str) -> String {
         format!(
-            "{} is the primary and serves clients, but {} does not follow it: {why}\n{}",
+            "{} is the primary and serves clients, but {} does not follow it, so there is no DR protection: {why}\n{}",
             self.new.address,
             self.old.address,
             self.how_to_continue()

@@ -31,9 +31,16 @@ pub(super) const LOOKUP: &str = "auth/token/lookup-self";
 pub(super) const AUTOPILOT: &str = "sys/storage/raft/autopilot/state";
 pub(super) const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
 pub(super) const NODES: &str = "sys/nodes";
+/// `sys/nodes` asks each of the other nodes at this path, with the caller's token.
+pub(super) const EACH_NODE: &str = "sys/nodes/+";
+pub(super) const HA_STATUS: &str = "sys/ha-status";
 pub(super) const REWRAP: &str = "sys/sealwrap/rewrap";
 pub(super) const MANAGED_KEYS: &str = "sys/managed-keys/pkcs11";
 pub(super) const SEAL_STATUS: &str = "sys/seal-status";
+
+/// The usual cause of a 404 from [`STATUS`].
+pub(super) const HIDDEN_STATUS: &str =
+    "use a listener without disable_replication_status_endpoints";
 
 /// How long a check waits for a leader election.
 pub(super) const ELECTION: Duration = Duration::from_secs(5);
@@ -164,7 +171,12 @@ impl Site {
     }
 
     pub(super) fn status(&mut self) -> Result<DrStatus, Error> {
-        let response = self.get(None, STATUS)?;
+        let response = self.get(None, STATUS).map_err(|mut error| {
+            if error.outcome == Outcome::Rejected(StatusCode::NOT_FOUND) {
+                error.text = format!("{}; {HIDDEN_STATUS}", error.text);
+            }
+            error
+        })?;
         parse_status(&response).map_err(|why| Error::unknown(format!("{}: {why}", self.address)))
     }
 }

@@ -1,10 +1,11 @@
 //! `operator dr status`.
 
 use clap::Args;
+use http::StatusCode;
 use serde_json::Value;
 use strongroom_api::ports::replication::{DrConnection, DrMode, DrStatus};
 
-use super::site::{STATUS, parse_status};
+use super::site::{HIDDEN_STATUS, STATUS, parse_status};
 use crate::cli::{
     Context, Failure,
     options::Run,
@@ -49,7 +50,15 @@ impl Run for Status {
         api.without_token();
         api.without_wrapping();
         api.without_namespace();
-        let response = api.get(STATUS).map_err(|error| error.during(CONTEXT))?;
+        let response = api.get(STATUS).map_err(|error| {
+            if error.status() == Some(StatusCode::NOT_FOUND) {
+                Failure::Remote(format!(
+                    "{CONTEXT}: the server returned 404; {HIDDEN_STATUS}"
+                ))
+            } else {
+                error.during(CONTEXT)
+            }
+        })?;
         let response = response.unwrap_or_default();
         let status =
             parse_status(&response).map_err(|why| Failure::Remote(format!("{CONTEXT}: {why}")))?;

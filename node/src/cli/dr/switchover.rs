@@ -42,6 +42,11 @@ pub(crate) struct Switchover {
     /// To continue an interrupted switchover, it can also be a DR operation token of the demoted cluster.
     #[arg(long, value_name = "TOKEN")]
     dr_token: Option<String>,
+    /// Accept an -address that is not the api_addr of one node, such as a tunnel.
+    ///
+    /// It must still reach the cluster after the demotion, which a load balancer with a health check does not.
+    #[arg(long)]
+    pub(super) direct_address: bool,
     /// Only run the checks.
     #[arg(long)]
     pub(super) check: bool,

@@ -8,9 +8,13 @@ use strongroom_jepsen_tests::{
     cli::Output,
     cluster::{read, write},
     dr::{self, Sites},
+    haproxy::Haproxy,
+    machine::wait_for,
 };
 
-use super::{activation_token, assert_no_panics, call, create_token, ok, replaced, status};
+use super::{
+    activation_token, assert_no_panics, call, create_token, ok, prepare, replaced, status,
+};
 use crate::BINARY;
 
 fn replicating() -> Sites {
@@ -91,6 +95,70 @@ fn a_switchover_and_the_switch_back_lose_nothing_and_need_no_full_copy() {
     }
     assert_eq!(status(&sites.primary)["epoch"], 3);
     assert_eq!(copies(&sites), before);
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn clusters_of_three_nodes_switch_over_but_not_through_a_load_balancer() {
+    let mut sites = Sites::start(3, BINARY);
+    sites.replicate();
+    let haproxy = Haproxy::start(&sites.primary);
+    let balanced = format!("-address={}", haproxy.url());
+    let refused = switchover(&sites.primary, &sites.secondary, &[&balanced]).expect(2);
+    assert_says(
+        &refused,
+        &[
+            "load balancer",
+            &sites.primary.url(2),
+            "The roles are unchanged",
+        ],
+    );
+    let flags = [balanced.as_str(), "-direct-address", "-check"];
+    wait_for("every check to run and pass", dr::TIMEOUT, || {
+        let checked = switchover(&sites.primary, &sites.secondary, &flags).all();
+        (checked.contains("All checks passed") && !checked.contains("was skipped")).then_some(())
+    });
+
+    sites.switch_over_with_cli();
+    assert_eq!(status(&sites.primary)["epoch"], 2);
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn swapped_addresses_do_not_report_success_or_delete_the_policy_of_another_run() {
+    let sites = replicating();
+    let root = sites.primary.client(1);
+    let name = "dr-switchover-31a8e37d-8007-4191-bfd9-c631220abfd5";
+    let policy = json!({ "policy": r#"path "sys/nodes" { capabilities = ["read"] }"# });
+    ok(root.put(&format!("sys/policies/acl/{name}"), &policy));
+
+    let address = format!("-address={}", sites.secondary.url(1));
+    let other = format!("-secondary-address={}", sites.primary.url(1));
+    let args = ["operator", "dr", "switchover", &address, &other];
+    let swapped = sites.primary.strongroom(1, &args).ok();
+    assert_says(&swapped, &["Nothing was changed", "wrong order"]);
+    assert!(!swapped.all().contains("Success!"), "{}", swapped.all());
+    assert!(root.list("sys/policies/acl").iter().any(|it| it == name));
+    assert_no_panics(&sites);
+}
+
+#[test]
+fn a_shamir_primary_switches_over_to_an_hsm_only_with_permission() {
+    let mut sites = prepare();
+    sites.secondary.bring_up();
+    let primary = &mut sites.primary;
+    primary.configure(1, |config| config.seal = Some(String::new()));
+    primary.start_node(1);
+    primary.init();
+    primary.unseal(1);
+    primary.wait_all();
+    sites.replicate();
+
+    let refused = switchover(&sites.primary, &sites.secondary, &[]).expect(2);
+    assert_says(&refused, &["pass -allow-without-hsm"]);
+    let switched = switchover(&sites.primary, &sites.secondary, &["-allow-without-hsm"]).ok();
+    assert_says(&switched, &["Success!"]);
+    assert_eq!(status(&sites.primary)["state"], "stream-wals");
     assert_no_panics(&sites);
 }
 
