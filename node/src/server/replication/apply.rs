@@ -15,7 +15,7 @@ use super::{
     primary_keys::{PrimaryKeys, terms},
     rows::{Layers, LocalKeys, into_op, is_partial, size_of},
     state_change::{ChangeError, change},
-    wire::{BATCH_BYTES, Changes, Point, Stop},
+    wire::{BATCH_BYTES, Changes, Form, Point, Stop},
 };
 use crate::server::{
     keys::{
@@ -113,7 +113,15 @@ impl<'a> Applier<'a> {
             barrier: &served.keys.barrier,
             wrapper: &served.keys.wrapper,
         };
-        let mut effects = layers.wrap_all(rows, in_use.seal_key).await?.into_iter();
+        let has_direct = rows.iter().any(|row| row.form == i32::from(Form::Direct));
+        let mut effects = match layers.wrap_all(rows, in_use.seal_key).await {
+            Ok(effects) => effects.into_iter(),
+            // The primary's log keeps the value in this form, even after its mount has been converted.
+            Err(why) if has_direct && layers.wrapper.direct_refusal().is_some() => {
+                return Err(Stop::NeedsFullCopy(why));
+            }
+            Err(why) => return Err(why.into()),
+        };
         let (mut batch, mut bytes, mut last) = (Vec::new(), 0, None);
         for (count, index, time_ms) in commands {
             let command: Vec<_> = effects.by_ref().take(count).collect();

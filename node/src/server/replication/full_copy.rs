@@ -28,7 +28,7 @@ use crate::server::{
         replication::{ReplicationState, Upstream},
         rows::{Change, Rows, failed},
     },
-    rotation,
+    rotation::{self, WrappedBy},
     shared::{Running, Served, Shared},
     unsealed::backup,
 };
@@ -204,7 +204,7 @@ impl<'c> FullCopy<'c> {
         state.store(&mut keyring).map_err(failed)?;
         puts.push((
             KEYRING,
-            rotation::wrap(shared, &root_key, &keyring)
+            rotation::wrap(shared, &root_key, &keyring, WrappedBy::AvailableSeals)
                 .await
                 .map_err(failed)?,
         ));

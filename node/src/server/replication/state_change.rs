@@ -13,7 +13,7 @@ use strongroom_seal::keyring::Keyring;
 use crate::server::{
     keys::replication::ReplicationState,
     process::chain,
-    rotation,
+    rotation::{self, WrappedBy},
     shared::{Running, Served, Shared},
 };
 
@@ -72,11 +72,18 @@ pub(super) async fn change(
     deadline: Instant,
     mut decide: impl FnMut(&mut ReplicationState, &mut Keyring) -> Result<Vec<Op>, ChangeError> + Send,
 ) -> Result<(), ClusterError> {
-    let mut edit = |keyring: &mut Keyring| -> Result<Vec<Op>, ChangeError> {
+    let mut edit = |keyring: &mut Keyring| -> Result<(Vec<Op>, WrappedBy), ChangeError> {
         let mut state = ReplicationState::of(keyring)?;
+        let was_secondary = state.is_secondary();
         let ops = decide(&mut state, keyring)?;
+        // A failover must not wait for a seal, which may have been at the lost site.
+        let by = if was_secondary || state.is_secondary() {
+            WrappedBy::AvailableSeals
+        } else {
+            WrappedBy::AllSeals
+        };
         state.store(keyring)?;
-        Ok(ops)
+        Ok((ops, by))
     };
     for _ in 0..ATTEMPTS {
         let served = served(running).map_err(ClusterError::Unavailable)?;

@@ -8,10 +8,13 @@ use strongroom_api::{
     ports::{ClusterKeys, SealKeyStatus, StoreError},
     storage::StorageError,
 };
-use strongroom_seal::config::{KeyOrigin, KeyState, SealConfig, SealKey};
+use strongroom_seal::{
+    config::{KeyOrigin, KeyState, SealConfig, SealKey},
+    wrap::is_partial,
+};
 
 use crate::server::{
-    keys::rows::Rows,
+    keys::{bundle::KEYRING, rows::Rows},
     net::member_call::CallError,
     process::chain,
     rotation::{
@@ -25,6 +28,7 @@ use crate::server::{
 const STORED_WITHIN: Duration = Duration::from_secs(5);
 const MIGRATION_PENDING: &str = "the new seal is not active yet; `strongroom status` on the leader shows whether it needs key shares";
 const KEY_PENDING: &str = "the new seal key is not active yet";
+const KEYRING_PENDING: &str = "not every seal has wrapped the keyring yet";
 
 /// All keys of the cluster, for its operators.
 pub(crate) async fn keys(shared: &Shared, running: &Running) -> Result<ClusterKeys, StorageError> {
@@ -46,6 +50,8 @@ pub(crate) async fn keys(shared: &Shared, running: &Running) -> Result<ClusterKe
         Some(MIGRATION_PENDING.to_owned())
     } else if config.prepared().is_some() || intent.is_some() {
         Some(KEY_PENDING.to_owned())
+    } else if rows.part(KEYRING).is_ok_and(is_partial) {
+        Some(KEYRING_PENDING.to_owned())
     } else {
         unconfirmed(&members, &config)
     };

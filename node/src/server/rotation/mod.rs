@@ -61,6 +61,14 @@ const LONGEST: Duration = Duration::from_secs(5);
 /// For a rotation that nobody waits for.
 const STEP: Duration = Duration::from_secs(60);
 
+/// Which of several seals must wrap a new keyring.
+#[derive(Clone, Copy)]
+pub(crate) enum WrappedBy {
+    AllSeals,
+    /// The leader wraps it again when the others are back ([`seal_key`]).
+    AvailableSeals,
+}
+
 /// Adds a barrier key and has the whole cluster encrypt by it; see [`strongroom_api::ports::Node::rotate_barrier_key`].
 pub(crate) async fn rotate(
     shared: &Shared,
@@ -118,7 +126,7 @@ pub(crate) async fn change_keyring(
     deadline: Instant,
     change: impl FnOnce(&mut Keyring) -> Result<(), StorageError>,
 ) -> Result<(), StorageError> {
-    let alone = |keyring: &mut Keyring| change(keyring).map(|()| Vec::new());
+    let alone = |keyring: &mut Keyring| change(keyring).map(|()| (Vec::new(), WrappedBy::AllSeals));
     change_keyring_with(shared, running, id, deadline, alone).await
 }
 
@@ -128,12 +136,12 @@ pub(crate) async fn change_keyring_with<E: From<StorageError>>(
     running: &Running,
     id: &RequestId,
     deadline: Instant,
-    change: impl FnOnce(&mut Keyring) -> Result<Vec<Op>, E>,
+    change: impl FnOnce(&mut Keyring) -> Result<(Vec<Op>, WrappedBy), E>,
 ) -> Result<(), E> {
     let turn = running.keys_turn.lock().await;
     let (stored, root_key, mut keyring) = open_stored(shared, running).await?;
-    let mut ops = change(&mut keyring)?;
-    let wrapped = wrap(shared, &root_key, &keyring).await?;
+    let (mut ops, by) = change(&mut keyring)?;
+    let wrapped = wrap(shared, &root_key, &keyring, by).await?;
     drop(turn);
     let key = Bytes::from(core_key(KEYRING));
     ops.push(Op::Check {
@@ -177,9 +185,13 @@ pub(crate) async fn wrap(
     shared: &Shared,
     root_key: &RootKey,
     keyring: &Keyring,
+    by: WrappedBy,
 ) -> Result<Vec<u8>, StorageError> {
     let encrypted = keyring.encrypt(root_key).map_err(keyring_error)?;
-    let wrapped = shared.hsm.wrap_core(KEYRING, &encrypted).await;
+    let wrapped = match by {
+        WrappedBy::AllSeals => shared.hsm.wrap_core(KEYRING, &encrypted).await,
+        WrappedBy::AvailableSeals => shared.hsm.wrap_core_by_any(KEYRING, &encrypted).await,
+    };
     Ok(wrapped.map_err(wire::hsm_error)?)
 }
 

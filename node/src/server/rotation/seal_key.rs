@@ -237,7 +237,7 @@ async fn activate(
     Ok(None)
 }
 
-/// Has all seals wrap a keyring that was restored while one was away.
+/// Has all seals wrap a keyring that a restore or DR replication stored while one was away.
 async fn complete_keyring(shared: &Shared, running: &Running, rows: &Rows) -> Result<(), String> {
     if !is_partial(rows.part(KEYRING)?) {
         return Ok(());

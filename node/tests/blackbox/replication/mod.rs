@@ -4,6 +4,7 @@ mod activation;
 mod incidents;
 mod lifecycle;
 mod promotion;
+mod seals;
 mod secondary;
 mod storage;
 mod switchover;
