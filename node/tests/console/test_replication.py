@@ -143,9 +143,22 @@ def test_the_backup_is_shown_to_a_user_who_can_change_nothing(browser, sites, tm
     (tmp_path / "backup").mkdir()
     east.write("sys/storage/raft/backup/config", storage_type="local", path_prefix=f"{tmp_path}/backup")
     wait_for(lambda: east.read("sys/storage/raft/backup/status")["restorable_until"])
-    assert browser.go(PAGE).fact("Backup") == "Healthy" and browser.fact("Restorable until").endswith(" ago")
+    assert browser.go(PAGE).fact("Backup") == "No errors" and browser.fact("Restorable until").endswith(" ago")
     refused = east.form(PAGE, {"do": "enable-primary"}, cookies=browser.cookies)
     assert refused.status_code == 403 and status(east)["mode"] == "disabled"
+
+
+def test_a_listener_that_withholds_the_status_says_so(browser, tmp_path):
+    node = Node(tmp_path / "east", listener={"disable_replication_status_endpoints": True}, seal={"pkcs11": HSM})
+    try:
+        node.make_token().start().initialise().write(f"{DR}/primary/enable")
+        activation_token(node, "west")
+        withheld = "This listener does not show the replication status"
+        assert withheld in on(browser, node).go(OPEN_PAGE).text and "west" not in browser.text
+        assert withheld in browser.log_in().go(PAGE).text and "west" not in browser.text
+        assert "Continuous backup is not configured." in browser.text
+    finally:
+        node.kill()
 
 
 def test_a_healthy_secondary_reports_the_metrics_that_keep_the_alerts_quiet(sites):

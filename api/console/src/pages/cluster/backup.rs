@@ -1,4 +1,4 @@
-//! The state and age of the continuous backup.
+//! The state of the continuous backup.
 
 use maud::{Markup, html};
 
@@ -39,7 +39,7 @@ fn facts(status: &Said, now_ms: u64) -> Markup {
             dt { "Backup" }
             dd {
                 @if errors > 0 { b.act { (text::count(errors, "failure", "failures")) " in a row" } " " (word("last_error")) }
-                @else if is_started { "Healthy" }
+                @else if is_started { "No errors" }
                 @else { b.look { "Starting" } }
             }
             @for (label, name) in times {
@@ -49,6 +49,9 @@ fn facts(status: &Said, now_ms: u64) -> Markup {
                 }
             }
         }
-        p.hint.after { "These times do not advance while nothing changes in the cluster." }
+        p.hint.after {
+            "These times stand still in an idle cluster, but also while the backup is behind. The metric "
+            code { "strongroom_backup_age_seconds" } " tells the two apart."
+        }
     }
 }

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 use tokio::join;
 
 use super::{
-    ADDRESS, SECONDARY_ADDRESS, TITLE,
+    ADDRESS, SECONDARY_ADDRESS, TITLE, WITHHELD,
     action::{Action, CLUSTER_ADDRESS, Field, Kind},
     status,
 };
@@ -145,6 +145,14 @@ pub(crate) async fn show(user: User, Query(query): Query) -> Outcome {
 /// The live part of the page.
 pub(crate) async fn state(user: &User) -> Result<Markup, Stop> {
     let (dr, backup_status) = join!(replication::status(&*user.api), user.get(backup::PATH));
+    let now_ms = user.api.now_ms();
+    if replication::is_withheld(&dr) {
+        let (title, text) = WITHHELD;
+        return Ok(html! {
+            div.head { div { h1 { (title) } p { (text) } } }
+            (backup::section(&backup_status, now_ms))
+        });
+    }
     let dr = user.expect(dr)?;
     let actions = match dr.field("mode").as_str() {
         Some("primary") => ON_PRIMARY,
@@ -152,7 +160,6 @@ pub(crate) async fn state(user: &User) -> Result<Markup, Stop> {
         Some(_) | None => &[],
     };
     let actions: Vec<_> = actions.iter().filter(|action| may(user, action)).collect();
-    let now_ms = user.api.now_ms();
     Ok(html! {
         (status::summary(&dr, now_ms))
         (status::peers(&dr, may(user, &REVOKE)))

@@ -1,11 +1,11 @@
 //! The page of a secondary. Nobody can log in there: the status is public, and each form takes a token for its one request.
 
-use axum::response::{IntoResponse as _, Redirect};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use http::{StatusCode, request::Parts};
 use maud::{Markup, html};
 
 use super::{
-    ADDRESS, SECONDARY_ADDRESS, TITLE,
+    ADDRESS, SECONDARY_ADDRESS, TITLE, WITHHELD,
     action::{Action, CLUSTER_ADDRESS, Field, Kind},
     status,
 };
@@ -78,12 +78,20 @@ const UPDATE_PRIMARY: Action = Action {
 
 const ACTIONS: &[&Action] = &[&PROMOTE, &UPDATE_PRIMARY];
 
+fn without_status(dr: &Said) -> Response {
+    if replication::is_withheld(dr) {
+        let (title, text) = WITHHELD;
+        return (StatusCode::NOT_FOUND, page::plain(title, text)).into_response();
+    }
+    page::trouble(dr)
+}
+
 /// `/ui/replication`
 pub(crate) async fn show(Query(query): Query, parts: Parts) -> Outcome {
     let api = root_api_of(&parts)?;
     let dr = replication::status(&*api).await;
     if !dr.is_ok() {
-        return Ok(page::trouble(&dr));
+        return Ok(without_status(&dr));
     }
     if dr.field("mode") == "unknown" {
         let text = "This node is sealed, or is switching to a full copy from its primary. Reload the page in a moment, or go to the home page for the seal status.";
@@ -126,7 +134,7 @@ pub(crate) async fn change(parts: Parts, Form(given): Form) -> Outcome {
     };
     let dr = replication::status(&*api).await;
     if !dr.is_ok() {
-        return Ok(page::trouble(&dr));
+        return Ok(without_status(&dr));
     }
     if !replication::is_secondary(&dr) {
         let text =
