@@ -6,7 +6,7 @@ use futures_util::FutureExt as _;
 
 use crate::server::{
     net::member_call::{self, CallError, Handler},
-    replication::status,
+    replication::{status, takeover},
     rotation::{discard, key_report},
     shared::Shared,
     unsealed::key_proof,
@@ -32,6 +32,9 @@ async fn route(shared: &Arc<Shared>, name: &str, body: &[u8]) -> Result<Vec<u8>,
         }
         discard::CALL => member_call::json(body, |key| discard::local(shared, &running, key)).await,
         status::CALL => member_call::json(body, |()| status::local(&running)).await,
+        takeover::CALL => {
+            member_call::json(body, |epoch| takeover::step_aside(shared, &running, epoch)).await
+        }
         _ => Err(CallError::Unsupported),
     }
 }

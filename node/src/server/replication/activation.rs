@@ -20,10 +20,11 @@ const REDIAL: Duration = Duration::from_millis(250);
 impl Operation<'_> {
     pub(crate) async fn generate_public_key(&self) -> Result<String, ClusterError> {
         let (key, public_key) = credentials::generate_key().map_err(ClusterError::Failed)?;
-        let mode = match self.served.keys.replication().mode {
-            DrMode::Secondary => DrMode::Secondary,
-            DrMode::Disabled | DrMode::Primary => DrMode::Disabled,
-        };
+        let mode = self.served.keys.replication().mode;
+        if mode == DrMode::Primary {
+            let why = "this is a DR primary; generate the key on the cluster that is to follow it";
+            return Err(ClusterError::Refused(why.to_owned()));
+        }
         self.change(mode, |state, _| {
             state.pending_key = key.clone();
             Ok(Vec::new())

@@ -27,7 +27,7 @@ mod send;
 mod source;
 mod state_change;
 pub(crate) mod status;
-mod takeover;
+pub(crate) mod takeover;
 mod wire;
 
 use std::{sync::Arc, time::Duration};

@@ -76,26 +76,28 @@ pub(super) async fn serve(shared: Arc<Shared>, running: Arc<Running>, stream: Pe
     let Ok(hello) = wire::receive::<Hello>(&mut connection, STEP).await else {
         return;
     };
-    let last = if running.raft.role().is_ready_leader {
-        match Box::pin(respond(
-            &shared,
-            &running,
-            &certificate,
-            &hello,
-            &mut connection,
-        ))
-        .await
-        {
-            Ok(Some(welcome)) => Down::Welcome(welcome),
-            Ok(None) => return,
-            Err(stop) => {
-                tracing::debug!(why = stop.why(), "a secondary's request failed");
-                stop.into()
+    // Any node takes the report of a promotion: the address that the promoted cluster has may not be the leader's.
+    let last =
+        if running.raft.role().is_ready_leader || hello.purpose == i32::from(Purpose::Promoted) {
+            match Box::pin(respond(
+                &shared,
+                &running,
+                &certificate,
+                &hello,
+                &mut connection,
+            ))
+            .await
+            {
+                Ok(Some(welcome)) => Down::Welcome(welcome),
+                Ok(None) => return,
+                Err(stop) => {
+                    tracing::debug!(why = stop.why(), "a secondary's request failed");
+                    stop.into()
+                }
             }
-        }
-    } else {
-        Down::NotLeader(true)
-    };
+        } else {
+            Down::NotLeader(true)
+        };
     // The secondary reports the failure.
     let _ = wire::send(&mut connection, DownMessage::from(last), STEP).await;
 }
@@ -109,6 +111,8 @@ async fn respond(
     connection: &mut Connection,
 ) -> Result<Option<Welcome>, Stop> {
     let served = served(running)?;
+    let current = served.core.storage().linearize(Instant::now() + STEP).await;
+    current.map_err(failed)?;
     served.keys.catch_up().await.map_err(failed)?;
     let state = served.keys.replication();
     let (id, known) = known(&state, certificate)?;
@@ -138,9 +142,7 @@ async fn respond(
         // The response to its first attempt was lost.
         Purpose::Activate => {}
         // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
-        Purpose::Promoted => takeover::step_aside(shared, running, hello.epoch, deadline)
-            .await
-            .map_err(failed)?,
+        Purpose::Promoted => takeover::report(shared, running, hello.epoch, deadline).await?,
         Purpose::Replicate => {
             replicate(shared, running, (id, certificate), hello, connection).await?;
             return Ok(None);

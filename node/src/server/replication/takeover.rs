@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use strongroom_api::ports::{ClusterError, replication::DrMode};
+use strongroom_api::ports::replication::DrMode;
 
 use super::{
     dial, position,
@@ -19,10 +19,13 @@ use crate::{
             replication::Upstream,
             rows::{STEP, failed},
         },
+        net::member_call,
         shared::{Running, Shared},
     },
 };
 
+/// The name of the call between members.
+pub(crate) const CALL: &str = "dr-promoted";
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long a former primary is sought: its site may be gone for good.
 pub(super) const SOUGHT_FOR_MS: u64 = 90 * 24 * 3600 * 1000;
@@ -64,15 +67,34 @@ async fn attempt(shared: &Shared, running: &Running, upstream: &Upstream) -> Res
     forgotten.await.map_err(failed)
 }
 
-/// On the former primary's leader: one of its secondaries has been promoted at `epoch`.
-pub(super) async fn step_aside(
+/// On any node of the former primary: has its leader [`step_aside`].
+pub(super) async fn report(
     shared: &Shared,
     running: &Running,
     epoch: u64,
     deadline: Instant,
-) -> Result<(), ClusterError> {
+) -> Result<(), String> {
+    match running
+        .raft
+        .role()
+        .leader
+        .filter(|leader| *leader != running.raft_id)
+    {
+        Some(leader) => member_call::call(&running.forwarder, leader, CALL, &epoch, deadline)
+            .await
+            .map_err(failed),
+        None => step_aside(shared, running, epoch).await,
+    }
+}
+
+/// On the former primary's leader: one of its secondaries has been promoted at `epoch`.
+pub(crate) async fn step_aside(
+    shared: &Shared,
+    running: &Running,
+    epoch: u64,
+) -> Result<(), String> {
     let mut was_primary = false;
-    change(shared, running, deadline, |state, _| {
+    change(shared, running, Instant::now() + STEP, |state, _| {
         if state.authority.is_none() {
             return Ok(Vec::new());
         } else if epoch < state.epoch && !state.is_secondary() {
@@ -90,7 +112,8 @@ pub(super) async fn step_aside(
                 .transpose()?,
         ))
     })
-    .await?;
+    .await
+    .map_err(failed)?;
     if was_primary {
         tracing::error!(
             epoch,

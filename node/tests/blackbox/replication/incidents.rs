@@ -114,3 +114,25 @@ fn a_secondary_that_migrates_away_from_its_hsm_gets_no_more_changes() {
     assert_eq!(value.as_deref(), Some("before"));
     assert_no_panics(&sites);
 }
+
+#[test]
+fn a_follower_passes_the_report_of_a_promotion_to_its_leader() {
+    let mut sites = Sites::start(3, BINARY);
+    let operator = dr::batch_token(&sites.primary);
+    sites.replicate();
+    let follower = sites.primary.follower();
+    let address = sites.primary.cluster_socket(follower).to_string();
+    let body = json!({ "update_primary_addrs": [address] });
+    let path = "sys/replication/dr/secondary/update-primary";
+    dr::send(&sites.secondary, Some(&operator), path, &body);
+
+    sites.promote(&operator);
+    dr::wait_status(&sites.primary, "the confirmation", |status| {
+        status["former_primary_unconfirmed"] == false
+    });
+    assert_eq!(
+        dr::wait_mode(&sites.secondary, "secondary")["superseded"],
+        true
+    );
+    assert_no_panics(&sites);
+}
