@@ -33,11 +33,14 @@ const CONFIG: &str = "core/backup/config";
 /// The configuration's revision again, outside the seal wrap.
 const REVISION: &str = "core/backup/revision";
 const STATUS: &str = "core/backup/status";
-const LOCATIONS: Locations = Locations {
+const LOCATIONS: &str = "core/backup/location";
+const USED: &str = "core/backup/used";
+const DELETED: &str = "core/backup/deleted";
+const DESTINATIONS: Locations = Locations {
     api: "backup",
-    stored: "core/backup/location",
-    used: "core/backup/used",
-    deleted: "core/backup/deleted",
+    stored: LOCATIONS,
+    used: USED,
+    deleted: DELETED,
 };
 
 /// The configuration. It contains credentials.
@@ -141,8 +144,8 @@ pub fn status_key(core: &Core) -> Result<Vec<u8>, StorageError> {
 /// When one cannot be read or unwrapped.
 pub async fn destinations(core: &Core) -> Result<Vec<Destination>, StorageError> {
     let mut found = Vec::new();
-    for id in core.storage().list(LOCATIONS.used).await? {
-        let location = LOCATIONS.get(core, &id).await?;
+    for id in core.storage().list(DESTINATIONS.used).await? {
+        let location = DESTINATIONS.get(core, &id).await?;
         found.extend(location.map(|location| location.destination));
     }
     Ok(found)
@@ -159,7 +162,7 @@ pub async fn mark_used(
 ) -> Result<(), StorageError> {
     let location = location_of(destination);
     let id = location.id();
-    LOCATIONS
+    DESTINATIONS
         .mark_used(core, &id, Some(&location), deadline)
         .await
 }
@@ -169,7 +172,7 @@ pub async fn mark_used(
 /// # Errors
 /// When the state cannot be read.
 pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageError> {
-    LOCATIONS.deleted_at(core, id).await
+    DESTINATIONS.deleted_at(core, id).await
 }
 
 /// The last segment of the destination's path under `sys/storage/raft/backup/location`.
@@ -258,7 +261,7 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
         .ok_or_else(|| bad("retain must be a number from 1 to 1000"))?;
     let (mut batch, _) = exclusive_batch(core).await?;
     let location = location_of(&destination);
-    LOCATIONS.put(core, &location, &mut batch).await?;
+    DESTINATIONS.put(core, &location, &mut batch).await?;
     let config = Config {
         destination,
         interval,
@@ -355,7 +358,7 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
 }
 
 async fn list_locations(cx: At<'_>, (): ()) -> Result<Data<Keys>, Failure> {
-    Keys::of(LOCATIONS.ids(cx.engine.core()?).await?)
+    Keys::of(DESTINATIONS.ids(cx.engine.core()?).await?)
 }
 
 async fn read_location(
@@ -364,9 +367,9 @@ async fn read_location(
 ) -> Result<Data<Map<String, Value>>, Failure> {
     check_name(&name).map_err(|_| Failure::NotFound)?;
     let core = cx.engine.core()?;
-    let found = LOCATIONS.get(core, &name).await?;
+    let found = DESTINATIONS.get(core, &name).await?;
     let mut data = found.ok_or(Failure::NotFound)?.destination.redacted();
-    let is_used = LOCATIONS.is_used(core, &name).await?;
+    let is_used = DESTINATIONS.is_used(core, &name).await?;
     data.insert("used".to_owned(), is_used.into());
     Ok(Data(data))
 }
@@ -382,7 +385,7 @@ async fn delete_location(cx: At<'_>, Name { name }: Name) -> Result<(), Failure>
             "continuous backup writes to this location; change or delete its configuration first",
         ));
     }
-    LOCATIONS.delete(&name, cx.now(), &mut batch);
+    DESTINATIONS.delete(&name, cx.now(), &mut batch);
     cx.engine.commits(batch);
     Ok(())
 }

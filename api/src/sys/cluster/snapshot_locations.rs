@@ -20,11 +20,14 @@ use crate::{
     sys::{At, Sys},
 };
 
-const LOCATIONS: Locations = Locations {
+const LOCATIONS: &str = "core/snapshot-auto/location";
+const USED: &str = "core/snapshot-auto/used";
+const DELETED: &str = "core/snapshot-auto/deleted";
+const DESTINATIONS: Locations = Locations {
     api: "snapshot-auto",
-    stored: "core/snapshot-auto/location",
-    used: "core/snapshot-auto/used",
-    deleted: "core/snapshot-auto/deleted",
+    stored: LOCATIONS,
+    used: USED,
+    deleted: DELETED,
 };
 
 /// Where the snapshots of one schedule are in a bucket.
@@ -48,7 +51,7 @@ impl BucketLocation {
     }
 
     pub(super) async fn put(&self, core: &Core, batch: &mut Batch) -> Result<(), Failure> {
-        LOCATIONS.put(core, self, batch).await
+        DESTINATIONS.put(core, self, batch).await
     }
 }
 
@@ -57,7 +60,7 @@ impl BucketLocation {
 /// # Errors
 /// When the state cannot be read.
 pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
-    LOCATIONS.ids(core).await
+    DESTINATIONS.ids(core).await
 }
 
 /// One location, with its credentials.
@@ -65,7 +68,7 @@ pub async fn ids(core: &Core) -> Result<Vec<String>, StorageError> {
 /// # Errors
 /// When it cannot be read or unwrapped.
 pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, StorageError> {
-    LOCATIONS.get(core, id).await
+    DESTINATIONS.get(core, id).await
 }
 
 /// Whether an upload to the location was ever started.
@@ -73,7 +76,7 @@ pub async fn get(core: &Core, id: &str) -> Result<Option<BucketLocation>, Storag
 /// # Errors
 /// When the state cannot be read.
 pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
-    LOCATIONS.is_used(core, id).await
+    DESTINATIONS.is_used(core, id).await
 }
 
 /// To be called before each upload. Only the leader can.
@@ -81,7 +84,7 @@ pub async fn is_used(core: &Core, id: &str) -> Result<bool, StorageError> {
 /// # Errors
 /// See [`StorageError`].
 pub async fn mark_used(core: &Core, id: &str, deadline: Instant) -> Result<(), StorageError> {
-    LOCATIONS.mark_used(core, id, None, deadline).await
+    DESTINATIONS.mark_used(core, id, None, deadline).await
 }
 
 /// When an operator last deleted the location, in seconds since the Unix epoch.
@@ -89,7 +92,7 @@ pub async fn mark_used(core: &Core, id: &str, deadline: Instant) -> Result<(), S
 /// # Errors
 /// When the state cannot be read.
 pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageError> {
-    LOCATIONS.deleted_at(core, id).await
+    DESTINATIONS.deleted_at(core, id).await
 }
 
 #[rustfmt::skip]
@@ -124,7 +127,7 @@ async fn delete(cx: At<'_>, Name { name }: Name) -> Result<(), Failure> {
             "the schedule {user:?} writes to this location; change or delete it first"
         )));
     }
-    LOCATIONS.delete(&name, cx.now(), &mut batch);
+    DESTINATIONS.delete(&name, cx.now(), &mut batch);
     cx.engine.commits(batch);
     Ok(())
 }
