@@ -165,7 +165,7 @@ impl Keyring {
         })
     }
 
-    /// The same keys with another cluster's CA and replication state: what is restored is read by its own keys, while nodes go on trusting the
+    /// These keys with another cluster's CA and replication state: what is restored is read by its own keys, while nodes go on trusting the
     /// cluster they are in.
     #[must_use]
     pub fn with_ca_of(mut self, other: &Self) -> Self {

@@ -34,7 +34,7 @@ struct ModeResponse {
 struct EnabledResponse {
     #[serde(flatten)]
     status: DrStatus,
-    /// The same as `last_wal`, for compatibility with Vault.
+    /// An alias of `last_wal`, for compatibility with Vault.
     last_dr_wal: u64,
 }
 

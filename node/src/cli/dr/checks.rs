@@ -332,8 +332,12 @@ fn seal_types<'v>(rewrap: &'v Value, state: &str) -> Vec<&'v str> {
 /// Whether all seals are HSMs. Without a token that can read the seal keys, only the first seal is known.
 fn has_hsm((cluster, token): (&mut Site, Option<&str>)) -> Result<bool, Error> {
     let status = retry(ELECTION, || cluster.get(None, site::SEAL_STATUS))?;
-    let rewrap = token.and_then(|token| cluster.get(Some(token), site::REWRAP).ok());
-    let rewrap = rewrap.unwrap_or_default();
+    let rewrap = match token.map(|token| retry(ELECTION, || cluster.get(Some(token), site::REWRAP)))
+    {
+        Some(Ok(rewrap)) => rewrap,
+        Some(Err(error)) if !error.is_rejected() => return Err(error),
+        Some(Err(_)) | None => Value::Null,
+    };
     let mut types = seal_types(rewrap.get("data").unwrap_or(&Value::Null), "active");
     types.push(site::text(&status, "/type")?);
     Ok(types.iter().all(|kind| *kind == "pkcs11"))

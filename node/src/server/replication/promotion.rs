@@ -7,7 +7,7 @@ use strongroom_api::ports::{ClusterError, replication::DrMode};
 use super::{
     operations::{Operation, authority_at, require},
     position::Position,
-    takeover::SOUGHT_FOR_MS,
+    takeover::RETRY_PERIOD_MS,
     wire::HEARTBEAT,
 };
 use crate::{
@@ -59,7 +59,7 @@ impl Operation<'_> {
     ) -> Result<Vec<String>, ClusterError> {
         require(&self.served.keys.replication(), DrMode::Secondary)
             .map_err(ClusterError::Refused)?;
-        self.drained_position(force).await?;
+        let before = self.drained_position(force).await?;
         self.change(DrMode::Secondary, |state, keyring| {
             if state.superseded_by > 0 && !force {
                 let why = "another cluster has been promoted, and has writes that this one lacks; use update-primary to follow it, or set \
@@ -68,7 +68,7 @@ impl Operation<'_> {
             }
             let former = state.upstream.take().map(|upstream| FormerPrimary {
                 upstream,
-                until_ms: clock::now_ms().saturating_add(SOUGHT_FOR_MS),
+                until_ms: clock::now_ms().saturating_add(RETRY_PERIOD_MS),
             });
             *state = ReplicationState {
                 mode: DrMode::Primary,
@@ -83,14 +83,17 @@ impl Operation<'_> {
         })
         .await?;
         tracing::warn!("this cluster was promoted to the DR primary");
-        let position = Position::load(&self.running.raft).await.ok().flatten();
-        Ok(Vec::from_iter(position.filter(|it| !it.point.is_final).map(|position| {
-            format!(
-                "the former primary was not demoted first: its writes and revocations after its log index {} are lost, and it may serve \
-                 clients until this cluster reaches it",
-                position.point.index
-            )
-        })))
+        // More changes may have been stored before the promotion. A failed read must not suppress the warning.
+        let latest = Position::load(&self.running.raft).await;
+        let point = latest.ok().flatten().unwrap_or(before).point;
+        if point.is_final {
+            return Ok(Vec::new());
+        }
+        Ok(vec![format!(
+            "the former primary was not demoted first: its writes and revocations after its log index {} are lost, and it may serve \
+             clients until this cluster reaches it",
+            point.index
+        )])
     }
 
     pub(crate) async fn disable_secondary(&self) -> Result<Vec<String>, ClusterError> {

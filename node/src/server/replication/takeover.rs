@@ -27,8 +27,8 @@ use crate::{
 /// The name of the call between members.
 pub(crate) const CALL: &str = "dr-promoted";
 const PAUSE: Duration = Duration::from_secs(1);
-/// How long a former primary is sought: its site may be gone for good.
-pub(super) const SOUGHT_FOR_MS: u64 = 90 * 24 * 3600 * 1000;
+/// How long the report of a promotion is retried: the former primary's site may be lost permanently.
+pub(super) const RETRY_PERIOD_MS: u64 = 90 * 24 * 3600 * 1000;
 
 /// On the promoted cluster's leader; runs until the former primary has responded.
 pub(super) async fn announce(shared: Arc<Shared>, running: Arc<Running>, upstream: Upstream) {

@@ -203,7 +203,7 @@ pub(super) struct Copied {
 pub(super) enum Down {
     #[prost(message, tag = "1")]
     Welcome(Welcome),
-    /// The same request would be refused again.
+    /// A retry would be refused too.
     #[prost(string, tag = "2")]
     Refused(String),
     /// Another attempt, or another node, may succeed.
