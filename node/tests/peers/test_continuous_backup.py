@@ -210,7 +210,8 @@ def test_each_timeline_is_listed_and_can_be_restored(vault, bucket):
     after_a, after_b = (write_and_tell_time(vault, name) for name in "ab")
     first = catch_up(vault)["timeline"]
     succeeded(restore(vault, bucket, f"-until={after_a}"))
-    keep_writing_until(vault, lambda: status(vault)["timeline"] not in ("", None, first))
+    # The status names the new timeline before its base snapshot is taken.
+    keep_writing_until(vault, lambda: (now := status(vault))["timeline"] not in ("", None, first) and now["chain"])
     after_c, _ = (write_and_tell_time(vault, name) for name in "cd")
     second = catch_up(vault)["timeline"]
     assert events(vault) == ["a", "c", "d"]

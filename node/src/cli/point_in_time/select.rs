@@ -154,12 +154,19 @@ fn chain_of<'a>(chains: &[&'a Chain], until: Until) -> Result<&'a Chain, String>
         .copied()
         .max_by_key(|chain| chain.end_index())
     else {
-        return Err(match orphan {
-            Some(orphan) => format!(
+        let oldest = later.iter().find(|chain| chain.has_base);
+        return Err(match (orphan, oldest) {
+            (Some(orphan), _) => format!(
                 "the base snapshot of timeline {} is missing; to use another timeline, select it with -timeline",
                 orphan.base.timeline
             ),
-            None => "that point is before the oldest base snapshot".to_owned(),
+            (None, Some(Chain { base, .. })) => format!(
+                "that point is before the oldest base snapshot of timeline {}; its first restorable point is index {} at {}",
+                base.timeline,
+                base.index,
+                rfc3339(base.time_ms)
+            ),
+            (None, None) => "that point is before the oldest base snapshot".to_owned(),
         });
     };
     let known = chains.iter().map(|chain| chain.known.0).max().unwrap_or(0);
@@ -245,6 +252,8 @@ mod tests {
         refused(&chains, Until::Index(41), "beyond the end");
         refused(&chains, Until::Index(9), "before the oldest");
         refused(&chains, Until::TimeMs(99), "before the oldest");
+        let first = "timeline a; its first restorable point is index 10 at 1970-01-01T00:00:00.1Z";
+        refused(&chains, Until::TimeMs(99), first);
         refused(&[], Until::End, "no backup");
     }
 
