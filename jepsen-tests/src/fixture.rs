@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
     time::Duration,
 };
 
@@ -78,7 +78,7 @@ pub fn make(binary: &Path, archive: &Path) {
     cluster.configure(1, |config| config.storage_extra.clear());
     cluster.start_node(1);
     cluster.wait_all();
-    estate(&cluster, "fill");
+    let shares = fill_estate(&cluster, &dir.join(ESTATE));
     put(&cluster, &mut values, 40..50);
     let gone = "plain/folder/1";
     let _ = cluster.client(1).delete(gone).expect(204);
@@ -102,8 +102,7 @@ pub fn make(binary: &Path, archive: &Path) {
         // Null from a build that has no feature levels.
         "feature_level": level.json()["data"]["active"],
         "root_token": init.root_token,
-        // The estate has replaced those of the initialization.
-        "recovery_keys": read_json(&dir.join(ESTATE))["recovery_keys"],
+        "recovery_keys": shares,
         "values": values,
         "deleted": [gone],
     });
@@ -178,39 +177,58 @@ pub fn restore(cluster: &mut Cluster, about: &Value) {
 /// # Panics
 /// If a check fails.
 pub fn check_estate(cluster: &Cluster) {
-    estate(cluster, "check");
+    let state = unpacked(cluster).join(ESTATE);
+    let status = estate(cluster, "check", &state).status().expect("python3");
+    assert!(status.success(), "estate check has failed");
 }
 
-fn estate(cluster: &Cluster, action: &str) {
+/// Runs the checks of the estate, and returns a line for each failure and one with the counts.
+pub(crate) fn estate_report(cluster: &Cluster, state: &Path) -> String {
+    let mut command = estate(cluster, "check", state);
+    let output = command.stderr(Stdio::inherit()).output().expect("python3");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Creates every kind of record. That replaces the recovery shares; returns the new ones.
+pub(crate) fn fill_estate(cluster: &Cluster, state: &Path) -> Value {
+    let status = estate(cluster, "fill", state).status().expect("python3");
+    assert!(status.success(), "estate fill has failed");
+    read_json(state)["recovery_keys"].take()
+}
+
+fn estate(cluster: &Cluster, action: &str, state: &Path) -> Command {
     let mut command = cli::clean(&program("python3", "python3"));
     command
         .arg("-B")
         .arg(in_repository("node/tests/estate"))
         .arg(action)
-        .arg(unpacked(cluster).join(ESTATE))
+        .arg(state)
         .env("VAULT_ADDR", cluster.url(1))
         .env("VAULT_CACERT", &cluster.tls().ca_file)
         .env("VAULT_TOKEN", cluster.root_token().expect("a root token"))
         .env("ESTATE_RECOVERY_KEYS", cluster.recovery_keys().join(","))
         .env("ESTATE_HSM_TOKEN", TOKEN_LABEL)
         .env("ESTATE_HSM_PIN", PIN);
-    let status = command.status().expect("python3");
-    assert!(status.success(), "estate {action} has failed");
+    command
 }
 
-/// One node that may generate seal keys and use managed keys.
-fn prepare(binary: &Path) -> Cluster {
-    let mut cluster = Cluster::prepare(&Options {
-        binary: binary.to_owned(),
-        nodes: 1,
-        key_made_before: true,
-    });
+/// Lets node 1 generate seal keys and use managed keys.
+pub(crate) fn configure_for_estate(cluster: &mut Cluster) {
     let module = softhsm_module().display().to_string();
     cluster.configure(1, |config| {
         config.generate_key = true;
         config.extra =
             format!("kms_library \"pkcs11\" {{\n  name = \"hsm\"\n  library = \"{module}\"\n}}");
     });
+}
+
+fn prepare(binary: &Path) -> Cluster {
+    let mut cluster = Cluster::prepare(&Options {
+        binary: binary.to_owned(),
+        nodes: 1,
+        key_made_before: true,
+    });
+    configure_for_estate(&mut cluster);
     fs::create_dir_all(unpacked(&cluster)).expect("directory of the fixture");
     cluster
 }

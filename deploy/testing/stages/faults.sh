@@ -66,7 +66,7 @@ two_sites() { summarized as_root env STRONGROOM_TEST_BIN="$STRONGROOM_BIN" "$CAR
 
 prepare_dr() {
   require_namespaces
-  ensure_packages "${RUN_PACKAGES[@]}" iproute2 nftables
+  ensure_packages "${RUN_PACKAGES[@]}" gnupg iproute2 nftables
 }
 run_dr() { two_sites --seed 0; }
 

@@ -5,13 +5,14 @@
 //! - Each procedure waits for its result, and repeats a request that got no response or a 5xx status.
 //! - [`Cluster::wait_all`] and [`Cluster::wait_unsealed`] do not work on a secondary; [`wait_healthy`] does.
 
+mod estate;
 mod faults;
 mod load;
 mod prefix;
 pub mod proof;
 
 use std::{
-    mem, thread,
+    fs, mem, thread,
     time::{Duration, Instant},
 };
 
@@ -141,6 +142,17 @@ impl Sites {
         send(&self.secondary, None, path, &body);
         wait_mode(&self.secondary, "primary");
         mem::swap(&mut self.primary, &mut self.secondary);
+    }
+
+    /// Kills the primary's nodes, and deletes their data and HSM tokens.
+    fn destroy_primary(&mut self) {
+        let lost = &mut self.primary;
+        let nodes = 1..=lost.len();
+        nodes.clone().for_each(|node| lost.kill9(node));
+        nodes.clone().for_each(|node| lost.wipe(node));
+        for token in nodes.map(|node| lost.token(node)).chain([lost.golden()]) {
+            fs::remove_dir_all(token.conf().parent().unwrap()).expect("deleting a token");
+        }
     }
 
     /// Points the secondary, a former primary, at the primary. It does not wait for it to catch up.

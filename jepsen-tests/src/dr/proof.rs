@@ -17,7 +17,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 use serde_json::json;
 
 use super::{
-    DISABLED, Sites, applied_index, as_root, call, describe,
+    DISABLED, Sites, applied_index, as_root, call, describe, estate,
     faults::{self, Fault, TRAILING_LOGS, full_copies},
     get, leader,
     load::{self, Load, SLOW},
@@ -71,6 +71,17 @@ struct Backup {
 /// Exit code 0: all runs are valid. 1: a violation. 2: a step failed or did not finish.
 #[must_use]
 pub fn run(plan: &Plan) -> ExitCode {
+    match panic::catch_unwind(estate::check) {
+        Ok(Ok(())) => {}
+        Ok(Err(why)) => {
+            println!("VIOLATION: the estate, {why}");
+            return ExitCode::from(1);
+        }
+        Err(_) => {
+            println!("UNKNOWN: the estate: a step did not finish");
+            return ExitCode::from(2);
+        }
+    }
     let (mut acknowledged, mut unknown) = (0, 0);
     for seed in plan.seed..plan.seed.saturating_add(plan.seeds) {
         let mut proof = Proof::set_up(seed);
@@ -277,14 +288,8 @@ impl Proof {
     fn lose_the_primary(&mut self, load: Load) -> Checked {
         self.step("the primary and its HSM are lost");
         let earliest = self.approach_disaster(&load);
-        let lost = &mut self.sites.primary;
-        (1..=NODES).for_each(|node| lost.kill9(node));
+        self.sites.destroy_primary();
         drop(load);
-        (1..=NODES).for_each(|node| lost.wipe(node));
-        let copies = (1..=NODES).map(|node| lost.token(node));
-        for token in copies.chain([lost.golden()]) {
-            fs::remove_dir_all(token.conf().parent().unwrap()).expect("deleting a token");
-        }
         let latest = self.tick();
         wait_healthy(&self.sites.secondary);
         let operator = operation_token(&self.sites.secondary);
