@@ -55,6 +55,10 @@ pub trait Node: Send + Sync + 'static {
     fn dr(&self) -> Option<&dyn crate::ports::replication::DrReplication> {
         None
     }
+    /// The health of the continuous backup; `None` unless this node is the leader. Cheap.
+    fn backup_health(&self) -> Option<super::cluster::backup::Health> {
+        None
+    }
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
     fn storage_damage(&self) -> Option<String> {
         None

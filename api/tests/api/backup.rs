@@ -87,6 +87,8 @@ async fn the_status_shows_the_restorable_range_and_the_last_error() {
     let fresh = read().await.json();
     assert_eq!(fresh["data"]["config_applied"], false);
     assert_eq!(fresh["data"]["restorable_until"], Value::Null);
+    assert_eq!(fresh["data"]["age_seconds"], Value::Null);
+    assert_eq!(fresh["data"]["failing"], false);
 
     let status = backup::Status {
         revision: backup::config(&core).await.unwrap().unwrap().revision,
@@ -94,6 +96,7 @@ async fn the_status_shows_the_restorable_range_and_the_last_error() {
         base_ms: 2000,
         last_change_ms: 3000,
         last_error: "no space".to_owned(),
+        consecutive_errors: 1,
         ..backup::Status::default()
     };
     backup::record(&core, &status, deadline()).await.unwrap();
@@ -103,6 +106,7 @@ async fn the_status_shows_the_restorable_range_and_the_last_error() {
     assert_eq!(shown["data"]["restorable_from"], "1970-01-01T00:00:01Z");
     assert_eq!(shown["data"]["restorable_until"], "1970-01-01T00:00:03Z");
     assert_eq!(shown["data"]["last_error"], "no space");
+    assert_eq!(shown["data"]["failing"], true);
 }
 
 #[tokio::test]

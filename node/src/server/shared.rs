@@ -119,6 +119,8 @@ pub(crate) struct Running {
     /// The scheduled snapshots on this node's disks.
     pub(crate) retained: Retained,
     pub(crate) backup_flush: Flush,
+    /// The last measurement of the continuous backup; on the leader only.
+    pub(crate) backup_health: ArcSwapOption<strongroom_api::backup::Health>,
     pub(crate) log_hold: LogHold,
     /// What the leader knows of its replication peers.
     pub(crate) links: Links,

@@ -144,8 +144,14 @@ def test_the_backup_is_shown_to_a_user_who_can_change_nothing(browser, sites, tm
     east.write("sys/storage/raft/backup/config", storage_type="local", path_prefix=f"{tmp_path}/backup")
     wait_for(lambda: east.read("sys/storage/raft/backup/status")["restorable_until"])
     assert browser.go(PAGE).fact("Backup") == "No errors" and browser.fact("Restorable until").endswith(" ago")
+    wait_for(lambda: browser.go(PAGE).fact("Age") == "Up to date")
     refused = east.form(PAGE, {"do": "enable-primary"}, cookies=browser.cookies)
     assert refused.status_code == 403 and status(east)["mode"] == "disabled"
+
+    (tmp_path / "backup").rename(tmp_path / "unmounted")
+    (tmp_path / "backup").touch()
+    east.write("kept/b", value="not in the backup")
+    wait_for(lambda: browser.go(PAGE).fact("Backup").startswith("Failing") and browser.fact("Age").endswith(" behind"))
 
 
 def test_a_listener_that_withholds_the_status_says_so(browser, tmp_path):

@@ -92,6 +92,15 @@ pub struct Status {
     pub node: String,
 }
 
+/// What only the leader knows about the backup. It is not stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Health {
+    /// The age of the oldest change that is not in the backup yet; 0 if there is none. `None`: unknown.
+    pub age_ms: Option<u64>,
+    /// The last attempt failed, or the configuration cannot be read.
+    pub is_failing: bool,
+}
+
 /// A number that changes whenever the configuration is stored; `None`: there is none. Nothing is decrypted.
 ///
 /// # Errors
@@ -211,7 +220,7 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         reading("storage/raft/backup/config",          read,            "Reads the continuous backup configuration").sudo(),
         writing("storage/raft/backup/config",          write,           "Starts continuous backup, or replaces its configuration").runs(Where::Leader).sudo(),
         removal("storage/raft/backup/config",          delete,          "Stops continuous backup and keeps its files").runs(Where::Leader).sudo(),
-        reading("storage/raft/backup/status",          read_status,     "Returns the restorable range and the last error of continuous backup"),
+        reading("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs(Where::Leader),
         listing("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo(),
         reading("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo(),
         removal("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs(Where::Leader).sudo(),
@@ -305,6 +314,10 @@ async fn delete(cx: At<'_>, (): ()) -> Result<(), Failure> {
 struct BackupStatus {
     /// Whether the status describes the current configuration. False until the leader has tried it.
     config_applied: bool,
+    /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if there is none. Null if it is unknown, as in a stale read on a follower.
+    age_seconds: Option<u64>,
+    /// Whether the last attempt failed, or the leader cannot read the configuration.
+    failing: bool,
     /// The earliest time that can be restored, in RFC 3339 format. Null if there is no backup yet.
     restorable_from: Option<String>,
     /// The time of the latest state in the backup, in RFC 3339 format. Null if there is no backup yet.
@@ -340,8 +353,12 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
     if status.chain.is_empty() {
         status.last_index = 0;
     }
+    let health = cx.engine.node.backup_health();
+    let age_ms = health.and_then(|health| health.age_ms);
     Ok(Data(BackupStatus {
         config_applied: revision.value.iter().eq(status.revision.as_bytes()),
+        age_seconds: age_ms.map(|ms| ms.div_ceil(1000)),
+        failing: status.consecutive_errors > 0 || health.is_some_and(|health| health.is_failing),
         restorable_from: rfc3339(status.oldest_ms),
         restorable_until: rfc3339(status.last_change_ms.max(status.base_ms)),
         chain: status.chain,

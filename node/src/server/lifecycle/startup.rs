@@ -138,6 +138,7 @@ pub(crate) async fn start(
         key_surveys: BriefSurveys::default(),
         retained: Retained::default(),
         backup_flush: backup::Flush::default(),
+        backup_health: ArcSwapOption::empty(),
         log_hold: LogHold::default(),
         links: Links::default(),
         keys_are_old: AtomicBool::new(false),

@@ -252,6 +252,10 @@ impl Node for NodePort {
         raised.map_err(|error| ClusterError::Failed(chain(&error)))?
     }
 
+    fn backup_health(&self) -> Option<strongroom_api::backup::Health> {
+        self.0.running()?.backup_health.load().as_deref().copied()
+    }
+
     fn storage_damage(&self) -> Option<String> {
         Some(self.0.running()?.raft.damage()?.to_string())
     }

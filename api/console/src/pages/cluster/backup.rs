@@ -8,6 +8,8 @@ use crate::{
 };
 
 pub(super) const PATH: &str = "sys/storage/raft/backup/status";
+/// An age above this many seconds is highlighted. It is the threshold of the alert `StrongroomBackupBehind`.
+const FAR_BEHIND: u64 = 300;
 
 /// The section for the response from [`PATH`].
 pub(super) fn section(status: &Said, now_ms: u64) -> Markup {
@@ -38,9 +40,19 @@ fn facts(status: &Said, now_ms: u64) -> Markup {
         dl.facts {
             dt { "Backup" }
             dd {
-                @if errors > 0 { b.act { (text::count(errors, "failure", "failures")) " in a row" } " " (word("last_error")) }
+                @if errors > 0 { b.act { "Failing: " (text::count(errors, "failure", "failures")) " in a row." } " " (word("last_error")) }
+                @else if status.field("failing") == true { b.act { "Failing." } " The leader’s server log has the cause." }
                 @else if is_started { "No errors" }
                 @else { b.look { "Starting" } }
+            }
+            dt { "Age" }
+            dd {
+                @match status.field("age_seconds").as_u64() {
+                    Some(0) if is_started => "Up to date",
+                    Some(0) | None => span.soft { "Unknown" },
+                    Some(age) if age > FAR_BEHIND => b.act { (text::seconds(age)) " behind" },
+                    Some(age) => { (text::seconds(age)) " behind" },
+                }
             }
             @for (label, name) in times {
                 @if let Some(ms) = millis(word(name)) {
@@ -50,8 +62,35 @@ fn facts(status: &Said, now_ms: u64) -> Markup {
             }
         }
         p.hint.after {
-            "These times stand still in an idle cluster, but also while the backup is behind. The metric "
-            code { "strongroom_backup_age_seconds" } " tells the two apart."
+            "The age is that of the oldest change that is not in the backup yet. The other times stand still in an idle cluster."
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_age_and_a_failure_are_shown_without_a_recorded_error() {
+        for (age, failing, want) in [
+            (Some(0), false, "Up to date"),
+            (Some(7), false, "<dd>7 s behind"),
+            (Some(600), false, r#"<b class="act">10 minutes behind"#),
+            (None, false, "Unknown"),
+            (None, true, "Failing."),
+        ] {
+            let data = json!({
+                "config_applied": true, "restorable_until": "1970-01-01T00:00:03Z", "age_seconds": age, "failing": failing,
+            });
+            let status = Said {
+                status: 200,
+                body: json!({ "data": data }),
+            };
+            let shown = section(&status, 86_400_000).into_string();
+            assert!(shown.contains(want), "{shown}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Continuous backup: starts and stops the leader's writer, holds the log on every node, and sets the metrics.
+//! Continuous backup: starts and stops the leader's writer, holds the log on every node, and publishes the metrics and the health.
 //!
 //! Invariant: this loop never waits for a destination or the seal.
 
@@ -133,6 +133,11 @@ pub(crate) async fn run(shared: Arc<Shared>, running: Arc<Running>) {
             failing |= active.progress.errors.load(Ordering::Relaxed) > 0;
             age_ms = Box::pin(active.age_ms(&running)).await;
         }
+        let health = backup::Health {
+            age_ms: active.is_some().then_some(age_ms),
+            is_failing: failing,
+        };
+        running.backup_health.store(leads.then(|| Arc::new(health)));
         metrics::gauge!("strongroom.backup.enabled").set(f64::from(u8::from(active.is_some())));
         metrics::gauge!("strongroom.backup.failing").set(f64::from(u8::from(failing)));
         metrics::gauge!("strongroom.backup.age_seconds")
