@@ -11,11 +11,10 @@ use crate::server::{
     keys::{replication::Upstream, rows::failed},
     process::files,
     shared::{Running, Shared},
-    unsealed::auto,
+    unsealed::{auto, retained::REPLACED},
 };
 
-/// The folder in the data directory for snapshots of replaced data, and how many it keeps.
-const REPLACED: &str = "replaced";
+/// How many snapshots the folder [`REPLACED`] keeps.
 const REPLACED_KEPT: u32 = 3;
 /// The file beside it with the name of the data that was saved last.
 const LAST_SAVED: &str = "replaced.last";

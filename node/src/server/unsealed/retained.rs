@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - A directory is on record before a snapshot is written there, so its files count after the schedule is changed or deleted.
-//! - A directory that is missing or was replaced is unknown, not empty.
+//! - A directory that is missing or was replaced is unknown, not empty. The exception is [`REPLACED`], unless it is on another volume.
 //! - The needs are read from the file itself, once for each version of it.
 //! - At most one thread reads, however often it is asked and however long a disk hangs.
 
@@ -35,6 +35,8 @@ use crate::{
 
 /// In the data directory.
 const LOCATIONS: &str = "snapshot-locations.json";
+/// The folder in the data directory for snapshots of data that DR replication replaced. Operators may delete it.
+pub(crate) const REPLACED: &str = "replaced";
 /// A file that could not be read is tried again after this time.
 pub(super) const RETRY: Duration = Duration::from_secs(30);
 
@@ -44,6 +46,7 @@ struct Location {
     path_prefix: String,
     file_prefix: String,
     /// Of the directory when this node wrote there. A mount point has another one while its volume is not mounted.
+    /// `None`: it is not compared.
     inode: Option<u64>,
 }
 
@@ -119,7 +122,7 @@ impl Retained {
             let read = move || {
                 let mut locations = load(&data_dir)?;
                 locations.extend(current);
-                scan(&locations, &mut scanned)
+                scan(&data_dir, &locations, &mut scanned)
             };
             tokio::task::spawn_blocking(read).await
         };
@@ -140,8 +143,13 @@ impl Location {
         }
     }
 
-    fn files(&self) -> io::Result<Vec<PathBuf>> {
+    fn files(&self, data_dir: &Path) -> io::Result<Vec<PathBuf>> {
         let dir = Path::new(&self.path_prefix);
+        // An unmounted volume leaves its mount point or symbolic link behind.
+        let is_absent = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
+        if dir == data_dir.join(REPLACED) && dir.symlink_metadata().is_err_and(is_absent) {
+            return Ok(Vec::new());
+        }
         let inode = dir.metadata().ok().map(|meta| meta.ino());
         if self.inode.is_some() && self.inode != inode {
             return Err(io::Error::other(format!(
@@ -162,14 +170,18 @@ pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
         tracing::warn!(%error, "the list of earlier snapshot directories could not be read and was reset");
         BTreeSet::new()
     });
+    let dir = Path::new(&schedule.path_prefix);
+    let meta = dir.metadata()?;
+    // This folder has another inode after it was deleted and created again.
+    let is_own = dir == data_dir.join(REPLACED) && meta.dev() == data_dir.metadata()?.dev();
     let location = Location {
-        inode: Some(std::fs::metadata(&schedule.path_prefix)?.ino()),
+        inode: (!is_own).then(|| meta.ino()),
         ..Location::of(schedule)
     };
     if locations.contains(&location) {
         return Ok(());
     }
-    locations.retain(|known| !known.files().is_ok_and(|files| files.is_empty()));
+    locations.retain(|known| !known.files(data_dir).is_ok_and(|files| files.is_empty()));
     locations.insert(location);
     files::write_atomically(data_dir, LOCATIONS, &serde_json::to_vec_pretty(&locations)?)
 }
@@ -188,12 +200,13 @@ fn about(path: &str, error: &dyn std::error::Error) -> io::Error {
 }
 
 fn scan(
+    data_dir: &Path,
     locations: &BTreeSet<Location>,
     scanned: &mut HashMap<PathBuf, Scanned>,
 ) -> io::Result<Vec<RetainedSnapshot>> {
     let mut paths = BTreeSet::new();
     for location in locations {
-        paths.extend(location.files()?);
+        paths.extend(location.files(data_dir)?);
     }
     let mut earlier = std::mem::take(scanned);
     let mut snapshots = Vec::new();
@@ -248,4 +261,55 @@ pub(super) fn needed_keys(file: impl io::Read) -> Result<Vec<KeyName>, String> {
     Ok(each
         .flat_map(|version| found.config.keys_of_version(version))
         .collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn write_snapshot(data_dir: &Path, folder: &str) {
+        let dir = data_dir.join(folder);
+        fs::create_dir_all(&dir).unwrap();
+        let schedule = Schedule {
+            path_prefix: dir.display().to_string(),
+            file_prefix: "a".to_owned(),
+            retain: 1,
+            local_max_space: 0,
+            interval: 0,
+            location: String::new(),
+            revision: None,
+        };
+        remember(data_dir, &schedule).unwrap();
+        fs::write(dir.join("a-1.snap"), "").unwrap();
+    }
+
+    #[test]
+    fn only_the_folder_of_replaced_data_may_be_deleted() {
+        let temporary = tempfile::tempdir().unwrap();
+        let data = temporary.path();
+        let count = || {
+            let found = scan(data, &load(data).unwrap(), &mut HashMap::new());
+            found.ok().map(|files| files.len())
+        };
+        // Unlike a deletion, this keeps the inode from being used again.
+        let remove = |from: &str, to: &str| fs::rename(data.join(from), data.join(to)).unwrap();
+        write_snapshot(data, REPLACED);
+        assert_eq!(count(), Some(1));
+        remove(REPLACED, "first");
+        assert_eq!(count(), Some(0));
+        write_snapshot(data, REPLACED);
+        assert_eq!(count(), Some(1));
+
+        remove(REPLACED, "second");
+        std::os::unix::fs::symlink(data.join("unmounted"), data.join(REPLACED)).unwrap();
+        assert_eq!(count(), None);
+        fs::remove_file(data.join(REPLACED)).unwrap();
+
+        write_snapshot(data, "scheduled");
+        assert_eq!(count(), Some(1));
+        remove("scheduled", "third");
+        assert_eq!(count(), None);
+    }
 }

@@ -100,7 +100,7 @@ succeeds 'on_secondary operator seal rotate'
 is_rewrapped() { [ "$(on_secondary read -field=fully_wrapped sys/sealwrap/rewrap)" = true ]; }
 wait_for is_rewrapped
 fails 'on_secondary operator seal may-destroy strongroom-seal' replaced
-rm /run/host-4/var/lib/strongroom/replaced/*
+rm -r /run/host-4/var/lib/strongroom/replaced
 wait_for on_secondary operator seal may-destroy strongroom-seal
 strongroom operator rotate
 follows 4 1
