@@ -69,6 +69,10 @@ fn a_cluster_changes_its_seal() {
     cluster.unseal(1);
     cluster.mount_kv("kv", true);
     write(&cluster.client(1), "kv/shamir", "1");
+    let nodes = cluster.client(1).get("sys/nodes").expect(200).json();
+    let seal = &nodes["data"]["nodes"]["node-1"]["hsm"];
+    assert_eq!(seal["state"], "unsealed; needs unseal keys after a restart");
+    assert_eq!(seal["available"], false);
     let state = |cluster: &Cluster| {
         let status = cluster.seal_status(1);
         let kind = status["type"].as_str().unwrap().to_owned();

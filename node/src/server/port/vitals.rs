@@ -1,6 +1,7 @@
 //! This node's health, for `sys/nodes`.
 
 use strongroom_api::ports::{DiskVitals, HsmVitals, Vitals};
+use strongroom_seal::hsm::Health;
 
 use super::gather;
 use crate::{
@@ -32,11 +33,11 @@ pub(crate) fn vitals(shared: &Shared) -> Vitals {
     });
     let seals = trial.iter().flat_map(|trial| &trial.seals);
     let away = seals.filter(|seal| seal.why.is_some());
-    let health = if shared.config.seal.is_opened_by_hand() {
-        shared.hsm.health()
-    } else {
-        shared.seal_health(&shared.phase.load())
-    };
+    let health = shared.seal_health(&shared.phase.load());
+    let obstacle = obstacle.or_else(|| {
+        (health == Health::Ok && shared.config.seal.is_opened_by_hand())
+            .then(|| "unsealed; needs unseal keys after a restart".to_owned())
+    });
     let (call_ms, slow_call_ms) = times("strongroom.hsm_call_seconds");
     let (sync_ms, slow_sync_ms) = times("strongroom.log_sync_seconds");
     let disk = rustix::fs::statvfs(&shared.config.storage.path).ok();

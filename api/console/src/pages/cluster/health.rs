@@ -150,11 +150,16 @@ impl Health {
         self.named(Node::leads).first().copied()
     }
 
+    /// Whether `node` serves requests, but its auto-unseal would fail. A Shamir seal has none.
+    fn is_stranded(&self, node: &Node) -> bool {
+        self.seal != "shamir" && node.serves() && !node.could_unseal()
+    }
+
     /// The answer to "how is it?", and its mood.
     fn heading(&self) -> (Mood, String) {
         let silent = self.named(Node::is_silent);
         let sealed = self.named(|node| node.answers() && !node.serves());
-        let stranded = self.named(|node| node.serves() && !node.could_unseal());
+        let stranded = self.named(|node| self.is_stranded(node));
         let are = |names: &[&str], one: &str, many: &str| {
             let names_text = names.join(" and ");
             format!("{names_text} {}", if names.len() == 1 { one } else { many })
@@ -226,7 +231,7 @@ impl Health {
             .and_then(|said| said.field("failure_tolerance").as_u64());
         html! {
             @for (name, node) in &self.nodes {
-                @if node.serves() && !node.could_unseal() {
+                @if self.is_stranded(node) {
                     (page::alert(Mood::Look, &html! {
                         b { "Do not restart " (name) "." } " It would stay sealed ("
                         (at(at(&node.vitals, "hsm"), "state").as_str().unwrap_or_default()) "). It keeps serving requests with the keys in memory and retries the seal."
@@ -339,7 +344,9 @@ impl Health {
                     dt { "Seal" } dd { @match self.seal.as_str() { "pkcs11" => "HSM (PKCS#11)", "static" => b.look { "No HSM: static key in the configuration" }, "shamir" => "No HSM: Shamir unseal keys", "transit" => "Transit engine of another cluster", "awskms" => "AWS KMS", "gcpckms" => "Google Cloud KMS", "azurekeyvault" => "Azure Key Vault", other => (other) } }
                     dt { "Calls" } dd { (text::number(calls)) " in the last minute" @if failed > 0 { ", " b.act { (text::number(failed)) " failed" } } }
                     @for (name, node) in heard() { dt { (name) } dd {
-                        @if node.could_unseal() { "Healthy" } @else { b.look { (hsm(node, "state").as_str().unwrap_or_default()) } }
+                        @if node.could_unseal() { "Healthy" }
+                        @else if node.serves() && !self.is_stranded(node) { (hsm(node, "state").as_str().unwrap_or_default()) }
+                        @else { b.look { (hsm(node, "state").as_str().unwrap_or_default()) } }
                         } }
                 }
             }
@@ -550,6 +557,15 @@ mod tests {
         ] {
             assert_eq!(health(&nodes).heading().1, want);
         }
+    }
+
+    #[test]
+    fn an_unsealed_node_with_a_shamir_seal_causes_no_warning() {
+        let mut health = health(&[("a", true, true, true, false)]);
+        assert!(health.alerts().into_string().contains("Do not restart"));
+        health.seal = "shamir".to_owned();
+        assert_eq!(health.heading().1, "The node is serving requests.");
+        assert_eq!(health.alerts().into_string(), "");
     }
 
     #[test]
