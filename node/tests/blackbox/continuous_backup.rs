@@ -9,7 +9,7 @@ use crate::BINARY;
 
 const PATIENCE: Duration = Duration::from_secs(90);
 
-/// The status, once the backup has everything that `node` has applied so far.
+/// The status, once the backup has everything that `node` has applied so far, and retention has counted the chains.
 fn backed_up(cluster: &Cluster, node: usize) -> Value {
     let client = cluster.client(node);
     cluster::write(&client, "kv/a", "a value");
@@ -23,7 +23,8 @@ fn backed_up(cluster: &Cluster, node: usize) -> Value {
             .expect(200)
             .json()["data"]
             .clone();
-        (status["last_index"].as_u64() >= Some(index)).then_some(status)
+        let is_counted = status["chains"].as_u64() > Some(0);
+        (is_counted && status["last_index"].as_u64() >= Some(index)).then_some(status)
     })
 }
 
@@ -40,11 +41,15 @@ fn the_next_leader_continues_the_chain() {
         .put("sys/storage/raft/backup/config", &config);
     assert_eq!(written.status, 204);
     let before = backed_up(&cluster, first);
+    // An election may have replaced `first`.
+    let writer = (1..=3)
+        .find(|node| before["node"] == cluster.name(*node))
+        .unwrap();
 
-    cluster::write(&cluster.client(first), "kv/last", "just before the crash");
-    cluster.kill9(first);
+    cluster::write(&cluster.client(writer), "kv/last", "just before the crash");
+    cluster.kill9(writer);
     let next = wait_for("a new leader", PATIENCE, || {
-        cluster.find_leader().filter(|leader| *leader != first)
+        cluster.find_leader().filter(|leader| *leader != writer)
     });
     let after = backed_up(&cluster, next);
     assert_ne!(after["node"], before["node"]);

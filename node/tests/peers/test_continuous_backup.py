@@ -28,8 +28,9 @@ def status(vault):
 
 
 def start(vault, fields, **more):
+    """Waits for the base and for the first retention run, which sets `chains` and `restorable_from`."""
     vault.write(f"{BACKUP}/config", **{"interval": "1s", "path_prefix": "site/a", **fields, **more})
-    wait_for(lambda: (now := status(vault))["config_applied"] and now["chain"])
+    wait_for(lambda: (now := status(vault))["config_applied"] and now["chain"] and now["chains"])
 
 
 def metric(vault, name):
@@ -77,7 +78,10 @@ def test_files_arrive_and_contain_no_secret_or_name(vault, bucket):
 
 def test_an_idle_cluster_writes_nothing(vault, bucket, s3):
     start(vault, bucket.fields())
-    catch_up(vault)
+    # Not `catch_up`, whose last writes may still be pending. Only this write can cause a file.
+    index = applied(vault)
+    vault.write("kv/last", value="the last change")
+    wait_for(lambda: status(vault)["last_index"] > index)
     # The files of a busy server with the same interval count the turns that the idle one has had.
     with own_server() as busy, s3.bucket() as clock:
         start(busy, clock.fields())
