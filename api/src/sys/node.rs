@@ -59,6 +59,10 @@ pub trait Node: Send + Sync + 'static {
     fn backup_health(&self) -> Option<super::cluster::backup::Health> {
         None
     }
+    /// The ID of the history that this node's data belongs to, in hexadecimal. Cheap.
+    fn timeline(&self) -> Option<String> {
+        None
+    }
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
     fn storage_damage(&self) -> Option<String> {
         None

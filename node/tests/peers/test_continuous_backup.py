@@ -28,7 +28,7 @@ def status(vault):
 
 
 def start(vault, fields, **more):
-    """Waits for the base and for the first retention run, which sets `chains` and `restorable_from`."""
+    """Waits for the base and for the first retention run, which sets `chains`."""
     vault.write(f"{BACKUP}/config", **{"interval": "1s", "path_prefix": "site/a", **fields, **more})
     wait_for(lambda: (now := status(vault))["config_applied"] and now["chain"] and now["chains"])
 
@@ -214,8 +214,9 @@ def test_each_timeline_is_listed_and_can_be_restored(vault, bucket):
     after_a, after_b = (write_and_tell_time(vault, name) for name in "ab")
     first = catch_up(vault)["timeline"]
     succeeded(restore(vault, bucket, f"-until={after_a}"))
-    # The status names the new timeline before its base snapshot is taken.
-    keep_writing_until(vault, lambda: (now := status(vault))["timeline"] not in ("", None, first) and now["chain"])
+    # The restored data has the status of the first timeline, which must not be shown.
+    assert status(vault)["timeline"] not in ("", first)
+    wait_for(lambda: status(vault)["chain"])
     after_c, _ = (write_and_tell_time(vault, name) for name in "cd")
     second = catch_up(vault)["timeline"]
     assert events(vault) == ["a", "c", "d"]

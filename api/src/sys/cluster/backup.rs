@@ -312,7 +312,7 @@ async fn delete(cx: At<'_>, (): ()) -> Result<(), Failure> {
 /// The status of continuous backup.
 #[derive(Serialize, JsonSchema)]
 struct BackupStatus {
-    /// Whether the status describes the current configuration. False until the leader has tried it.
+    /// Whether the status describes the current configuration. False until the leader has tried it, also after a restore.
     config_applied: bool,
     /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if there is none. Null if it is unknown, as in a stale read on a follower.
     age_seconds: Option<u64>,
@@ -324,7 +324,7 @@ struct BackupStatus {
     restorable_until: Option<String>,
     /// The name of the current chain: a base snapshot and the change files that follow it.
     chain: String,
-    /// The number of chains at the destination.
+    /// The number of chains at the destination, as of the last retention run; 0 before the first.
     chains: u32,
     /// The ID of the cluster's history. It changes with each restore and quorum recovery.
     timeline: String,
@@ -349,6 +349,14 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
     let revision = core.storage().get(REVISION, Layer::Barrier).await?;
     let revision = revision.ok_or(Failure::NotFound)?;
     let mut status = status(core).await?;
+    // A restore brings the status of another timeline, whose chain does not contain the current data.
+    let timeline = cx.engine.node.timeline();
+    if let Some(timeline) = timeline.filter(|timeline| *timeline != status.timeline) {
+        status = Status {
+            timeline,
+            ..Status::default()
+        };
+    }
     // Without a chain, the index is that of another destination, and only holds the log.
     if status.chain.is_empty() {
         status.last_index = 0;
@@ -359,7 +367,7 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
         config_applied: revision.value.iter().eq(status.revision.as_bytes()),
         age_seconds: age_ms.map(|ms| ms.div_ceil(1000)),
         failing: status.consecutive_errors > 0 || health.is_some_and(|health| health.is_failing),
-        restorable_from: rfc3339(status.oldest_ms),
+        restorable_from: rfc3339(status.oldest_ms).or_else(|| rfc3339(status.base_ms)),
         restorable_until: rfc3339(status.last_change_ms.max(status.base_ms)),
         chain: status.chain,
         chains: status.chains,

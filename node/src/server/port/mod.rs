@@ -256,6 +256,10 @@ impl Node for NodePort {
         self.0.running()?.backup_health.load().as_deref().copied()
     }
 
+    fn timeline(&self) -> Option<String> {
+        Some(hex::encode(self.0.running()?.raft.state().timeline()))
+    }
+
     fn storage_damage(&self) -> Option<String> {
         Some(self.0.running()?.raft.damage()?.to_string())
     }
