@@ -116,10 +116,13 @@ impl Sites {
         let index = wait_mode(&self.secondary, "secondary")["last_wal"].as_u64();
         for node in 1..=self.secondary.len() {
             poll("the secondary's followers to catch up", || {
-                match status_at(&self.secondary, node) {
-                    Ok(status) if status["last_wal"].as_u64() < index => Err(status.to_string()),
+                // A follower's DR status is its leader's, so it does not show what the follower has applied.
+                let own = get(&self.secondary, node, None, "sys/leader").unwrap_or_default();
+                match own["raft_applied_index"].as_u64() {
                     // A node that is down or sealed is not waited for.
-                    Ok(_) | Err(_) => Ok(()),
+                    None | Some(0) => Ok(()),
+                    applied if applied < index => Err(own.to_string()),
+                    Some(_) => Ok(()),
                 }
             });
         }
@@ -288,7 +291,9 @@ pub fn status_at(cluster: &Cluster, node: usize) -> Result<Value, String> {
 pub fn wait_status(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     poll(what, || {
         let status = status_at(cluster, leader(cluster)?)?;
-        if condition(&status) {
+        // A node that is still opening new keys reports only its mode, and defaults in the other fields.
+        let is_complete = status["mode"] == "disabled" || status["epoch"].as_u64() > Some(0);
+        if is_complete && condition(&status) {
             Ok(status)
         } else {
             Err(status.to_string())

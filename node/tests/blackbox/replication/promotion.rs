@@ -171,11 +171,26 @@ fn only_a_primary_revokes_leases_and_rotates_passwords() {
     let long = ok(root.get("database/creds/long"));
     sites.replicate();
 
-    // Both become due after the demotion, when neither cluster is a primary.
+    // Both must become due after the demotion, when neither cluster is a primary. A late demotion is undone and repeated.
     let role = json!({ "db_name": "db", "username": "reports", "rotation_period": "8s" });
-    ok(root.put("database/static-roles/reports", &role));
-    ok(root.get("database/creds/short"));
-    sites.demote_and_drain();
+    let kept = [text(&long["data"]["username"])];
+    wait_for("a demotion before anything is due", TIMEOUT, || {
+        let due = database.sql("SELECT now() + interval '7 seconds'");
+        ok(root.put("database/static-roles/reports", &role));
+        ok(root.get("database/creds/short"));
+        sites.demote_and_drain();
+        if database.sql(&format!("SELECT (now() < '{due}')::int")) == "1" {
+            return Some(());
+        }
+        let demoted = sites.primary.anonymous(1).with_token(&operator);
+        ok(call(&demoted, "secondary/promote", &json!({})));
+        ok(root.delete("database/static-roles/reports"));
+        wait_for("the short lease's revocation", TIMEOUT, || {
+            (database.users() == kept).then_some(())
+        });
+        sites.wait_caught_up();
+        None
+    });
     let hash = || database.sql("SELECT rolpassword FROM pg_authid WHERE rolname = 'reports'");
     let (users, password) = (database.users(), hash());
     assert_eq!(users.len(), 2, "{users:?}");
@@ -190,7 +205,6 @@ fn only_a_primary_revokes_leases_and_rotates_passwords() {
 
     sites.promote(&operator);
     let root = sites.primary.client(1);
-    let kept = [text(&long["data"]["username"])];
     wait_for("the expired lease's revocation", TIMEOUT, || {
         (database.users() == kept).then_some(())
     });

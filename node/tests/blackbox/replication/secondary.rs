@@ -197,7 +197,11 @@ fn join_restart_and_promote(sites: &mut Sites, operator: &str) {
     dr::wait_healthy(&sites.secondary);
     sites.wait_caught_up();
     for client in [&first, &second] {
-        assert_eq!(client.get("sys/health").status, 472);
+        // The status is 474 during an election.
+        let health = wait_for("a leader", TIMEOUT, || {
+            Some(client.get("sys/health").status).filter(|status| *status != 474)
+        });
+        assert_eq!(health, 472);
         ok(client.get(MEMBERS));
     }
 

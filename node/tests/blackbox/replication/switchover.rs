@@ -31,6 +31,10 @@ fn switchover(from: &Cluster, to: &Cluster, flags: &[&str]) -> Output {
     let address = format!("-secondary-address={}", to.url(1));
     let mut args = vec!["operator", "dr", "switchover", &address];
     args.extend_from_slice(flags);
+    // A busy machine can exceed the default.
+    if !flags.iter().any(|flag| flag.starts_with("-max-lag=")) {
+        args.push("-max-lag=30s");
+    }
     let output = from.strongroom(1, &args);
     let given = flags.iter().filter_map(|it| it.strip_prefix("-dr-token="));
     for secret in given.chain(["hvs.", "hvb."]) {
@@ -120,7 +124,7 @@ fn clusters_of_three_nodes_switch_over_but_not_through_a_load_balancer() {
     });
 
     sites.switch_over_with_cli();
-    assert_eq!(status(&sites.primary)["epoch"], 2);
+    assert_eq!(dr::wait_mode(&sites.primary, "primary")["epoch"], 2);
     assert_no_panics(&sites);
 }
 
@@ -181,7 +185,8 @@ fn failed_checks_are_reported_together_and_change_nothing() {
     assert_says(&refused, &parts);
 
     let service = format!("-dr-token={}", primary.root_token().unwrap());
-    let refused = switchover(primary, secondary, &[&service]).expect(2);
+    // The command retries a rejected token for longer than -max-lag.
+    let refused = switchover(primary, secondary, &[&service, "-max-lag=5s"]).expect(2);
     assert_says(&refused, &["it must be a batch token"]);
 
     let refused = switchover(primary, primary, &[]).expect(2);

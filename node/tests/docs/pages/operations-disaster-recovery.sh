@@ -16,12 +16,12 @@ TOKEN_B=$(strongroom operator init -address=https://strongroom-4.example.com:820
 wait_for api 4 sys/health
 
 dr() { api "$1" sys/replication/dr/status | jq -e ".data | ., ($2)"; }
-# follows SECONDARY PRIMARY: until it has all that the primary has now.
+# follows SECONDARY PRIMARY: until it has all that the primary has now, and neither reports a lag that would prevent a switchover.
 follows() {
   local index
   index=$(api "$2" sys/replication/dr/status | jq .data.last_wal)
-  wait_for dr "$1" ".state == \"stream-wals\" and .promotable and .last_remote_wal >= $index and .last_error == \"\""
-  wait_for dr "$2" '.secondaries[0].connection_status == "connected"'
+  wait_for dr "$1" ".state == \"stream-wals\" and .promotable and .last_remote_wal >= $index and .last_error == \"\" and .lag_ms < 2000"
+  wait_for dr "$2" '.secondaries[0].connection_status == "connected" and .lag_ms == 0'
 }
 # at COMMAND-INDEX FUNCTION ARGUMENT…: repeats an earlier part of the page.
 at() { local next=$NEXT; NEXT=$1; "${@:2}"; NEXT=$next; }
@@ -50,8 +50,11 @@ enter -type=batch
 BATCH=$DR_TOKEN GENERATE=$NEXT
 operation_token
 
+# Storing an operation token can interrupt the stream.
+follows 4 1
 enter -check
 dr 1 '.mode == "primary"'
+follows 4 1
 enter switchover
 VAULT_ADDR=$SITE_B has_secret before
 follows 1 4
