@@ -39,7 +39,7 @@ def sites(tmp_path):
 
 
 def is_streaming(status):
-    return status["state"] == "stream-wals" and status["promotable"]
+    return status.get("state") == "stream-wals" and status["promotable"]
 
 
 def test_vault_command_line(vault_binary, sites, tmp_path):

@@ -183,11 +183,13 @@ impl Following<'_> {
     async fn next(&self, connection: &mut Connection, index: u64) -> Result<Down, Stop> {
         loop {
             dial::check_seal(self.running, self.has_hsm)?;
+            self.running.links.primary().waiting_since_ms = Some(clock::now_ms());
             // What has arrived may say why the primary has closed the connection.
             let sent = wire::send(connection, Ack { index }, SILENCE).await;
             let message = dial::receive(connection, SILENCE).await?;
             let mut link = self.running.links.primary();
             (link.is_connected, link.heard_ms) = (sent.is_ok(), clock::now_ms());
+            link.waiting_since_ms = None;
             if let Down::Keys(keys) = &message {
                 link.is_demoted = keys.is_demoted;
             }

@@ -63,6 +63,8 @@ pub(super) struct Uplink {
     pub(super) is_demoted: bool,
     /// As [`Downlink::heard_ms`].
     pub(super) heard_ms: u64,
+    /// Since when this cluster has been waiting for a message. `None`: it is processing one.
+    pub(super) waiting_since_ms: Option<u64>,
     /// The rows so far of a full copy in progress.
     pub(super) copied_rows: Option<u64>,
     /// The last point that the copy reached, and when. An idle primary's time advances without a write.

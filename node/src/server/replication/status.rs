@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use strongroom_api::ports::replication::{DrConnection, DrMode, DrPeer, DrState, DrStatus};
 
 use super::{
+    links::Uplink,
     position::Position,
     state_change::served,
     wire::{Addresses, HEARTBEAT},
@@ -87,6 +88,8 @@ pub(super) async fn of(running: &Running, served: &Served) -> Result<DrStatus, S
         status.state = DrState::Running;
         return Ok(status);
     }
+    // Before the position, which must be at least as new as the state that is reported.
+    let link = running.links.primary().clone();
     let position = Position::load(&running.raft).await?;
     if let Some(position) = &position {
         status.promotable = true;
@@ -98,7 +101,7 @@ pub(super) async fn of(running: &Running, served: &Served) -> Result<DrStatus, S
     }
     "idle".clone_into(&mut status.connection_state);
     if let Some(upstream) = &state.upstream {
-        add_primary(&mut status, running, upstream, position.as_ref());
+        add_primary(&mut status, link, upstream, position.as_ref());
     }
     Ok(status)
 }
@@ -147,11 +150,11 @@ fn add_secondaries(status: &mut DrStatus, running: &Running, authority: &Authori
 
 fn add_primary(
     status: &mut DrStatus,
-    running: &Running,
+    link: Uplink,
     upstream: &Upstream,
     position: Option<&Position>,
 ) {
-    let (link, now) = (running.links.primary().clone(), clock::now_ms());
+    let now = clock::now_ms();
     let mut peer = peer(link.node, link.is_connected, link.heard_ms);
     let is_connected = peer.connection_status == DrConnection::Connected;
     status.lag_ms = match (&link.reached, position) {
