@@ -4,7 +4,7 @@
 //!
 //! Invariants
 //! - A directory is on record before a snapshot is written there, so its files count after the schedule is changed or deleted.
-//! - A directory that is missing or was replaced is unknown, not empty. The exception is [`REPLACED`], unless it is on another volume.
+//! - A directory that is missing or was replaced is unknown, not empty. The exception is [`REPLACED`], unless it is a link or a mount point.
 //! - The needs are read from the file itself, once for each version of it.
 //! - At most one thread reads, however often it is asked and however long a disk hangs.
 
@@ -145,9 +145,9 @@ impl Location {
 
     fn files(&self, data_dir: &Path) -> io::Result<Vec<PathBuf>> {
         let dir = Path::new(&self.path_prefix);
-        // An unmounted volume leaves its mount point or symbolic link behind.
         let is_absent = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
-        if dir == data_dir.join(REPLACED) && dir.symlink_metadata().is_err_and(is_absent) {
+        let is_own = self.inode.is_none() && dir == data_dir.join(REPLACED);
+        if is_own && dir.symlink_metadata().is_err_and(is_absent) {
             return Ok(Vec::new());
         }
         let inode = dir.metadata().ok().map(|meta| meta.ino());
@@ -171,11 +171,11 @@ pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
         BTreeSet::new()
     });
     let dir = Path::new(&schedule.path_prefix);
-    let meta = dir.metadata()?;
+    let inode = dir.metadata()?.ino();
     // This folder has another inode after it was deleted and created again.
-    let is_own = dir == data_dir.join(REPLACED) && meta.dev() == data_dir.metadata()?.dev();
+    let is_own = dir == data_dir.join(REPLACED) && is_plain_directory(dir);
     let location = Location {
-        inode: (!is_own).then(|| meta.ino()),
+        inode: (!is_own).then_some(inode),
         ..Location::of(schedule)
     };
     if locations.contains(&location) {
@@ -193,6 +193,16 @@ fn load(data_dir: &Path) -> io::Result<BTreeSet<Location>> {
         Ok(Some(json)) => serde_json::from_slice(&json).map_err(|error| about(&name, &error)),
         Err(error) => Err(about(&name, &error)),
     }
+}
+
+/// Whether it is known to be neither a symbolic link nor a mount point, so that its files cannot outlive it.
+fn is_plain_directory(dir: &Path) -> bool {
+    use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+    let mount = StatxAttributes::MOUNT_ROOT;
+    let is_unmounted = statx(CWD, dir, AtFlags::empty(), StatxFlags::empty()).is_ok_and(|it| {
+        it.stx_attributes_mask.contains(mount) && !it.stx_attributes.contains(mount)
+    });
+    is_unmounted && dir.symlink_metadata().is_ok_and(|meta| meta.is_dir())
 }
 
 fn about(path: &str, error: &dyn std::error::Error) -> io::Error {
@@ -311,5 +321,16 @@ mod tests {
         assert_eq!(count(), Some(1));
         remove("scheduled", "third");
         assert_eq!(count(), None);
+    }
+
+    #[test]
+    fn deleting_a_link_does_not_release_the_files_behind_it() {
+        let temporary = tempfile::tempdir().unwrap();
+        let data = temporary.path();
+        fs::create_dir(data.join("elsewhere")).unwrap();
+        std::os::unix::fs::symlink(data.join("elsewhere"), data.join(REPLACED)).unwrap();
+        write_snapshot(data, REPLACED);
+        fs::remove_file(data.join(REPLACED)).unwrap();
+        assert!(scan(data, &load(data).unwrap(), &mut HashMap::new()).is_err());
     }
 }
