@@ -85,7 +85,7 @@ pub(super) fn hello(
     }
 }
 
-/// Tries all addresses at once; only the leader welcomes or refuses, except the report of a promotion.
+/// Tries all addresses at once; only the leader welcomes or refuses, except a probe and the report of a promotion.
 pub(super) async fn dial(
     upstream: &Upstream,
     hello: &Hello,

@@ -181,19 +181,19 @@ impl Following<'_> {
 
     /// Acknowledges the last message, and returns the next one.
     async fn next(&self, connection: &mut Connection, index: u64) -> Result<Down, Stop> {
+        self.running.links.primary().waiting_since_ms = Some(clock::now_ms());
         loop {
             dial::check_seal(self.running, self.has_hsm)?;
-            self.running.links.primary().waiting_since_ms = Some(clock::now_ms());
             // What has arrived may say why the primary has closed the connection.
             let sent = wire::send(connection, Ack { index }, SILENCE).await;
             let message = dial::receive(connection, SILENCE).await?;
             let mut link = self.running.links.primary();
             (link.is_connected, link.heard_ms) = (sent.is_ok(), clock::now_ms());
-            link.waiting_since_ms = None;
             if let Down::Keys(keys) = &message {
                 link.is_demoted = keys.is_demoted;
             }
             if !matches!(message, Down::Busy(_)) {
+                link.waiting_since_ms = None;
                 return Ok(message);
             }
         }

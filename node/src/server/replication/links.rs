@@ -63,7 +63,7 @@ pub(super) struct Uplink {
     pub(super) is_demoted: bool,
     /// As [`Downlink::heard_ms`].
     pub(super) heard_ms: u64,
-    /// Since when this cluster has been waiting for a message. `None`: it is processing one.
+    /// Since when this cluster has been waiting for changes or keys. `None`: it is storing some.
     pub(super) waiting_since_ms: Option<u64>,
     /// The rows so far of a full copy in progress.
     pub(super) copied_rows: Option<u64>,

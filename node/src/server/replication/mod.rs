@@ -12,6 +12,7 @@ mod activation;
 mod apply;
 mod credentials;
 mod dial;
+mod drain;
 mod follow;
 mod full_copy;
 mod lag;

@@ -1,15 +1,11 @@
 //! Makes a secondary serve clients: as the primary, or without replication.
 
-use std::time::{Duration, Instant};
-
 use strongroom_api::ports::{ClusterError, replication::DrMode};
 
 use super::{
-    links::Uplink,
     operations::{Operation, authority_at, require},
     position::Position,
     takeover::RETRY_PERIOD_MS,
-    wire::HEARTBEAT,
 };
 use crate::{
     clock,
@@ -19,49 +15,7 @@ use crate::{
     },
 };
 
-/// How long a promotion waits for the last changes.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(50);
-
-/// Whether changes that the primary had at `began_ms` may still arrive. The news of a demotion can be queued behind them.
-fn has_backlog(link: &Uplink, began_ms: u64, now_ms: u64) -> bool {
-    let reached = link.reached.as_ref();
-    let is_current = reached.is_some_and(|(point, at_ms)| point.time_ms.min(*at_ms) > began_ms);
-    let is_silent = link.waiting_since_ms.is_some_and(|since_ms| {
-        Duration::from_millis(now_ms.saturating_sub(since_ms.max(began_ms))) >= 2 * HEARTBEAT
-    });
-    !is_current && !is_silent && link.copied_rows.is_none()
-}
-
 impl Operation<'_> {
-    /// The position, after a wait for the changes that a connected primary is still sending.
-    async fn drained_position(&self, force: bool) -> Result<Position, ClusterError> {
-        let until = self.deadline.min(Instant::now() + PATIENCE);
-        let began_ms = clock::now_ms();
-        loop {
-            let position = Position::load(&self.running.raft)
-                .await
-                .map_err(ClusterError::Unavailable)?;
-            let why =
-                "this secondary has no complete copy of the data yet, so it cannot be promoted";
-            let position = position.ok_or_else(|| ClusterError::Refused(why.to_owned()))?;
-            let link = self.running.links.primary().clone();
-            let is_late = Instant::now() >= until;
-            let is_settled = is_late || !has_backlog(&link, began_ms, clock::now_ms());
-            if force
-                || position.point.is_final
-                || !link.is_connected
-                || (is_settled && !link.is_demoted)
-            {
-                return Ok(position);
-            } else if is_late {
-                let why = "the demoted primary's last changes are still being received; try again, or set force=true to lose them";
-                return Err(ClusterError::Refused(why.to_owned()));
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
     pub(crate) async fn promote(
         &self,
         cluster_addr: &str,
@@ -100,7 +54,7 @@ impl Operation<'_> {
             return Ok(Vec::new());
         }
         Ok(vec![format!(
-            "the former primary was not demoted first: its writes and revocations after its log index {} are lost, and it may serve \
+            "the former primary was not demoted, or could not be reached: its writes and revocations after its log index {} are lost, and it may serve \
              clients until this cluster reaches it",
             point.index
         )])
@@ -117,42 +71,5 @@ impl Operation<'_> {
         let warning = "this cluster now expires leases and rotates credentials by itself; if its primary still runs, both change the same \
             external systems";
         Ok(vec![warning.to_owned()])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::server::replication::wire::Point;
-
-    const BEGAN: u64 = 100_000;
-
-    fn link(time_ms: u64, at_ms: u64, waiting_since_ms: Option<u64>) -> Uplink {
-        let point = Point {
-            time_ms,
-            ..Point::default()
-        };
-        Uplink {
-            reached: Some((point, at_ms)),
-            heard_ms: at_ms,
-            waiting_since_ms,
-            ..Uplink::default()
-        }
-    }
-
-    #[test]
-    fn a_promotion_waits_for_queued_changes() {
-        for (case, link, waits) in [
-            ("an old message", link(BEGAN - 1, BEGAN + 10, None), true),
-            ("a slow write", link(BEGAN - 1, BEGAN - 1, None), true),
-            ("a clock ahead", link(BEGAN + 900, BEGAN - 1, None), true),
-            ("a new message", link(BEGAN + 1, BEGAN + 10, None), false),
-            ("a pause", link(1, 1, Some(BEGAN + 4000)), true),
-            ("a partition", link(1, 1, Some(BEGAN + 3000)), false),
-        ] {
-            assert_eq!(has_backlog(&link, BEGAN, BEGAN + 5000), waits, "{case}");
-        }
-        // This node may have been frozen, with messages in its socket.
-        assert!(has_backlog(&link(1, 1, Some(1)), BEGAN, BEGAN + 10));
     }
 }

@@ -77,27 +77,28 @@ pub(super) async fn serve(shared: Arc<Shared>, running: Arc<Running>, stream: Pe
         return;
     };
     // Any node takes the report of a promotion: the address that the promoted cluster has may not be the leader's.
-    let last =
-        if running.raft.role().is_ready_leader || hello.purpose == i32::from(Purpose::Promoted) {
-            match Box::pin(respond(
-                &shared,
-                &running,
-                &certificate,
-                &hello,
-                &mut connection,
-            ))
-            .await
-            {
-                Ok(Some(welcome)) => Down::Welcome(welcome),
-                Ok(None) => return,
-                Err(stop) => {
-                    tracing::debug!(why = stop.why(), "a secondary's request failed");
-                    stop.into()
-                }
+    // A probe must get its response during an election too.
+    let for_any_node = [Purpose::Promoted, Purpose::Probe].map(i32::from);
+    let last = if running.raft.role().is_ready_leader || for_any_node.contains(&hello.purpose) {
+        match Box::pin(respond(
+            &shared,
+            &running,
+            &certificate,
+            &hello,
+            &mut connection,
+        ))
+        .await
+        {
+            Ok(Some(welcome)) => Down::Welcome(welcome),
+            Ok(None) => return,
+            Err(stop) => {
+                tracing::debug!(why = stop.why(), "a secondary's request failed");
+                stop.into()
             }
-        } else {
-            Down::NotLeader(true)
-        };
+        }
+    } else {
+        Down::NotLeader(true)
+    };
     // The secondary reports the failure.
     let _ = wire::send(&mut connection, DownMessage::from(last), STEP).await;
 }
@@ -128,7 +129,8 @@ async fn respond(
         return Err(Stop::Refused(USED.to_owned()));
     }
     let is_weaker = has_hsm(&running.bundle.load().config) && !hello.has_hsm;
-    if purpose != Purpose::Promoted && is_weaker && !known.allow_without_hsm {
+    let wants_data = matches!(purpose, Purpose::Activate | Purpose::Replicate);
+    if wants_data && is_weaker && !known.allow_without_hsm {
         let why = "the primary's keys are in an HSM, and this cluster's are not; use an activation token with allow_without_hsm=true";
         return Err(Stop::Refused(why.to_owned()));
     }
@@ -143,6 +145,12 @@ async fn respond(
         Purpose::Activate => {}
         // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
         Purpose::Promoted => takeover::report(shared, running, hello.epoch, deadline).await?,
+        Purpose::Probe => {
+            return Ok(Some(Welcome {
+                is_demoted: state.is_secondary(),
+                ..Welcome::default()
+            }));
+        }
         Purpose::Replicate => {
             replicate(shared, running, (id, certificate), hello, connection).await?;
             return Ok(None);
@@ -226,6 +234,7 @@ async fn replicate(
         node: Some(own_addresses(shared)),
         is_full_copy: after.is_none(),
         has_diverged: relation == Relation::Diverged,
+        ..Welcome::default()
     });
     wire::send(connection, DownMessage::from(welcome), STEP).await?;
     // It disconnects instead if it has to save its data first.

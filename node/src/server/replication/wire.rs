@@ -39,6 +39,8 @@ pub(super) enum Purpose {
     Activate = 1,
     /// To report its promotion.
     Promoted = 2,
+    /// To ask whether the primary is demoted.
+    Probe = 3,
 }
 
 /// A point in a primary's history.
@@ -106,6 +108,9 @@ pub(super) struct Welcome {
     /// The secondary may have data that the primary lacks.
     #[prost(bool, tag = "3")]
     pub(super) has_diverged: bool,
+    /// The response to [`Purpose::Probe`].
+    #[prost(bool, tag = "4")]
+    pub(super) is_demoted: bool,
 }
 
 /// What a secondary takes over besides values. It is at least as new as the values that follow it.

@@ -9,7 +9,7 @@ use strongroom_jepsen_tests::{
     machine::wait_for,
 };
 
-use super::{assert_no_panics, call, ok, replaced, status};
+use super::{assert_no_panics, call, ok, rejected, replaced, status};
 use crate::BINARY;
 
 #[test]
@@ -109,8 +109,20 @@ fn a_secondary_that_migrates_away_from_its_hsm_gets_no_more_changes() {
     });
     write(&root, "kv/a", "after");
 
-    sites.promote(&operator);
-    let value = read(&sites.primary.client(1), "kv/a");
+    // The stream is down, so only the promotion's own request can learn of the demotion.
+    ok(call(&root, "primary/demote", &json!({})));
+    let client = anonymous.with_token(&operator);
+    let response = call(&client, "secondary/promote", &json!({}));
+    let refusal = rejected("a promotion without force", response);
+    for part in ["has changes that this cluster lacks", "allow_without_hsm"] {
+        assert!(refusal.contains(part), "{refusal}");
+    }
+    ok(call(
+        &client,
+        "secondary/promote",
+        &json!({ "force": true }),
+    ));
+    let value = read(&sites.secondary.client(1), "kv/a");
     assert_eq!(value.as_deref(), Some("before"));
     assert_no_panics(&sites);
 }
