@@ -12,7 +12,7 @@ use super::{
     links::Uplink,
     operations::Operation,
     position::Position,
-    wire::{HEARTBEAT, Purpose},
+    wire::{HEARTBEAT, Point, Purpose},
 };
 use crate::clock;
 
@@ -20,10 +20,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(PartialEq)]
 enum Primary {
     Serving,
-    Demoted,
+    Demoted(Point),
     Unreachable,
 }
 
@@ -44,15 +44,22 @@ impl Operation<'_> {
         };
         let (shared, running) = (self.shared, &self.running);
         let hello = dial::hello(shared, running, upstream, Purpose::Probe, state.epoch);
-        let response = Box::pin(dial::dial(upstream, &hello));
+        // One failure is not enough: the primary may be restarting.
+        let response = Box::pin(async {
+            loop {
+                match dial::dial(upstream, &hello).await {
+                    Ok((_, welcome)) => return welcome.demotion,
+                    Err(_) => tokio::time::sleep(PAUSE).await,
+                }
+            }
+        });
         match tokio::time::timeout(PROBE_TIMEOUT, response).await {
-            Ok(Ok((_, welcome))) if welcome.is_demoted => Primary::Demoted,
-            Ok(Ok(_)) => Primary::Serving,
-            Ok(Err(_)) | Err(_) => Primary::Unreachable,
+            Ok(demotion) => demotion.map_or(Primary::Serving, Primary::Demoted),
+            Err(_elapsed) => Primary::Unreachable,
         }
     }
 
-    /// The position, once nothing more can be expected from the primary.
+    /// The position, once nothing more can be expected from the primary. It is final only if no write is known to be lost.
     pub(super) async fn drained_position(&self, force: bool) -> Result<Position, ClusterError> {
         let until = self.deadline.min(Instant::now() + TIMEOUT);
         let began_ms = clock::now_ms();
@@ -63,20 +70,32 @@ impl Operation<'_> {
                 .map_err(ClusterError::Unavailable)?;
             let why =
                 "this secondary has no complete copy of the data yet, so it cannot be promoted";
-            let position = position.ok_or_else(|| ClusterError::Refused(why.to_owned()))?;
-            if force || position.point.is_final {
+            let mut position = position.ok_or_else(|| ClusterError::Refused(why.to_owned()))?;
+            if force || position.is_own {
                 return Ok(position);
             }
             if primary == Primary::Unreachable {
                 primary = self.probe().await;
             }
             let link = self.running.links.primary().clone();
-            let why = match primary {
-                Primary::Demoted => "the demoted primary has changes that this cluster lacks",
-                Primary::Unreachable if is_receiving(&link, began_ms, clock::now_ms()) => {
+            let point = &mut position.point;
+            // A final point may be that of an earlier demotion, which the primary has undone since.
+            let why = match &primary {
+                Primary::Serving => {
+                    point.is_final = false;
+                    return Ok(position);
+                }
+                Primary::Demoted(end)
+                    if (&end.timeline, end.index) != (&point.timeline, point.index) =>
+                {
+                    "the demoted primary has changes that this cluster lacks"
+                }
+                Primary::Unreachable
+                    if !point.is_final && is_receiving(&link, began_ms, clock::now_ms()) =>
+                {
                     "the primary's changes are still being received"
                 }
-                Primary::Serving | Primary::Unreachable => return Ok(position),
+                Primary::Demoted(_) | Primary::Unreachable => return Ok(position),
             };
             if Instant::now() >= until {
                 let cause = match link.error.as_str() {

@@ -9,7 +9,10 @@ use strongroom_raft::{Expect, Op, Raft};
 use strongroom_seal::barrier::core_key;
 
 use super::wire::Point;
-use crate::{clock, server::keys::rows::failed};
+use crate::{
+    clock,
+    server::keys::{replication::ReplicationState, rows::failed},
+};
 
 const PATH: &str = "core/replication-position";
 /// How many log entries are searched for the last change before a point.
@@ -73,6 +76,20 @@ impl Position {
             key: key(),
             expect: Expect::ModIndex(self.written_at),
         }
+    }
+}
+
+/// The end of this cluster's own history. `None`: it is not demoted.
+pub(super) async fn demotion(
+    raft: &Raft,
+    state: &ReplicationState,
+) -> Result<Option<Position>, String> {
+    if !state.is_secondary() {
+        return Ok(None);
+    }
+    match Position::load(raft).await? {
+        Some(position) if position.is_own => Ok(Some(position)),
+        Some(_) | None => Err("the cluster has another primary".to_owned()),
     }
 }
 

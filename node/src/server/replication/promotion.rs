@@ -47,12 +47,12 @@ impl Operation<'_> {
         })
         .await?;
         tracing::warn!("this cluster was promoted to the DR primary");
+        if before.point.is_final {
+            return Ok(Vec::new());
+        }
         // More changes may have been stored before the promotion. A failed read must not suppress the warning.
         let latest = Position::load(&self.running.raft).await;
         let point = latest.ok().flatten().unwrap_or(before).point;
-        if point.is_final {
-            return Ok(Vec::new());
-        }
         Ok(vec![format!(
             "the former primary was not demoted, or could not be reached: its writes and revocations after its log index {} are lost, and it may serve \
              clients until this cluster reaches it",

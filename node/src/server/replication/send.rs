@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 
 use super::{
     dial,
-    position::Position,
+    position::{self, Position},
     primary_keys,
     rows::{Layers, LocalKeys, OpenError, key_of, size_of},
     source::known,
@@ -136,18 +136,11 @@ impl<'s> Sender<'s> {
         let state = self.served.keys.replication();
         known(&state, self.certificate)?;
         dial::check_seal(self.running, self.has_hsm)?;
-        let demotion = match state.is_secondary() {
-            true => Position::load(raft)
-                .await?
-                .filter(|position| position.is_own),
-            false => None,
-        };
+        let demotion = position::demotion(raft, &state).await;
         if !self.served.is_on(&raft.state()) || raft.state().timeline() != self.timeline {
             return Err("a restore has replaced the data".into());
-        } else if state.is_secondary() && demotion.is_none() {
-            return Err("the cluster has another primary".into());
         }
-        Ok(demotion)
+        Ok(demotion?)
     }
 
     async fn current_keys(&self) -> Result<Sent, Stop> {

@@ -146,8 +146,9 @@ async fn respond(
         // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
         Purpose::Promoted => takeover::report(shared, running, hello.epoch, deadline).await?,
         Purpose::Probe => {
+            let demotion = position::demotion(&running.raft, &state).await?;
             return Ok(Some(Welcome {
-                is_demoted: state.is_secondary(),
+                demotion: demotion.map(|position| position.point),
                 ..Welcome::default()
             }));
         }

@@ -108,9 +108,9 @@ pub(super) struct Welcome {
     /// The secondary may have data that the primary lacks.
     #[prost(bool, tag = "3")]
     pub(super) has_diverged: bool,
-    /// The response to [`Purpose::Probe`].
-    #[prost(bool, tag = "4")]
-    pub(super) is_demoted: bool,
+    /// The response to [`Purpose::Probe`]: where the primary's history ends. `None`: it serves clients.
+    #[prost(message, optional, tag = "4")]
+    pub(super) demotion: Option<Point>,
 }
 
 /// What a secondary takes over besides values. It is at least as new as the values that follow it.

@@ -85,6 +85,40 @@ fn a_former_primary_at_a_later_epoch_stays_unconfirmed_while_it_serves() {
 }
 
 #[test]
+fn a_promotion_does_not_rely_on_an_earlier_demotion() {
+    let mut sites = Sites::start(1, BINARY);
+    let (root, none) = (sites.primary.client(1), json!({}));
+    sites.primary.mount_kv("kv", false);
+    let operator = dr::batch_token(&sites.primary);
+    sites.replicate();
+    sites.demote_and_drain();
+
+    assert!(sites.secondary.terminate(1).success());
+    let demoted = sites.primary.anonymous(1).with_token(&operator);
+    ok(call(&demoted, "secondary/promote", &none));
+    write(&root, "kv/a", "between the demotions");
+    ok(call(&root, "primary/demote", &none));
+
+    // While the primary is down, the secondary cannot learn of the second demotion.
+    assert!(sites.primary.terminate(1).success());
+    sites.secondary.start_node(1);
+    dr::wait_status(&sites.secondary, "a failed connection", |status| {
+        status["drained"] == true && status["last_error"] != ""
+    });
+    sites.primary.start_node(1);
+    dr::wait_healthy(&sites.primary);
+
+    let client = sites.secondary.anonymous(1).with_token(&operator);
+    wait_for("the promotion", TIMEOUT, || {
+        let response = call(&client, "secondary/promote", &none);
+        (!response.text().contains("try again")).then(|| ok(response))
+    });
+    let value = read(&sites.secondary.client(1), "kv/a");
+    assert_eq!(value.as_deref(), Some("between the demotions"));
+    assert_no_panics(&sites);
+}
+
+#[test]
 fn a_secondary_that_migrates_away_from_its_hsm_gets_no_more_changes() {
     let mut sites = Sites::start(1, BINARY);
     let root = sites.primary.client(1);
