@@ -19,7 +19,7 @@ const FORMAT: u32 = 1;
 /// The format that has a `level`.
 const FORMAT_WITH_LEVEL: u32 = 2;
 /// The feature levels whose keys and envelopes this build understands.
-pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=2;
+pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=3;
 /// Seals that a cluster can have at once.
 pub const MAX_SEALS: usize = 3;
 /// Bounds of what a peer may send.

@@ -4,7 +4,7 @@
 //! versions can share a cluster, and can be rolled back, until an operator raises the level.
 //!
 //! Invariants
-//! - Level 1 is exactly what version 0.1.0 reads and writes.
+//! - Level 1 is exactly what version 0.1.0 reads and writes, and level 2 what version 0.2.0 does.
 //! - A feature's level never changes once it is released.
 
 use crate::Failure;
@@ -12,7 +12,7 @@ use crate::Failure;
 /// The lowest level that this build can run at.
 pub const MIN_LEVEL: u32 = 1;
 /// The highest level that this build can run at. A new cluster starts there.
-pub const MAX_LEVEL: u32 = 2;
+pub const MAX_LEVEL: u32 = 3;
 
 /// A change to what is stored or sent that an older version does not understand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +43,12 @@ pub enum Feature {
     ContinuousBackup,
     /// The keyring holds the state of DR replication, and a secondary stores its position.
     Replication,
+    /// Snapshot schedules and backups record which cluster owns their files, and what a restore has made history.
+    BackupRetention,
+    /// A DR primary proves to a secondary that it has the same data, and a superseded cluster records when it has caught up.
+    ReplicationGuards,
+    /// A stored copy of a response has the seal wrap of the mount that produced it.
+    SealWrappedResponses,
 }
 
 impl Feature {
@@ -62,6 +68,7 @@ impl Feature {
             | Self::SubgroupRows
             | Self::ContinuousBackup
             | Self::Replication => 2,
+            Self::BackupRetention | Self::ReplicationGuards | Self::SealWrappedResponses => 3,
         }
     }
 
@@ -78,6 +85,9 @@ impl Feature {
             Self::SubgroupRows => "storing subgroups as rows",
             Self::ContinuousBackup => "continuous backup",
             Self::Replication => "DR replication",
+            Self::BackupRetention => "recording the ownership of backups",
+            Self::ReplicationGuards => "this DR safeguard",
+            Self::SealWrappedResponses => "seal-wrapping stored responses",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

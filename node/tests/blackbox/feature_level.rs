@@ -10,6 +10,7 @@ use strongroom_jepsen_tests::{
     cluster::{read, write},
     machine::wait_for,
 };
+use strongroom_kit::feature::MAX_LEVEL;
 
 use crate::{
     BINARY,
@@ -90,7 +91,7 @@ fn the_level_rises_only_on_request_and_with_every_member() {
     let before = status(&cluster, follower);
     assert_eq!(
         (&before["active"], &before["possible"]),
-        (&json!(1), &json!(2))
+        (&json!(1), &json!(MAX_LEVEL))
     );
     assert_eq!(identity(&cluster, follower)["version"], 1);
     assert_eq!(metric(&cluster, follower), 1.0);
@@ -134,8 +135,8 @@ fn the_level_rises_only_on_request_and_with_every_member() {
     assert_eq!(finalized.stderr, "");
     assert!(finalized.all().contains("The upgrade is finalized."));
     for node in 1..=3 {
-        assert_eq!(identity(&cluster, node)["feature_level"], 2);
-        assert_eq!(metric(&cluster, node), 2.0);
+        assert_eq!(identity(&cluster, node)["feature_level"], MAX_LEVEL);
+        assert_eq!(metric(&cluster, node), f64::from(MAX_LEVEL));
     }
     let _ = cluster.strongroom(follower, &finalize).ok();
     let lowered = cluster.client(leader).put(PATH, &json!({ "level": 1 }));
@@ -153,8 +154,8 @@ fn the_level_rises_only_on_request_and_with_every_member() {
     for node in 1..=new {
         cluster.start_node(node);
     }
-    wait_for_level(&cluster, new, 2.0);
-    assert_eq!(identity(&cluster, new)["feature_level"], 2);
+    wait_for_level(&cluster, new, f64::from(MAX_LEVEL));
+    assert_eq!(identity(&cluster, new)["feature_level"], MAX_LEVEL);
     assert_eq!(read(&cluster.client(new), "kv/a").as_deref(), Some("1"));
     cluster.assert_no_panics();
 }
@@ -169,7 +170,7 @@ fn a_restore_brings_the_level_of_its_snapshot() {
 
     let _ = snapshot(&cluster, "restore", "one.snap").ok();
     wait_for_level(&cluster, 3, 1.0);
-    assert_eq!(identity(&cluster, 1)["feature_level"], 2);
+    assert_eq!(identity(&cluster, 1)["feature_level"], MAX_LEVEL);
 
     let follower = cluster.follower();
     cluster.kill9(follower);
@@ -184,7 +185,7 @@ fn a_restore_brings_the_level_of_its_snapshot() {
         (status(&cluster, cluster.leader())["can_finalize"] == true).then_some(())
     });
     let _ = snapshot(&cluster, "restore", "two.snap").ok();
-    wait_for_level(&cluster, 3, 2.0);
+    wait_for_level(&cluster, 3, f64::from(MAX_LEVEL));
     assert_eq!(
         read(&cluster.client(follower), "kv/a").as_deref(),
         Some("2")

@@ -10,7 +10,7 @@ use std::{ops::RangeInclusive, path::Path};
 use crate::disk::identity::{IdentityError, OnDisk};
 
 /// The feature levels whose log entries, state and messages this build understands.
-pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=2;
+pub const FEATURE_LEVELS: RangeInclusive<u32> = 1..=3;
 
 /// Durably records that data directory `dir` may hold data of feature level `level`. Returns the level on record, which may be higher.
 ///
