@@ -124,7 +124,7 @@ pub struct DrStatus {
     pub known_primary_cluster_addrs: Vec<String>,
     /// The primary of a secondary.
     pub primaries: Vec<DrPeer>,
-    /// Whether a secondary has a complete copy of the data, so that it can be promoted.
+    /// Whether a secondary has a complete copy of the data and is not superseded, so that it can be promoted.
     pub promotable: bool,
     /// Whether a secondary has every write of a primary that was demoted, so that a promotion loses nothing.
     pub drained: bool,
@@ -132,7 +132,7 @@ pub struct DrStatus {
     pub lag_ms: u64,
     /// The number of records that a secondary has received of a full copy in progress.
     pub synced_records: u64,
-    /// Whether this cluster was demoted because one of its secondaries was promoted, or has learned of that since its demotion.
+    /// Whether another cluster has taken over as the primary, and this cluster does not have its data yet.
     pub superseded: bool,
     /// Whether this cluster was promoted and its former primary has not confirmed that it has stopped serving.
     pub former_primary_unconfirmed: bool,

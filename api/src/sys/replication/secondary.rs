@@ -77,7 +77,7 @@ struct PromoteRequest {
     _token: Secret,
     /// The address that secondaries connect to after the promotion. Defaults to the `cluster_addr` of every node.
     primary_cluster_addr: String,
-    /// Whether to promote even if a demoted primary has writes that this cluster lacks, or another cluster has already been promoted.
+    /// Whether to promote without waiting for the primary's last writes, and even if another cluster has already been promoted.
     force: bool,
 }
 

@@ -21,7 +21,8 @@ pub(crate) struct ReplicationState {
     pub(crate) set_id: String,
     /// 1 for the first primary; each promotion raises it.
     pub(crate) epoch: u64,
-    /// The epoch of a promotion that this cluster or its primary has heard of and not followed; 0: none.
+    /// The epoch of a promotion that this cluster or its primary has heard of and not followed; 0: none. On a primary that has stepped
+    /// aside for a promotion that it has not heard of yet, its own epoch.
     pub(crate) superseded_by: u64,
     /// Of a primary, and of a demoted one until it gets a primary.
     pub(crate) authority: Option<Authority>,

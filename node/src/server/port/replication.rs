@@ -1,6 +1,6 @@
 //! The API's port for DR replication.
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use async_trait::async_trait;
 use strongroom_api::ports::{
@@ -90,10 +90,14 @@ impl DrReplication for NodePort {
         force: bool,
         deadline: Instant,
     ) -> Result<Vec<String>, ClusterError> {
-        self.operation(deadline)
-            .await?
-            .promote(cluster_addr, force)
-            .await
+        let (shared, cluster_addr) = (Arc::clone(&self.0), cluster_addr.to_owned());
+        // It outlives a client that disconnects, because the primary may already have stepped aside.
+        let promotion = tokio::spawn(async move {
+            let operation = Operation::begin(&shared, deadline).await?;
+            Box::pin(operation.promote(&cluster_addr, force)).await
+        });
+        let failed = |error: tokio::task::JoinError| ClusterError::Failed(error.to_string());
+        promotion.await.map_err(failed)?
     }
 
     async fn disable_secondary(&self, deadline: Instant) -> Result<Vec<String>, ClusterError> {

@@ -144,7 +144,17 @@ impl Operation<'_> {
             ops = vec![position.unchanged(), put.map_err(ClusterError::Failed)?];
         }
         self.change(DrMode::Secondary, |state, _| {
+            let primary = state
+                .upstream
+                .as_ref()
+                .map(|it| (&it.primary_id, state.epoch));
+            let is_same = primary == Some((&token.upstream.primary_id, token.epoch));
+            // The new primary's keys clear it, and are stored only with data that belongs to its history.
+            let superseded_by = state
+                .superseded_by
+                .max(if is_same { 0 } else { token.epoch });
             *state = ReplicationState {
+                superseded_by,
                 mode: DrMode::Secondary,
                 set_id: token.set_id.clone(),
                 epoch: token.epoch,

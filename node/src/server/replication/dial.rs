@@ -1,6 +1,12 @@
 //! Connects to the leader of a primary.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rustls::ClientConfig;
@@ -90,12 +96,21 @@ pub(super) async fn dial(
     upstream: &Upstream,
     hello: &Hello,
 ) -> Result<(Connection, Welcome), Stop> {
+    dial_observed(upstream, hello, &AtomicBool::new(false)).await
+}
+
+/// As [`dial`]. Sets `has_connected` as soon as a node of the primary has authenticated itself.
+pub(super) async fn dial_observed(
+    upstream: &Upstream,
+    hello: &Hello,
+    has_connected: &AtomicBool,
+) -> Result<(Connection, Welcome), Stop> {
     let tls = credentials::client_tls(upstream).map_err(Stop::Refused)?;
     let mut attempts = FuturesUnordered::new();
     for address in upstream.addresses.iter().take(MAX_ADDRESSES) {
         let tls = Arc::clone(&tls);
         attempts.push(Box::pin(async move {
-            (address, greet(address, tls, hello).await)
+            (address, greet(address, tls, hello, has_connected).await)
         }));
     }
     let mut failures = Vec::new();
@@ -113,6 +128,7 @@ async fn greet(
     address: &str,
     tls: Arc<ClientConfig>,
     hello: &Hello,
+    has_connected: &AtomicBool,
 ) -> Result<(Connection, Welcome), Stop> {
     let connect = async {
         let tcp = TcpStream::connect(address).await.map_err(failed)?;
@@ -126,6 +142,7 @@ async fn greet(
     let stream = timeout(CONNECT_TIMEOUT, connect)
         .await
         .map_err(|_| "the connection timed out")??;
+    has_connected.store(true, Ordering::Relaxed);
     let mut connection = wire::framed(stream);
     wire::send(&mut connection, hello.clone(), CONNECT_TIMEOUT).await?;
     let Down::Welcome(welcome) = receive(&mut connection, WELCOME_TIMEOUT).await? else {

@@ -1,137 +1,154 @@
-//! A promotion's wait for the last changes of its primary.
+//! A promotion's wait for the last changes of its primary, which first steps aside if it serves clients.
 //!
-//! Invariant: without `force`, no change of a demoted primary that can be reached is lost. The primary is asked over a new connection,
-//! because the stream may be interrupted, or have the news of the demotion queued behind a backlog.
+//! [`verdict`](super::verdict) decides each step. If the wait fails after the primary has stepped aside, the primary is asked to resume.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use strongroom_api::ports::ClusterError;
+use strongroom_api::ports::{ClusterError, replication::DrMode};
+use strongroom_kit::Feature;
 
 use super::{
-    dial,
-    links::Uplink,
-    operations::Operation,
-    position::Position,
-    wire::{HEARTBEAT, Point, Purpose},
+    operations::{Operation, require},
+    position::{self, Position},
+    probe::{PAUSE, PROBE_TIMEOUT, Primary},
+    state_change::served,
+    verdict::{Obstacle, Situation, Step},
+    wire::{Point, Purpose},
 };
-use crate::clock;
+use crate::{
+    clock,
+    server::keys::{replication::ReplicationState, rows::failed},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-const PAUSE: Duration = Duration::from_millis(50);
-
-#[derive(PartialEq)]
-enum Primary {
-    Serving,
-    Demoted(Point),
-    Unreachable,
-}
-
-/// Whether changes may still arrive, as from the socket's buffer after the primary has crashed.
-fn is_receiving(link: &Uplink, began_ms: u64, now_ms: u64) -> bool {
-    // Not from before the request: this node may have been frozen.
-    let waited_ms = link
-        .waiting_since_ms
-        .map_or(0, |since_ms| now_ms.saturating_sub(since_ms.max(began_ms)));
-    link.is_connected && (link.is_demoted || Duration::from_millis(waited_ms) < 2 * HEARTBEAT)
-}
+/// Once the primary has been asked to step aside: its backlog may have taken [`TIMEOUT`] to build up.
+const DISPLACED_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Operation<'_> {
-    async fn probe(&self) -> Primary {
-        let state = self.served.keys.replication();
-        let Some(upstream) = &state.upstream else {
-            return Primary::Unreachable;
-        };
-        let (shared, running) = (self.shared, &self.running);
-        let hello = dial::hello(shared, running, upstream, Purpose::Probe, state.epoch);
-        // One failure is not enough: the primary may be restarting.
-        let response = Box::pin(async {
-            loop {
-                match dial::dial(upstream, &hello).await {
-                    Ok((_, welcome)) => return welcome.demotion,
-                    Err(_) => tokio::time::sleep(PAUSE).await,
-                }
-            }
-        });
-        match tokio::time::timeout(PROBE_TIMEOUT, response).await {
-            Ok(demotion) => demotion.map_or(Primary::Serving, Primary::Demoted),
-            Err(_elapsed) => Primary::Unreachable,
-        }
+    pub(super) async fn position(&self) -> Result<Position, ClusterError> {
+        let position = Position::load(&self.running.raft).await;
+        let why = "this secondary has no complete copy of the data yet, so it cannot be promoted";
+        position
+            .map_err(ClusterError::Unavailable)?
+            .ok_or_else(|| ClusterError::Refused(why.to_owned()))
     }
 
     /// The position, once nothing more can be expected from the primary. It is final only if no write is known to be lost.
-    pub(super) async fn drained_position(&self, force: bool) -> Result<Position, ClusterError> {
-        let until = self.deadline.min(Instant::now() + TIMEOUT);
+    pub(super) async fn drain(&self) -> Result<Point, ClusterError> {
         let began_ms = clock::now_ms();
-        let mut primary = Primary::Unreachable;
+        let mut until = self.end_of_wait(TIMEOUT);
+        let (mut primary, mut has_displaced) = (Primary::Unreachable, false);
         loop {
-            let position = Position::load(&self.running.raft)
-                .await
-                .map_err(ClusterError::Unavailable)?;
-            let why =
-                "this secondary has no complete copy of the data yet, so it cannot be promoted";
-            let mut position = position.ok_or_else(|| ClusterError::Refused(why.to_owned()))?;
-            if force || position.is_own {
-                return Ok(position);
+            let (state, point) = (self.state(until).await?, self.position().await?.point);
+            let response = self
+                .ask(&state, Purpose::Probe, &point, PROBE_TIMEOUT)
+                .await;
+            // A demoted primary that is restarting is waited for.
+            if !matches!(
+                (&primary, &response),
+                (Primary::Demoted(_), Primary::Unreachable)
+            ) {
+                primary = response;
             }
-            if primary == Primary::Unreachable {
-                primary = self.probe().await;
-            }
+            // Before the position, which must include what the link has stored.
             let link = self.running.links.primary().clone();
-            let point = &mut position.point;
-            // A final point may be that of an earlier demotion, which the primary has undone since.
-            let why = match &primary {
-                Primary::Serving => {
-                    point.is_final = false;
-                    return Ok(position);
-                }
-                Primary::Demoted(end)
-                    if (&end.timeline, end.index) != (&point.timeline, point.index) =>
-                {
-                    "the demoted primary has changes that this cluster lacks"
-                }
-                Primary::Unreachable
-                    if !point.is_final && is_receiving(&link, began_ms, clock::now_ms()) =>
-                {
-                    "the primary's changes are still being received"
-                }
-                Primary::Demoted(_) | Primary::Unreachable => return Ok(position),
+            let (state, position) = (self.state(until).await?, self.position().await?);
+            let situation = Situation {
+                primary: &primary,
+                position: &position.point,
+                link: &link,
+                is_superseded: position::is_superseded(&self.running.raft, &state, Some(&position)),
+                began_ms,
+                now_ms: clock::now_ms(),
             };
-            if Instant::now() >= until {
-                let cause = match link.error.as_str() {
-                    "" => String::new(),
-                    error => format!(" ({error})"),
-                };
-                return Err(ClusterError::Refused(format!(
-                    "{why}{cause}; try again, or set force=true to lose them"
-                )));
+            let point = &position.point;
+            let obstacle = match situation.next_step() {
+                Step::Promote => return Ok(position.point),
+                Step::Refuse(obstacle) => {
+                    return Err(ClusterError::Refused(obstacle.refusal("", "")));
+                }
+                Step::Wait(obstacle) => obstacle,
+                Step::Displace => {
+                    if !std::mem::replace(&mut has_displaced, true) {
+                        tracing::warn!("asking the DR primary to stop serving clients");
+                        until = self.end_of_wait(DISPLACED_TIMEOUT);
+                    }
+                    match self.ask(&state, Purpose::Promoted, point, TIMEOUT).await {
+                        Primary::Refusing(why) | Primary::Failing(why) => {
+                            Obstacle::PrimaryFailing(why)
+                        }
+                        // The next probe shows the result.
+                        Primary::Serving | Primary::Demoted(_) | Primary::Unreachable => {
+                            Obstacle::NotDrained
+                        }
+                    }
+                }
+            };
+            if Instant::now() < until {
+                tokio::time::sleep(PAUSE).await;
+            } else if has_displaced {
+                return self.restore_service(&obstacle, &link.error).await;
+            } else {
+                return Err(ClusterError::Refused(obstacle.refusal(&link.error, "")));
             }
-            tokio::time::sleep(PAUSE).await;
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_closed_or_silent_stream_is_not_waited_for() {
-        for (case, is_connected, is_demoted, waiting_since_ms, now_ms, waits) in [
-            ("closed", false, false, None, 10_000, false),
-            ("a slow write", true, false, None, 15_000, true),
-            ("between messages", true, false, Some(14_000), 15_000, true),
-            ("after a freeze", true, false, Some(1), 10_010, true),
-            ("a partition", true, false, Some(1), 13_000, false),
-            ("known to be demoted", true, true, Some(1), 13_000, true),
-        ] {
-            let link = Uplink {
-                is_connected,
-                is_demoted,
-                waiting_since_ms,
-                ..Uplink::default()
-            };
-            assert_eq!(is_receiving(&link, 10_000, now_ms), waits, "{case}");
+    /// Ends a wait that has failed after the primary was asked to step aside. `Ok`: the primary is lost, so this cluster takes over.
+    async fn restore_service(
+        &self,
+        obstacle: &Obstacle,
+        last_error: &str,
+    ) -> Result<Point, ClusterError> {
+        let state = self.state(self.deadline).await?;
+        let point = self.position().await?.point;
+        let level = self.running.bundle.load().config.level();
+        if level >= Feature::ReplicationGuards.level() {
+            // The probe shows the result.
+            let _ = self.ask(&state, Purpose::Resume, &point, TIMEOUT).await;
         }
+        let service = match self
+            .ask(&state, Purpose::Probe, &point, PROBE_TIMEOUT)
+            .await
+        {
+            Primary::Unreachable => {
+                return Ok(Point {
+                    is_final: false,
+                    ..point
+                });
+            }
+            Primary::Serving | Primary::Refusing(_) => ". The primary serves clients",
+            Primary::Demoted(_) | Primary::Failing(_) => {
+                ". The primary was asked to step aside, so neither cluster may be serving clients. To undo that without a loss, \
+                 promote the former primary with force=true"
+            }
+        };
+        Err(ClusterError::Refused(obstacle.refusal(last_error, service)))
+    }
+
+    /// Leaves half of the request's time for what follows the wait.
+    pub(super) fn end_of_wait(&self, limit: Duration) -> Instant {
+        let now = Instant::now();
+        now + limit.min(self.deadline.saturating_duration_since(now) / 2)
+    }
+
+    /// The current state, while this node leads a secondary. Waits `until` then for the keys of a full copy that has just ended.
+    async fn state(&self, until: Instant) -> Result<Arc<ReplicationState>, ClusterError> {
+        let leads = || self.running.raft.role().is_ready_leader;
+        while leads() && self.running.served().is_none() && Instant::now() < until {
+            tokio::time::sleep(PAUSE).await;
+        }
+        if !leads() {
+            return Err(ClusterError::NotLeader);
+        }
+        let served = served(&self.running).map_err(ClusterError::Unavailable)?;
+        let caught_up = served.keys.catch_up().await;
+        caught_up.map_err(|error| ClusterError::Unavailable(failed(error)))?;
+        let state = served.keys.replication();
+        require(&state, DrMode::Secondary).map_err(ClusterError::Refused)?;
+        Ok(state)
     }
 }

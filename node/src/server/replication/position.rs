@@ -93,6 +93,20 @@ pub(super) async fn demotion(
     }
 }
 
+/// Whether another cluster has been promoted, and this one's data is from before that.
+///
+/// A former primary's data is so until its position has left its own timeline, whatever the state says: the new primary's keys arrive
+/// before its changes, and version 0.2.0 resets the state at `update-primary`.
+pub(super) fn is_superseded(
+    raft: &Raft,
+    state: &ReplicationState,
+    position: Option<&Position>,
+) -> bool {
+    let own = hex::encode(raft.state().timeline());
+    let has_own_data = position.is_some_and(|position| position.point.timeline == own);
+    state.superseded_by > 0 || (state.upstream.is_some() && has_own_data)
+}
+
 /// Stores `point` in the data that `restore` has brought.
 pub(super) fn put(point: &Point, restore: Option<[u8; 16]>) -> Result<Op, String> {
     put_stored(&StoredPosition {

@@ -143,8 +143,14 @@ impl PrimaryKeys {
             addresses,
             ..
         } = &self.message;
-        let mut has_changed = (state.epoch, state.superseded_by) != (*epoch, *superseded_by);
-        (state.epoch, state.superseded_by) = (*epoch, *superseded_by);
+        // At its own epoch, the primary has only stepped aside: no cluster has been promoted yet.
+        let superseded_by = if superseded_by == epoch {
+            0
+        } else {
+            *superseded_by
+        };
+        let mut has_changed = (state.epoch, state.superseded_by) != (*epoch, superseded_by);
+        (state.epoch, state.superseded_by) = (*epoch, superseded_by);
         if let Some(upstream) = state
             .upstream
             .as_mut()

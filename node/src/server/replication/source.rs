@@ -16,6 +16,7 @@ use super::{
     credentials::fingerprint,
     dial::{has_hsm, own_addresses},
     measure,
+    operations::Operation,
     position::{self, Position, Relation},
     send::{self, Sender},
     state_change::{change, served},
@@ -144,11 +145,26 @@ async fn respond(
         // The response to its first attempt was lost.
         Purpose::Activate => {}
         // Never a refusal: the promoted cluster must keep reporting that this one serves clients.
-        Purpose::Promoted => takeover::report(shared, running, hello.epoch, deadline).await?,
+        Purpose::Promoted => {
+            // This cluster's own epoch is recorded only for a promotion that has not happened yet.
+            let is_rival = hello.epoch == state.epoch && hello.position.is_none();
+            let epoch = hello.epoch.saturating_add(is_rival.into());
+            takeover::report(shared, running, epoch, deadline).await?;
+        }
+        Purpose::Resume => {
+            let operation = Operation::begin(shared, deadline).await.map_err(stopped)?;
+            operation.resume(hello.epoch).await.map_err(stopped)?;
+        }
         Purpose::Probe => {
-            let demotion = position::demotion(&running.raft, &state).await?;
+            let demotion = match position::demotion(&running.raft, &state).await? {
+                None if hello.position.is_none() => {
+                    let operation = Operation::begin(shared, deadline).await.map_err(failed)?;
+                    Some(operation.end_for_old_secondary(certificate).await?)
+                }
+                demotion => demotion.map(|position| position.point),
+            };
             return Ok(Some(Welcome {
-                demotion: demotion.map(|position| position.point),
+                demotion,
                 ..Welcome::default()
             }));
         }

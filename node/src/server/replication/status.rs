@@ -6,7 +6,7 @@ use strongroom_api::ports::replication::{DrConnection, DrMode, DrPeer, DrState, 
 
 use super::{
     links::Uplink,
-    position::Position,
+    position::{self, Position},
     state_change::served,
     wire::{Addresses, HEARTBEAT},
 };
@@ -79,7 +79,6 @@ pub(super) async fn of(running: &Running, served: &Served) -> Result<DrStatus, S
     status.cluster_id.clone_from(&state.set_id);
     status.epoch = state.epoch;
     status.last_wal = running.raft.state().applied();
-    status.superseded = state.superseded_by > 0;
     status.former_primary_unconfirmed = state.former.is_some();
     if let Some(authority) = &state.authority {
         add_secondaries(&mut status, running, authority);
@@ -91,8 +90,9 @@ pub(super) async fn of(running: &Running, served: &Served) -> Result<DrStatus, S
     // Before the position, which must be at least as new as the state that is reported.
     let link = running.links.primary().clone();
     let position = Position::load(&running.raft).await?;
+    status.superseded = position::is_superseded(&running.raft, &state, position.as_ref());
     if let Some(position) = &position {
-        status.promotable = true;
+        status.promotable = !status.superseded;
         status.last_remote_wal = position.point.index;
         status.drained = position.point.is_final && !position.is_own;
         if position.is_own {

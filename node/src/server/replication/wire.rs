@@ -37,10 +37,12 @@ pub(super) enum Purpose {
     Replicate = 0,
     /// To redeem an activation token.
     Activate = 1,
-    /// To report its promotion.
+    /// To report its promotion. With a position, and at the primary's own epoch: to have the primary step aside before it.
     Promoted = 2,
-    /// To ask whether the primary is demoted.
+    /// To ask whether the primary is demoted. Version 0.2.0 sends no position with it.
     Probe = 3,
+    /// To have a primary that has stepped aside serve clients again, because the promotion has failed.
+    Resume = 4,
 }
 
 /// A point in a primary's history.

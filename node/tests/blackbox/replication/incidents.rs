@@ -172,12 +172,19 @@ fn a_follower_passes_the_report_of_a_promotion_to_its_leader() {
     let path = "sys/replication/dr/secondary/update-primary";
     dr::send(&sites.secondary, Some(&operator), path, &body);
 
-    sites.promote(&operator);
-    dr::wait_status(&sites.primary, "the confirmation", |status| {
-        status["former_primary_unconfirmed"] == false
+    // Forced, because a follower sends no changes.
+    let path = "sys/replication/dr/secondary/promote";
+    dr::send(
+        &sites.secondary,
+        Some(&operator),
+        path,
+        &json!({ "force": true }),
+    );
+    dr::wait_status(&sites.secondary, "the confirmation", |status| {
+        status["mode"] == "primary" && status["former_primary_unconfirmed"] == false
     });
     assert_eq!(
-        dr::wait_mode(&sites.secondary, "secondary")["superseded"],
+        dr::wait_mode(&sites.primary, "secondary")["superseded"],
         true
     );
     assert_no_panics(&sites);

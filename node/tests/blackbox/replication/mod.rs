@@ -3,6 +3,7 @@
 mod activation;
 mod incidents;
 mod lifecycle;
+mod lossless;
 mod promotion;
 mod seals;
 mod secondary;
@@ -29,6 +30,18 @@ fn prepare() -> Sites {
         key_made_before: true,
     };
     Sites::prepare(&options, |_| None)
+}
+
+/// Two initialized single-node sites. The secondary has an RSA seal key.
+fn without_direct_seal_wrap() -> Sites {
+    let mut sites = prepare();
+    sites.secondary.configure(1, |config| {
+        (config.key_label, config.generate_key) = ("rsa".to_owned(), true);
+        let rsa = "mechanism = \"CKM_RSA_PKCS_OAEP\"\n  rsa_oaep_hash = \"sha1\"";
+        config.seal = Some(config.hsm_seal(rsa));
+    });
+    sites.bring_up();
+    sites
 }
 
 /// A PUT to `sys/replication/dr/OPERATION`.

@@ -6,7 +6,7 @@ use strongroom_jepsen_tests::{
     dr,
 };
 
-use super::{assert_no_panics, ok, prepare};
+use super::{assert_no_panics, ok, prepare, without_direct_seal_wrap};
 use crate::{multiseal::second_hsm, seals::wait_fully_wrapped};
 
 #[test]
@@ -58,13 +58,7 @@ fn a_secondary_follows_and_is_promoted_while_one_of_its_seals_is_away() {
 
 #[test]
 fn a_secondary_without_direct_seal_wrap_resumes_when_the_mount_is_converted() {
-    let mut sites = prepare();
-    sites.secondary.configure(1, |config| {
-        (config.key_label, config.generate_key) = ("rsa".to_owned(), true);
-        let rsa = "mechanism = \"CKM_RSA_PKCS_OAEP\"\n  rsa_oaep_hash = \"sha1\"";
-        config.seal = Some(config.hsm_seal(rsa));
-    });
-    sites.bring_up();
+    let mut sites = without_direct_seal_wrap();
     let root = sites.primary.client(1);
     let operator = dr::batch_token(&sites.primary);
     sites.replicate();
