@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 use strongroom_api::ports::replication::{DrConnection, DrMode, DrState, DrStatus};
 use url::Url;
 
-use super::site::{self, ELECTION, Error, Outcome, Site, poll, retry, strings};
+use super::{
+    site::{self, ELECTION, Error, Outcome, Site, poll, retry, strings},
+    status::why_not_promotable,
+};
 
 /// The results of the checks.
 #[derive(Default)]
@@ -55,8 +58,8 @@ impl Findings {
                 old.epoch, new.epoch
             ));
         }
-        if !new.promotable {
-            self.problem("the secondary has no complete copy of the data");
+        if let Some(why) = why_not_promotable(new) {
+            self.problem(why);
         }
         if new.state != DrState::StreamWals {
             let state = json!(new.state);

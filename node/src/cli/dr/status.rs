@@ -115,6 +115,17 @@ fn render(mode: DrMode, data: &Value) -> String {
     format!("{}\n{}", key_values(&summary), table(&rows))
 }
 
+/// `None`: the secondary can be promoted without `force`.
+pub(super) fn why_not_promotable(secondary: &DrStatus) -> Option<&'static str> {
+    if secondary.superseded {
+        Some("another cluster has been promoted, and the secondary does not have its data yet")
+    } else if !secondary.promotable {
+        Some("the secondary has no complete copy of the data")
+    } else {
+        None
+    }
+}
+
 /// Why replication is not healthy.
 fn problems(status: &DrStatus) -> Vec<String> {
     let mut problems = Vec::new();
@@ -138,9 +149,7 @@ fn problems(status: &DrStatus) -> Vec<String> {
                 }
                 Some(_) => {}
             }
-            if !status.promotable {
-                problems.push("the secondary has no complete copy of the data".to_owned());
-            }
+            problems.extend(why_not_promotable(status).map(str::to_owned));
         }
     }
     if !status.last_error.is_empty() {

@@ -37,14 +37,14 @@ const PROMOTE: Action = Action {
     name: "promote",
     path: "sys/replication/dr/secondary/promote",
     label: "Promote to primary",
-    effect: "The cluster starts serving clients. Writes that it has not received from the primary are lost. Demote or stop the primary first: if it cannot be reached, it may keep accepting writes.",
+    effect: "The cluster starts serving clients. A primary that can be reached first stops serving, and sends its last writes. Otherwise those are lost, and it may keep accepting writes.",
     fields: &[
         OPERATION_TOKEN,
         CLUSTER_ADDRESS,
         Field {
             name: "force",
             label: "Force the promotion",
-            hint: "Promotes even if a demoted primary has writes that this cluster lacks, or another cluster has already been promoted.",
+            hint: "Promotes without waiting for the primary’s last writes, and even if another cluster has already been promoted. Writes that this cluster lacks are lost.",
             kind: Kind::Checkbox,
             is_required: false,
         },

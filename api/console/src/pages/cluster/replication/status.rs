@@ -67,6 +67,8 @@ fn of_secondary(dr: &Said) -> Verdict {
         (Mood::Act, "This secondary has no primary.", "Promote another secondary and then choose “Update primary” here, or promote this cluster.")
     } else if word(dr, "state") == "merkle-sync" {
         (Mood::Look, "This secondary is receiving a full copy.", "Wait until the copy is complete.")
+    } else if dr.field("superseded") == true {
+        (Mood::Act, "This secondary lacks the data of the promoted cluster.", "If it follows the new primary, wait until it receives changes. Otherwise, choose “Update primary”.")
     } else if dr.field("drained") == true {
         (Mood::Look, "The primary has been demoted.", "Promote this cluster. If another cluster has been promoted, choose “Update primary” instead.")
     } else if has_disconnected(list(dr, "primaries")) {
@@ -106,15 +108,15 @@ pub(super) fn summary(dr: &Said, now_ms: u64) -> Markup {
 
 /// What a promotion would lose.
 pub(super) fn loss(dr: &Said) -> Markup {
-    let (mood, content) = if dr.field("promotable") != true {
+    let (mood, content) = if dr.field("superseded") == true {
+        (
+            Mood::Act,
+            html! { "Another cluster has been promoted. This cluster may lack the writes that it has accepted since, so only a forced promotion is possible." },
+        )
+    } else if dr.field("promotable") != true {
         (
             Mood::Act,
             html! { "This cluster has no complete copy, so it cannot be promoted." },
-        )
-    } else if dr.field("superseded") == true {
-        (
-            Mood::Act,
-            html! { "Another cluster has been promoted. This cluster may lack the writes that it has accepted since." },
         )
     } else if dr.field("drained") == true {
         (
@@ -129,7 +131,7 @@ pub(super) fn loss(dr: &Said) -> Markup {
     } else {
         (
             Mood::Look,
-            html! { "This copy is " (lag(dr.field("lag_ms"))) " behind. A promotion loses the primary’s later writes." },
+            html! { "This copy is " (lag(dr.field("lag_ms"))) " behind. If the primary cannot be reached, a promotion loses its later writes." },
         )
     };
     page::alert(mood, &content)
