@@ -13,7 +13,7 @@ use crate::{
     leases::{add_engine, things_and_rounds},
     support::{
         Answer, Cluster, Fault,
-        lab::{Lab, may},
+        lab::{Lab, may, token_in},
     },
 };
 
@@ -309,6 +309,52 @@ async fn a_rehearsal_changes_no_other_system_and_activation_is_final() {
     for action in ["begin/a", "batch/a/0", "finish/a", "activate", "discard"] {
         assert_refused(&post(&lab, action, Value::Null).await, 400, "permanently");
     }
+}
+
+#[tokio::test]
+async fn a_rehearsal_rotates_no_key() {
+    let lab = empty(1, 2).await;
+    import(&lab, &[mount(&Mount::new("transit/", "transit", ""))]).await;
+    lab.set("transit/keys/k", json!({ "auto_rotate_period": "1h" }))
+        .await;
+    let signing_key = json!({ "algorithm": "ES256", "rotation_period": "1h", "verification_ttl": "1h", "allowed_client_ids": "*" });
+    lab.set("identity/oidc/key/k", signing_key).await;
+    lab.set("identity/oidc/role/r", json!({ "key": "k", "ttl": "1h" }))
+        .await;
+    lab.set("sys/policy/oidc", may("identity/oidc/token/r", &["read"]))
+        .await;
+    lab.role(json!({ "token_policies": "oidc" })).await;
+    let user = token_in(&lab.log_in(0).await.json());
+    let keys_in_use = async || {
+        let plaintext = json!({ "plaintext": "YQ==" });
+        let encrypted = lab.set("transit/encrypt/k", plaintext).await;
+        let signed = lab.ask(0, "GET identity/oidc/token/r", &user, Value::Null);
+        let signed = signed.await.json();
+        let (header, _) = signed["data"]["token"]
+            .as_str()
+            .unwrap()
+            .split_once('.')
+            .unwrap();
+        (encrypted["data"]["key_version"].clone(), header.to_owned())
+    };
+    let imported = keys_in_use().await;
+
+    lab.cluster.pass(7200);
+    assert_eq!(keys_in_use().await, imported);
+    for path in [
+        "transit/keys/k/rotate",
+        "transit/keys/k/import_version",
+        "identity/oidc/key/k/rotate",
+    ] {
+        let what = format!("POST {path}");
+        let answer = lab.ask(0, &what, &lab.root, Value::Null).await;
+        assert_refused(&answer, 400, "strongroom operator import -activate");
+    }
+
+    assert_eq!(post(&lab, "activate", Value::Null).await.code(), 200);
+    let (version, header) = keys_in_use().await;
+    assert_eq!(version, 2);
+    assert_ne!(header, imported.1);
 }
 
 #[tokio::test]

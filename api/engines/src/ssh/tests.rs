@@ -52,8 +52,8 @@ async fn all_kinds_of_keys_sign() {
     write(&mount, "roles/ann@ops", role).await;
     let user = &keys[0]["public"];
     for key in &keys {
-        let body = json!({"private_key": key["private"], "public_key": key["public"]});
-        let issuer = write(&mount, "config/ca", body).await;
+        let body = json!({"private_key": key["private"], "public_key": key["public"], "set_default": true});
+        let issuer = write(&mount, "issuers/import", body).await;
         let body = json!({"public_key": user, "valid_principals": "ann,bob"});
         let signed = write(&mount, "sign/ann@ops", body).await;
         assert_eq!(signed["issuer_id"], issuer["issuer_id"]);
@@ -79,7 +79,9 @@ async fn all_kinds_of_keys_sign() {
         ("rsa", 2048),
     ] {
         let body = json!({"key_type": kind, "key_bits": bits});
-        write(&mount, "config/ca", body.clone()).await;
+        let mut issuer = body.clone();
+        issuer["set_default"] = true.into();
+        write(&mount, "issuers/import", issuer).await;
         let mut body = body;
         body["valid_principals"] = "ann".into();
         let issued = write(&mount, "issue/ann@ops", body).await;
@@ -428,30 +430,26 @@ fn issuers_answer_as_the_real_server() {
 }
 
 #[test]
-fn replacing_the_ca_gives_a_warning_that_says_how_to_undo_it() {
+fn a_second_write_to_config_ca_keeps_the_ca() {
     let mount = TestMount::new(&super::super::SSH);
-    let read = || mount.data(Operation::Read, "config/ca", "{}").unwrap();
-    let configure = |body: Value| {
-        mount
-            .ask(Operation::Write, "config/ca", body)
-            .unwrap()
-            .warnings
-    };
-    let named = json!({"key_type": "ed25519", "issuer_name": "first"});
-    assert!(configure(named.clone()).is_empty());
-    let first = read();
-    assert_eq!(first["issuer_name"], "first");
-    let warnings = configure(named);
-    assert_eq!(
-        warnings[0],
-        "issuer_name is ignored: issuer name already in use"
-    );
-    let id = first["issuer_id"].as_str().unwrap();
-    assert!(warnings[1].contains(&format!("write default={id} to config/issuers")));
-    mount
-        .ask(Operation::Write, "config/issuers", json!({"default": id}))
-        .unwrap();
-    assert_eq!(read(), first);
+    let keys: Vec<Value> = serde_json::from_str(KEYS).unwrap();
+    let configure = |body: Value| mount.ask(Operation::Write, "config/ca", body);
+    configure(json!({"key_type": "ed25519"})).unwrap();
+    let stored = mount.data.all();
+    let first = mount.data(Operation::Read, "config/ca", "{}").unwrap();
+    for body in [
+        json!({}),
+        json!({"generate_signing_key": "true"}),
+        json!({"key_type": "ed25519", "issuer_name": "next", "set_default": true}),
+        json!({"private_key": keys[0]["private"], "public_key": keys[0]["public"]}),
+    ] {
+        let refused = error(&mount, "config/ca", body);
+        assert!(refused.contains("delete them before reconfiguring"));
+    }
+    assert_eq!(mount.data.all(), stored);
+    assert_eq!(mount.data(Operation::Read, "config/ca", "{}"), Ok(first));
+    mount.ask(Operation::Delete, "config/ca", "{}").unwrap();
+    configure(json!({"key_type": "ed25519"})).unwrap();
 }
 
 #[tokio::test]
@@ -471,8 +469,8 @@ async fn keys_and_roles_are_read_as_users_write_them() {
         let words: Vec<_> = public.split_whitespace().collect();
         let issuer = write(
             &mount,
-            "config/ca",
-            json!({"private_key": indented, "public_key": words[1]}),
+            "issuers/import",
+            json!({"private_key": indented, "public_key": words[1], "set_default": true}),
         )
         .await;
         assert_eq!(issuer["public_key"], format!("{} {}\n", words[0], words[1]));
