@@ -115,6 +115,12 @@ pub trait Rows: Send + Sync {
         true
     }
 
+    /// Whether the data is an import that is not activated. No key may be rotated then: the source lacks the new version, and a discard
+    /// destroys it.
+    fn is_rehearsal(&self) -> bool {
+        false
+    }
+
     /// Commits what a request wants written before it ends, and that it is about to make something that it will give out with a lease.
     async fn commit(&self, gathered: Gathered, lease: Option<&Lease>) -> Result<(), Failure> {
         let _ = (gathered, lease);
@@ -275,6 +281,12 @@ impl<'a> Transaction<'a> {
     #[must_use]
     pub fn may_cache_secrets(&self) -> bool {
         self.rows.may_cache_secrets()
+    }
+
+    /// See [`Rows::is_rehearsal`].
+    #[must_use]
+    pub fn is_rehearsal(&self) -> bool {
+        self.rows.is_rehearsal()
     }
 
     /// A new password: by the policy of this name, or (`""`) Vault's usual 20 letters, digits and dashes.

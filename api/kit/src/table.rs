@@ -266,6 +266,12 @@ impl<E: Sync + 'static> Endpoint<E> {
         self
     }
 
+    /// Adds a version to a key, so it is refused like an endpoint that [changes another system](Endpoint::changes_other_system).
+    #[must_use]
+    pub fn rotates_key(self) -> Self {
+        self.changes_other_system()
+    }
+
     /// Changes nothing, though it is a POST: it asks for something that belongs in no URL.
     #[must_use]
     pub fn only_reads(mut self) -> Self {

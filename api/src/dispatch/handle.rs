@@ -108,7 +108,7 @@ impl<'a> Execution<'a> {
         } = *self.routed;
         let (storage, mount, caller) = (self.storage, self.target.mount, self.caller);
         let is_follower = matches!(self.routed.mode, Mode::Prepare);
-        let mut rows = MountRows::new(storage, mount);
+        let mut rows = MountRows::new(storage, mount).rehearsing(mounts.import.1.is_paused());
         if !is_follower {
             rows = rows.committing(&self.early);
         }

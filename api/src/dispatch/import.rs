@@ -42,7 +42,7 @@ pub(super) fn while_loading(authenticated: &Authenticated<'_>) -> Option<ApiErro
     (!(is_for_operators && is_operator)).then_some(refusal)
 }
 
-/// Refuses a request that would change another system during a rehearsal.
+/// Refuses a request that would change another system or rotate a key during a rehearsal.
 pub(super) fn while_paused(routed: &Routed<'_>) -> Option<ApiError> {
     let row = routed.target?.row?;
     if !row.changes_other_system || routed.api.wants_help {

@@ -143,6 +143,21 @@ pub(super) struct NewIssuer {
     set_default: bool,
 }
 
+impl NewIssuer {
+    /// Whether this imports the key that `issuer` has, and so changes nothing.
+    async fn names_key_of(&self, cx: Cx<'_>, issuer: &Issuer) -> Result<bool, Failure> {
+        if let Some(reference) = Managed::given(&self.managed_key_name, &self.managed_key_id)? {
+            let key = cx.request.managed_keys.find(reference).await?;
+            let is_same = line(&managed::public(&key)?)? == issuer.public_key;
+            return Ok(is_same && issuer.managed_key_id == Some(key.id));
+        }
+        let given = self.public_key.as_deref().and_then(parse_public);
+        let keys = given.zip(parse_public(&issuer.public_key));
+        let is_same = keys.is_some_and(|(given, stored)| given.key_data() == stored.key_data());
+        Ok(is_same && issuer.managed_key_id.is_none())
+    }
+}
+
 async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
     let private = ask
         .private_key
@@ -254,26 +269,28 @@ pub(super) async fn make(cx: Cx<'_>, ask: NewIssuer) -> Result<Answer, Failure> 
     })
 }
 
-/// Creates or imports the default issuer. As in OpenBao an existing default is replaced and kept, where Vault refuses the request.
+/// Creates or imports the default issuer. An existing one is never replaced, because hosts trust only its key.
 pub(super) async fn make_default(cx: Cx<'_>, mut ask: NewIssuer) -> Result<Answer, Failure> {
-    let mut warnings = Vec::new();
+    if let Some(id) = default_id(cx.store).await? {
+        let current = cx.store.need::<Issuer>(&id).await?;
+        if !ask.names_key_of(cx, &current).await? {
+            // bank-vaults ignores an error with the text "delete them before reconfiguring".
+            return Err(Failure::bad(
+                "this mount already has CA keys: rotate them with issuers/import, or delete them before reconfiguring",
+            ));
+        }
+    }
+    let mut warning = None;
     match check_name(cx.store, &ask.issuer_name, "").await {
         Err(Failure::BadRequest(why)) => {
             ask.issuer_name.clear();
-            warnings.push(format!("issuer_name is ignored: {why}"));
+            warning = Some(format!("issuer_name is ignored: {why}"));
         }
         other => other?,
     }
     ask.set_default = true;
-    let previous = default_id(cx.store).await?;
     let answer = make(cx, ask).await?;
-    let current = default_id(cx.store).await?;
-    if let Some(previous) = previous.filter(|previous| Some(previous) != current.as_ref()) {
-        warnings.push(format!(
-            "A CA was already configured, and this request has replaced it: hosts that trust only the previous key will reject new certificates. Vault rejects such a request. To undo it, write default={previous} to config/issuers."
-        ));
-    }
-    Ok(warnings.into_iter().fold(answer, Answer::warn))
+    Ok(warning.into_iter().fold(answer, Answer::warn))
 }
 
 /// Selects an issuer.

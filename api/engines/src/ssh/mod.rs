@@ -40,7 +40,7 @@ pub(super) fn endpoints() -> Endpoints {
 fn issuer_rows() -> impl IntoIterator<Item = Endpoint> {
     [
         read  ("config/ca",                    issuers::show_default,    "Reads the default issuer and its public key").unsupported(READ_SNAPSHOT),
-        write ("config/ca",                    issuers::make_default,    "Generates or imports a CA key, and makes it the default issuer").unsupported(RECOVER_SNAPSHOT),
+        write ("config/ca",                    issuers::make_default,    "Generates or imports the CA key of a mount that has no default issuer").unsupported(RECOVER_SNAPSHOT),
         delete("config/ca",                    issuers::remove_all,      "Permanently deletes all issuers and their keys"),
         read  ("config/issuers",               issuers::settings,        "Reads the ID of the default issuer"),
         write ("config/issuers",               issuers::set_default,     "Sets the default issuer"),

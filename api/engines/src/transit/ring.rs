@@ -315,7 +315,7 @@ impl Ring {
         let key = &ring.key;
         let made = key.made.values().next_back().copied().unwrap_or_default();
         let period = key.auto_rotate_period.0.saturating_mul(1000);
-        let is_allowed = !key.imported || key.allow_rotation;
+        let is_allowed = (!key.imported || key.allow_rotation) && !cx.store.is_rehearsal();
         let is_due = period > 0 && cx.request.now_ms >= made.saturating_add(period);
         // A key that this build may not rotate stays usable.
         if is_due && is_allowed && key.check_approved().is_ok() {

@@ -36,7 +36,7 @@ pub(crate) enum Phase {
     Loading,
     /// The data is being removed, and nothing is served.
     Discarding,
-    /// A rehearsal: it serves, and changes no other system.
+    /// A rehearsal: it serves, changes no other system and rotates no key.
     Loaded,
     Active,
 }
@@ -107,7 +107,7 @@ impl Import {
             return Ok(());
         }
         Err(Failure::bad(
-            "the import is not activated, so credentials are not created, renewed, revoked or rotated; run \
+            "the import is not activated, so credentials are not created, renewed or revoked, and nothing is rotated; run \
              `strongroom operator import -activate` after stopping the source",
         ))
     }

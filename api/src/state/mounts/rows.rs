@@ -30,6 +30,7 @@ pub(crate) struct MountRows<'a> {
     early: Option<&'a Early<'a>>,
     /// Only for a request that is expected to write.
     known: Option<Mutex<KnownKeys>>,
+    is_rehearsal: bool,
 }
 
 impl<'a> MountRows<'a> {
@@ -41,7 +42,14 @@ impl<'a> MountRows<'a> {
             wrapped: mount.data_layer(),
             early: None,
             known: None,
+            is_rehearsal: false,
         }
+    }
+
+    /// Sets [`Rows::is_rehearsal`].
+    pub(crate) fn rehearsing(mut self, is_rehearsal: bool) -> Self {
+        self.is_rehearsal = is_rehearsal;
+        self
     }
 
     /// The same for a request that is expected to write: see [`MountRows::batch`].
@@ -221,6 +229,10 @@ impl Rows for MountRows<'_> {
 
     fn may_cache_secrets(&self) -> bool {
         self.wrapped.is_cached()
+    }
+
+    fn is_rehearsal(&self) -> bool {
+        self.is_rehearsal
     }
 
     async fn password_policy(&self, name: &str) -> Result<Option<String>, Failure> {

@@ -84,7 +84,8 @@ impl NamedKey {
         name: &str,
         now: u64,
     ) -> Result<PrivateKey, Failure> {
-        if now >= self.next_rotation {
+        let is_paused = self.signing.is_some() && store.is_rehearsal();
+        if now >= self.next_rotation && !is_paused {
             self.rotate(store, now, self.verification_ttl).await?;
             store.put(name, self)?;
         }

@@ -87,7 +87,7 @@ fn token_rows() -> impl IntoIterator<Item = Endpoint> {
         read  ("oidc/key/{name}",                         keys::show,     "Reads the settings of a named signing key"),
         write ("oidc/key/{name}",                         keys::change,   "Creates or updates a named signing key").creates_unless(keys::exists),
         delete("oidc/key/{name}",                         keys::remove,   "Deletes a named signing key; its tokens can no longer be verified"),
-        write ("oidc/key/{name}/rotate",                  keys::rotate,   "Rotates a named signing key immediately"),
+        write ("oidc/key/{name}/rotate",                  keys::rotate,   "Rotates a named signing key immediately").rotates_key(),
         list  ("oidc/role",                               names::<Role>,  "Lists identity token roles"),
         read  ("oidc/role/{name}",                        show::<Role>,   "Reads an identity token role"),
         write ("oidc/role/{name}",                        roles::change,  "Creates or updates an identity token role").creates_unless(exists::<Role>),
