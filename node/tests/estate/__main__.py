@@ -20,7 +20,7 @@ import stand_ins
 from harness import CHECKS, FILLS, VIEWS, S
 
 # In the order in which they fill the server: each may use what the earlier ones created.
-TOPICS = ["kv", "tokens", "pki", "logins", "transit", "ssh_totp", "leased", "directories", "acme", "keys", "settings"]
+TOPICS = "direct_wrap kv tokens pki logins transit ssh_totp leased directories acme clouds keys options settings".split()
 
 
 def fill(state):

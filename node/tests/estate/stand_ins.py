@@ -1,4 +1,4 @@
-"""Stand-ins for the systems that the server connects to: PostgreSQL, LDAP, DNS, and HTTP for RabbitMQ, GitHub and OIDC.
+"""Stand-ins for the systems that the server connects to: PostgreSQL, LDAP, DNS, and HTTP for RabbitMQ, GitHub, OIDC, EC2 and Azure.
 
 Their address is part of the stored data, so `check` must listen where `fill` did. It is a random address in 127.0.0.0/8, which
 no other program uses; two checks of the same data take turns.
@@ -61,7 +61,7 @@ def tlv(tag, *parts):
 
 
 class Ldap(socketserver.BaseRequestHandler):
-    """Has one user, who may bind with the password, and whom every search finds."""
+    """Has one user, who may bind with the password, and whom every search finds. It confirms a modification and ignores it."""
 
     def handle(self):
         while data := self.request.recv(65536):
@@ -78,7 +78,7 @@ class Ldap(socketserver.BaseRequestHandler):
         if tag == 0x63:
             attributes = tlv(0x30, tlv(0x30, tlv(4, b"uid"), tlv(0x31, tlv(4, b"carol"))))
             return [tlv(0x64, tlv(4, b"uid=carol,dc=estate"), attributes), result(0x65, 0)]
-        return []
+        return [result(0x67, 0)] if tag == 0x66 else []
 
 
 class Dns(socketserver.BaseRequestHandler):
@@ -93,22 +93,30 @@ class Dns(socketserver.BaseRequestHandler):
         socket.sendto(query[:2] + struct.pack(">5H", 0x8180, 1, 1, 0, 0) + question + record, self.client_address)
 
 
+INSTANCE = (
+    "<DescribeInstancesResponse><reservationSet><item><ownerId>123456789012</ownerId><instancesSet><item>"
+    "<instanceId>i-1</instanceId><imageId>ami-1</imageId><instanceState><name>running</name></instanceState>"
+    "<subnetId>subnet-1</subnetId><vpcId>vpc-1</vpcId><tagSet><item><key>Role</key><value>{tag}</value></item></tagSet>"
+    "</item></instancesSet></item></reservationSet></DescribeInstancesResponse>"
+)
+
+
 class Web(http.server.BaseHTTPRequestHandler):
     """RabbitMQ's management API below /api, and fixed documents elsewhere."""
 
     requests = []
 
     def respond(self):
-        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        sent = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         path = urllib.parse.unquote(self.path.partition("?")[0])
-        status, body = self.broker(path) if path.startswith("/api/") else self.document(path)
-        text = json.dumps(body).encode()
+        status, body = self.broker(path) if path.startswith("/api/") else self.document(path, sent)
+        text = body if isinstance(body, bytes) else json.dumps(body).encode()
         self.send_response(status)
         self.send_header("Content-Length", len(text))
         self.end_headers()
         self.wfile.write(text)
 
-    do_GET = do_PUT = do_DELETE = respond
+    do_GET = do_POST = do_PUT = do_DELETE = respond
 
     def broker(self, path):
         if self.headers["Authorization"] != "Basic " + b64(f"admin:{S['service_password']}".encode()):
@@ -116,7 +124,9 @@ class Web(http.server.BaseHTTPRequestHandler):
         self.requests.append(f"{self.command} {path}")
         return 404 if self.command == "GET" and path != "/api/users/admin" else 200, {}
 
-    def document(self, path):
+    def document(self, path, sent):
+        if path == "/estate/oauth2/v2.0/token":
+            return (200, {"access_token": "estate", "expires_in": 1}) if S["service_password"].encode() in sent else (401, {})
         base, organization = "http://" + address("web"), {"id": 1, "login": "estate"}
         documents = {
             "/user": {"id": 5, "login": "dave"},
@@ -129,6 +139,9 @@ class Web(http.server.BaseHTTPRequestHandler):
                 "token_endpoint": base + "/token",
             },
             "/keys": {"keys": S.get("jwks")},
+            "/ec2": INSTANCE.format(tag=S.get("role_tag")).encode(),
+            "/v1.0/applications(appId='vault')": {"id": "vault", "passwordCredentials": [{"keyId": "former"}]},
+            "/v1.0/applications/vault/addPassword": {"secretText": S["service_password"]},
         }
         return (200, documents[path]) if path in documents else (404, {})
 
