@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use strongroom_jepsen_tests::{
-    Cluster,
+    Cluster, backup,
     cluster::{read, write},
-    fixture,
+    dr,
+    fixture::{self, sites::check_point},
     machine::in_repository,
 };
 
@@ -15,7 +16,16 @@ use crate::BINARY;
 const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
 
 fn archives() -> Vec<PathBuf> {
-    let dir = in_repository("node/tests/fixtures");
+    archives_in("node/tests/fixtures")
+}
+
+/// The archives that have a DR primary, its secondary and a continuous backup.
+fn site_archives() -> Vec<PathBuf> {
+    archives_in("node/tests/fixtures/sites")
+}
+
+fn archives_in(dir: &str) -> Vec<PathBuf> {
+    let dir = in_repository(dir);
     let mut archives: Vec<_> = std::fs::read_dir(&dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -62,6 +72,21 @@ fn level_of(about: &Value) -> u64 {
     about["feature_level"].as_u64().unwrap_or(1)
 }
 
+/// Checks that the level is still the fixture's, finalizes the upgrade, and restarts the node.
+fn finalize_and_restart(cluster: &mut Cluster, about: &Value) {
+    let (active, highest) = levels(cluster);
+    assert_eq!(active, level_of(about));
+    if active < highest {
+        dr::as_root(cluster, FEATURE_LEVEL, &json!({}));
+    }
+    restart(cluster);
+    assert_eq!(levels(cluster), (highest, highest));
+}
+
+fn last_point(about: &Value) -> usize {
+    about["points"].as_array().unwrap().len() - 1
+}
+
 #[test]
 fn data_of_every_fixture_opens() {
     for archive in archives() {
@@ -85,15 +110,7 @@ fn every_record_of_a_release_works_before_and_after_finalizing() {
         println!("{}", archive.display());
         let (mut cluster, about) = fixture::start(Path::new(BINARY), &archive);
         fixture::check_estate(&cluster);
-        let (active, highest) = levels(&cluster);
-        assert_eq!(active, level_of(&about));
-
-        if active < highest {
-            let response = cluster.client(1).put(FEATURE_LEVEL, &json!({}));
-            assert!(matches!(response.status, 200 | 204), "{}", response.text());
-        }
-        restart(&mut cluster);
-        assert_eq!(levels(&cluster), (highest, highest));
+        finalize_and_restart(&mut cluster, &about);
         fixture::check_estate(&cluster);
         check_values(&cluster, &about);
         cluster.assert_no_panics();
@@ -111,8 +128,108 @@ fn the_snapshot_of_a_release_restores_into_a_new_cluster() {
         fixture::restore(&mut cluster, &about);
         fixture::check_estate(&cluster);
         restart(&mut cluster);
-        assert_eq!(levels(&cluster), (level_of(&about), highest));
+        check_values(&cluster, &about);
+        finalize_and_restart(&mut cluster, &about);
         check_values(&cluster, &about);
         cluster.assert_no_panics();
+    }
+}
+
+#[test]
+fn the_continuous_backup_of_a_release_restores_to_points_in_both_chains() {
+    for archive in site_archives() {
+        println!("{}", archive.display());
+        let mut unpacked = fixture::sites::unpack(Path::new(BINARY), &archive);
+        let (sites, about) = (&mut unpacked.sites, &unpacked.about);
+        let dir = &unpacked.backup;
+        let (cluster, points) = (&mut sites.primary, about["points"].as_array().unwrap());
+
+        let from = format!("-from={}", dir.display());
+        let list = [
+            "operator",
+            "raft",
+            "snapshot",
+            "restore",
+            &from,
+            "-list",
+            "-format=json",
+        ];
+        let listed = cluster.strongroom(1, &list).ok().json();
+        let chains = |items: &[Value]| {
+            let mut chains: Vec<_> = items.iter().map(|item| item["chain"].clone()).collect();
+            chains.dedup();
+            chains
+        };
+        assert_eq!(chains(points).len(), 2);
+        assert_eq!(chains(listed.as_array().unwrap()), chains(points));
+
+        for (at, point) in points.iter().enumerate() {
+            cluster.kill9(1);
+            backup::restore_into_empty(cluster, 1, dir, point["index"].as_u64().unwrap());
+            check_point(cluster, about, at);
+        }
+        finalize_and_restart(cluster, about);
+        check_point(cluster, about, last_point(about));
+        cluster.assert_no_panics();
+    }
+}
+
+#[test]
+fn the_dr_secondary_of_a_release_is_promoted_without_its_primary() {
+    for archive in site_archives() {
+        println!("{}", archive.display());
+        let mut unpacked = fixture::sites::unpack(Path::new(BINARY), &archive);
+        let (sites, about) = (&mut unpacked.sites, &unpacked.about);
+        sites.secondary.start_node(1);
+        dr::wait_status(&sites.secondary, "a promotable secondary", |status| {
+            status["mode"] == "secondary" && status["promotable"] == true
+        });
+        sites.promote(&dr::operation_token(&sites.secondary));
+
+        let promoted = &mut sites.primary;
+        promoted.wait_all();
+        check_point(promoted, about, last_point(about));
+        finalize_and_restart(promoted, about);
+        check_point(promoted, about, last_point(about));
+        dr::wait_mode(promoted, "primary");
+        promoted.assert_no_panics();
+    }
+}
+
+#[test]
+fn the_sites_of_a_release_resume_replication_and_switch_over_after_finalizing() {
+    for archive in site_archives() {
+        println!("{}", archive.display());
+        let mut unpacked = fixture::sites::unpack(Path::new(BINARY), &archive);
+        let (sites, about) = (&mut unpacked.sites, &unpacked.about);
+        sites.primary.start_node(1);
+        sites.secondary.start_node(1);
+        sites.primary.wait_all();
+        for (path, stored) in about["settings"].as_object().unwrap() {
+            let found = sites.primary.client(1).get(path).expect(200).json();
+            for (name, value) in stored.as_object().unwrap() {
+                assert_eq!(&found["data"][name], value, "{name} of {path}");
+            }
+        }
+        sites.primary.mount_kv("later", true);
+        write(&sites.primary.client(1), "later/a", "before finalizing");
+        sites.wait_caught_up();
+
+        let operator = dr::operation_token(&sites.secondary);
+        dr::send(&sites.secondary, Some(&operator), FEATURE_LEVEL, &json!({}));
+        finalize_and_restart(&mut sites.primary, about);
+        write(&sites.primary.client(1), "later/b", "after finalizing");
+        let operator = dr::batch_token(&sites.primary);
+        sites.wait_caught_up();
+        sites.switch_over(&operator);
+
+        check_point(&sites.primary, about, last_point(about));
+        let later = ["later/a", "later/b"].map(|path| read(&sites.primary.client(1), path));
+        assert_eq!(
+            later.map(Option::unwrap),
+            ["before finalizing", "after finalizing"]
+        );
+        sites.primary.assert_no_panics();
+        sites.secondary.assert_no_panics();
     }
 }
