@@ -86,23 +86,38 @@ prepare_baseline() {
   ensure_packages git
   need_compiler
 }
-run_baseline() {
+baseline() {
   local code=0
-  { deploy/baseline 2>&1 >"$WORK/path" | tee "$WORK/messages"; } || code=$?
+  { deploy/baseline "$@" 2>&1 >"$WORK/path" | tee "$WORK/messages"; } || code=$?
   [ $code -ne 77 ] || skip "$(tail -n 1 "$WORK/messages")"
   return $code
 }
+run_baseline() { baseline; }
 
+prepare_baseline_oldest() { prepare_baseline; }
+run_baseline_oldest() { baseline --oldest; }
+
+# upgrade NAME OLD ARGUMENT…: one run from the server OLD. NAME is the folder of its history.
 upgrade() {
-  local old
-  old=$(deploy/baseline)
-  STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} STRONGROOM_TEST_HISTORIES=$STAGE_FILES \
-    summarized "$CARGO_TARGET_DIR/debug/upgrade" --old "$old" --new "$STRONGROOM_BIN" "$@"
+  STRONGROOM_TEST_KEEP=${STRONGROOM_TEST_KEEP:-failed} STRONGROOM_TEST_HISTORIES=$STAGE_FILES/$1 \
+    summarized "$CARGO_TARGET_DIR/debug/upgrade" --old "$2" --new "$STRONGROOM_BIN" "${@:3}"
   grep -q 'finalized from level' "$WORK/output" || record skipped 'finalizing: both builds report the same feature level'
 }
 
 prepare_upgrade() { ensure_packages "${RUN_PACKAGES[@]}"; }
-run_upgrade() { upgrade --short; }
+run_upgrade() {
+  local previous
+  previous=$(deploy/baseline)
+  upgrade secondary-first "$previous" --short --dr-first secondary
+}
 
 prepare_upgrade_full() { prepare_upgrade; }
-run_upgrade_full() { upgrade; }
+run_upgrade_full() {
+  local previous oldest
+  previous=$(deploy/baseline)
+  oldest=$(deploy/baseline --oldest)
+  # The order of the sites does not depend on how a node is replaced, so one of the two runs is short.
+  upgrade primary-first "$previous" --short --dr-first primary
+  upgrade secondary-first "$previous" --dr-first secondary
+  upgrade oldest "$oldest"
+}

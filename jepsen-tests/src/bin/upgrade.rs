@@ -1,4 +1,5 @@
-//! A rolling upgrade between two real builds, with rollback and finalize: `upgrade --old OLD --new NEW [--short]`. Needs haproxy.
+//! A rolling upgrade between two real builds, with rollback and finalize: `upgrade --old OLD --new NEW [--short] [--dr-first SITE]`.
+//! Needs haproxy.
 //!
 //! Exit code 0: no request failed and nothing was lost. 1: not so. 2: the checkers cannot tell. 3: the run did not get to its
 //! end, and says where it stopped.

@@ -14,6 +14,7 @@ use super::caller::{Caller, Tally};
 use crate::{
     client::Client,
     cluster::{Cluster, Options},
+    dr::Sites,
     haproxy::Haproxy,
     machine::wait_for,
 };
@@ -50,11 +51,23 @@ impl fmt::Display for Build {
     }
 }
 
+/// Starts the first `nodes` nodes of `cluster` with `binary`, initializes them, and waits until all vote.
+pub(super) fn initialize(cluster: &mut Cluster, nodes: usize, binary: &Path) {
+    for node in 1..=nodes {
+        cluster.set_binary(node, Some(binary));
+        cluster.spawn(node);
+    }
+    (1..=nodes).for_each(|node| cluster.wait_listening(node));
+    cluster.init();
+    cluster.wait_all();
+}
+
 /// A cluster of two builds.
 #[derive(Debug)]
 pub(super) struct Fleet {
     haproxy: Haproxy,
-    pub(super) cluster: Cluster,
+    /// The primary is this cluster. The secondary runs only with a [`Recovery`](super::recovery::Recovery).
+    pub(super) sites: Sites,
     pub(super) tally: Arc<Tally>,
     old: PathBuf,
     new: PathBuf,
@@ -65,22 +78,20 @@ pub(super) struct Fleet {
 impl Fleet {
     /// Three nodes of the old build, initialized by it.
     pub(super) fn start(old: &Path, new: &Path) -> Self {
-        let mut cluster = Cluster::prepare(&Options {
+        let options = Options {
             binary: new.to_owned(),
             nodes: MACHINES,
             key_made_before: true,
-        });
+        };
+        let mut sites = Sites::prepare(&options, |_| None);
+        let cluster = &mut sites.primary;
         for node in 1..=MACHINES {
             cluster.configure(node, |config| STORAGE.clone_into(&mut config.storage_extra));
-            cluster.set_binary(node, Some(old));
         }
-        (1..=3).for_each(|node| cluster.spawn(node));
-        (1..=3).for_each(|node| cluster.wait_listening(node));
-        cluster.init();
-        cluster.wait_all();
+        initialize(cluster, 3, old);
         let fleet = Self {
-            haproxy: Haproxy::start(&cluster),
-            cluster,
+            haproxy: Haproxy::start(cluster),
+            sites,
             tally: Arc::default(),
             old: old.to_owned(),
             new: new.to_owned(),
@@ -113,11 +124,11 @@ impl Fleet {
 
     /// A client of HAProxy with the root token, for the operator's requests. They are not part of the load.
     pub(super) fn operator(&self) -> Client {
-        self.haproxy.client(&self.cluster)
+        self.haproxy.client(&self.sites.primary)
     }
 
     pub(super) fn balanced_caller(&self) -> Caller {
-        let client = Client::new(self.haproxy.addr(), self.cluster.tls().client.clone());
+        let client = Client::new(self.haproxy.addr(), self.sites.primary.tls().client.clone());
         self.caller("HAProxy", client)
     }
 
@@ -125,20 +136,32 @@ impl Fleet {
     pub(super) fn direct_callers(&self) -> Vec<Caller> {
         let caller = |(node, build): (&usize, &Build)| {
             let name = format!("node {node} ({build})");
-            self.caller(&name, self.cluster.anonymous(*node))
+            self.caller(&name, self.sites.primary.anonymous(*node))
         };
         self.members.iter().map(caller).collect()
     }
 
-    fn caller(&self, name: &str, client: Client) -> Caller {
-        let root_token = self.cluster.root_token().expect("an initialized cluster");
+    pub(super) fn caller(&self, name: &str, client: Client) -> Caller {
+        let root_token = self
+            .sites
+            .primary
+            .root_token()
+            .expect("an initialized cluster");
         Caller::new(name, client, root_token, &self.tally)
+    }
+
+    /// Adds a machine that has the HSM key, joins no cluster and gets none of the load.
+    pub(super) fn add_separate_node(&mut self) -> usize {
+        let cluster = &mut self.sites.primary;
+        let node = cluster.add_node();
+        cluster.configure(node, |config| config.retry_join.clear());
+        node
     }
 
     /// SIGTERM.
     pub(super) fn stop(&mut self, node: usize) {
         self.members.remove(&node);
-        let status = self.cluster.terminate(node);
+        let status = self.sites.primary.terminate(node);
         assert!(status.success(), "node {node} stopped with {status}");
         self.wait_balanced(node, false);
     }
@@ -146,23 +169,23 @@ impl Fleet {
     /// SIGKILL.
     pub(super) fn kill(&mut self, node: usize) {
         self.members.remove(&node);
-        self.tally.during_kill(|| self.cluster.kill9(node));
+        self.tally.during_kill(|| self.sites.primary.kill9(node));
     }
 
     /// Starts the process of a node that is not expected to become a member.
     pub(super) fn spawn(&mut self, node: usize, build: Build) {
         let binary = self.binary(build).to_owned();
-        self.cluster.set_binary(node, Some(&binary));
-        self.cluster.spawn(node);
+        self.sites.primary.set_binary(node, Some(&binary));
+        self.sites.primary.spawn(node);
     }
 
     /// Starts a node, and waits for nothing but status 200 of `sys/health`, as an orchestrator and its load balancer do.
     pub(super) fn start_node(&mut self, node: usize, build: Build) {
         self.spawn(node, build);
-        self.cluster.wait_listening(node);
-        let client = self.cluster.anonymous(node);
+        self.sites.primary.wait_listening(node);
+        let client = self.sites.primary.anonymous(node);
         wait_for(&format!("node {node} to be healthy"), TIMEOUT, || {
-            assert!(self.cluster.runs(node), "node {node} has exited");
+            assert!(self.sites.primary.runs(node), "node {node} has exited");
             let health = client.request("GET", "/v1/sys/health?standbyok=true", None);
             health.ok().filter(|response| response.status == 200)
         });
@@ -174,7 +197,7 @@ impl Fleet {
     fn wait_balanced(&self, node: usize, is_up: bool) {
         let what = format!("HAProxy to see node {node} go up or down");
         wait_for(&what, TIMEOUT, || {
-            let log = fs::read_to_string(self.cluster.dir().join("haproxy.log")).ok()?;
+            let log = fs::read_to_string(self.sites.primary.dir().join("haproxy.log")).ok()?;
             let last = |state: &str| log.rfind(&format!("nodes/node-{node} is {state}"));
             ((last("UP") >= last("DOWN")) == is_up).then_some(())
         });
@@ -183,10 +206,10 @@ impl Fleet {
     /// Waits until the running members are the only members, and all vote.
     pub(super) fn wait_settled(&self) {
         let members = self.members();
-        let expected = members.iter().map(|node| self.cluster.name(*node));
+        let expected = members.iter().map(|node| self.sites.primary.name(*node));
         let expected: Vec<_> = expected.map(|name| (name, true)).collect();
         wait_for(&format!("the voters to be {members:?}"), TIMEOUT, || {
-            let servers = self.cluster.servers(members[0]);
+            let servers = self.sites.primary.servers(members[0]);
             let mut found: Vec<_> = servers
                 .iter()
                 .map(|server| {
@@ -213,15 +236,15 @@ impl Fleet {
     }
 
     fn hand_over(&self, node: usize) -> Option<()> {
-        if self.cluster.find_leader()? == node {
+        if self.sites.primary.find_leader()? == node {
             return Some(());
         }
-        let body = json!({"to": self.cluster.name(node)});
+        let body = json!({"to": self.sites.primary.name(node)});
         (self.operator().put("sys/step-down", &body).status == 204).then_some(())
     }
 
     /// How often `node` has logged `text`.
     pub(super) fn logged(&self, node: usize, text: &str) -> usize {
-        self.cluster.log_text(node).matches(text).count()
+        self.sites.primary.log_text(node).matches(text).count()
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     machine::wait_for,
 };
 
-const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
+pub(super) const FEATURE_LEVEL: &str = "sys/storage/raft/feature-level";
 const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 /// What the old build's refusals must name, so that a failure for another reason does not pass for one.
 const CAUSES: [&str; 3] = [
@@ -31,7 +31,7 @@ const CAUSES: [&str; 3] = [
 
 /// The response of the leader, which must be of the new build.
 fn status(fleet: &Fleet) -> Value {
-    let leader = fleet.cluster.client(fleet.cluster.leader());
+    let leader = fleet.sites.primary.client(fleet.sites.primary.leader());
     leader.get(FEATURE_LEVEL).expect(200).json()["data"].take()
 }
 
@@ -47,12 +47,17 @@ pub(super) fn builds_differ(fleet: &Fleet) -> bool {
 }
 
 /// Asks every member to finalize, while one of them is of the old build.
-pub(super) fn assert_finalize_is_refused(fleet: &Fleet) {
+pub(super) fn assert_finalize_is_refused(fleet: &Fleet, leading: Build) {
     for node in fleet.members() {
-        let response = fleet.cluster.client(node).put(FEATURE_LEVEL, &json!({}));
-        // An old node may not know the endpoint.
+        let response = fleet
+            .sites
+            .primary
+            .client(node)
+            .put(FEATURE_LEVEL, &json!({}));
+        // An old node may not know the endpoint, or find its highest level active already. [`finalize`] checks that it has not risen.
+        let is_unchanged = leading == Build::Old && response.status == 200;
         assert!(
-            matches!(response.status, 400 | 404 | 405),
+            is_unchanged || matches!(response.status, 400 | 404 | 405),
             "finalize at node {node}, beside an old member: {} {}",
             response.status,
             response.text()
@@ -62,11 +67,11 @@ pub(super) fn assert_finalize_is_refused(fleet: &Fleet) {
 
 /// As [`assert_finalize_is_refused`] under a leader of the new build, which must name the old member.
 pub(super) fn assert_old_member_is_named(fleet: &Fleet) {
-    let leader = fleet.cluster.client(fleet.cluster.leader());
+    let leader = fleet.sites.primary.client(fleet.sites.primary.leader());
     let refusal = leader.put(FEATURE_LEVEL, &json!({})).expect(400).text();
     let mut old = fleet.members_of(Build::Old).into_iter();
     assert!(
-        old.any(|node| refusal.contains(fleet.cluster.name(node))),
+        old.any(|node| refusal.contains(fleet.sites.primary.name(node))),
         "{refusal}"
     );
     assert_eq!(status(fleet)["can_finalize"], false);
@@ -80,12 +85,12 @@ pub(super) fn finalize(fleet: &Fleet) -> (u64, u64) {
     let mut command = cli::clean(fleet.binary(Build::New));
     command
         .args(["operator", "upgrade", "finalize"])
-        .env("HOME", fleet.cluster.home())
+        .env("HOME", fleet.sites.primary.home())
         .env("VAULT_ADDR", format!("https://{}", fleet.operator().addr()))
-        .env("VAULT_CACERT", &fleet.cluster.tls().ca_file)
+        .env("VAULT_CACERT", &fleet.sites.primary.tls().ca_file)
         .env(
             "VAULT_TOKEN",
-            fleet.cluster.root_token().expect("a root token"),
+            fleet.sites.primary.root_token().expect("a root token"),
         );
     let _ = cli::run(&command, "").ok();
     let after = status(fleet);
@@ -97,11 +102,11 @@ pub(super) fn finalize(fleet: &Fleet) -> (u64, u64) {
 
 /// Starts the old build on the data directory of `node`, which is stopped. It must exit and leave every file as it was.
 pub(super) fn assert_old_build_does_not_start(fleet: &mut Fleet, node: usize) {
-    let data = fleet.cluster.data_dir(node);
-    let (before, logged) = (hashes(&data), fleet.cluster.log_text(node).len());
+    let data = fleet.sites.primary.data_dir(node);
+    let (before, logged) = (hashes(&data), fleet.sites.primary.log_text(node).len());
     fleet.spawn(node, Build::Old);
-    let status = fleet.cluster.wait_ended(node);
-    let log = fleet.cluster.log_text(node).split_off(logged);
+    let status = fleet.sites.primary.wait_ended(node);
+    let log = fleet.sites.primary.log_text(node).split_off(logged);
     assert!(
         status.code().is_some_and(|code| code != 0),
         "{status}: {log}"
@@ -118,20 +123,21 @@ pub(super) fn assert_old_build_does_not_start(fleet: &mut Fleet, node: usize) {
 /// Starts the old build on `node`, which is no member and has an empty disk. It must not get in.
 pub(super) fn assert_old_build_does_not_join(fleet: &mut Fleet, node: usize) {
     // Of several addresses, only the last one's error is logged.
-    let member = fleet.cluster.url(fleet.members()[0]);
+    let member = fleet.sites.primary.url(fleet.members()[0]);
     fleet
-        .cluster
+        .sites
+        .primary
         .configure(node, |config| config.retry_join = vec![member]);
-    let logged = fleet.cluster.log_text(node).len();
+    let logged = fleet.sites.primary.log_text(node).len();
     fleet.spawn(node, Build::Old);
     let refusal = wait_for("the old build to refuse to join", TIMEOUT, || {
-        let log = fleet.cluster.log_text(node).split_off(logged);
+        let log = fleet.sites.primary.log_text(node).split_off(logged);
         let mut attempts = log.lines().filter(|line| line.contains("joining:"));
         attempts.find_map(cause).map(str::to_owned)
     });
     println!("    the old build does not join: {refusal}");
-    assert_eq!(fleet.cluster.seal_status(node)["initialized"], false);
-    assert!(fleet.cluster.terminate(node).success());
+    assert_eq!(fleet.sites.primary.seal_status(node)["initialized"], false);
+    assert!(fleet.sites.primary.terminate(node).success());
     fleet.wait_settled();
 }
 
@@ -146,18 +152,14 @@ pub(super) fn assert_old_build_restores_only_before(
     before: &[u8],
     after: &[u8],
 ) {
-    // Added after HAProxy's start, so it gets none of the load.
-    let node = fleet.cluster.add_node();
-    fleet
-        .cluster
-        .configure(node, |config| config.retry_join.clear());
+    let node = fleet.add_separate_node();
     fleet.spawn(node, Build::Old);
-    fleet.cluster.wait_listening(node);
+    fleet.sites.primary.wait_listening(node);
     let shares = json!({"recovery_shares": 1, "recovery_threshold": 1});
-    let anonymous = fleet.cluster.anonymous(node);
+    let anonymous = fleet.sites.primary.anonymous(node);
     let init = anonymous.put("sys/init", &shares).expect(200).json();
     let own = anonymous.with_token(init["root_token"].as_str().expect("a root token"));
-    fleet.cluster.wait_unsealed(node);
+    fleet.sites.primary.wait_unsealed(node);
     let _ = own
         .put("sys/mounts/own", &json!({"type": "kv"}))
         .expect(204);
@@ -177,12 +179,12 @@ pub(super) fn assert_old_build_restores_only_before(
         assert_eq!(read(&own, "own/secret").as_deref(), Some("kept"));
     }
     let _ = restore(&own, "-force", before).expect(204);
-    fleet.cluster.wait_unsealed(node);
+    fleet.sites.primary.wait_unsealed(node);
     assert_eq!(
-        read(&fleet.cluster.client(node), CONSTANT).as_deref(),
+        read(&fleet.sites.primary.client(node), CONSTANT).as_deref(),
         Some("constant")
     );
-    assert!(fleet.cluster.terminate(node).success());
+    assert!(fleet.sites.primary.terminate(node).success());
 }
 
 /// The last line of `text` that names one of [`CAUSES`].

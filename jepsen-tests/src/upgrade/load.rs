@@ -137,6 +137,13 @@ impl Load {
         intact.load(Ordering::Relaxed)
     }
 
+    /// As [`Load::audit`] after [`Load::stop`]; it also adds a read of every register to the history.
+    pub(super) fn final_audit(&self, nodes: &mut [Caller]) -> usize {
+        // The tally has the error.
+        let _ = self.shared.registers.read_all(&mut nodes[0]);
+        self.audit(nodes)
+    }
+
     pub(super) fn history(&self) -> Vec<Op> {
         self.shared.registers.history()
     }

@@ -12,6 +12,7 @@ mod fleet;
 mod level;
 mod load;
 mod records;
+mod recovery;
 mod registers;
 
 use std::{collections::BTreeSet, path::PathBuf, process::ExitCode, time::Instant};
@@ -22,6 +23,7 @@ use serde_json::json;
 use self::{
     fleet::{Build, Fleet, MACHINES, TIMEOUT},
     load::Load,
+    recovery::{First, Recovery},
 };
 use crate::{
     machine::wait_for,
@@ -50,6 +52,10 @@ pub struct Plan {
     /// Runs fewer mixed phases, and does not replace nodes under new names.
     #[arg(long)]
     short: bool,
+    /// Adds a continuous backup and a DR secondary, and names the site that is upgraded, rolled back and finalized first. The secondary
+    /// has three nodes, or one with --short. The older server must be 0.2.0 or later.
+    #[arg(long, value_enum, value_name = "SITE")]
+    dr_first: Option<First>,
 }
 
 /// How a node gets the other build.
@@ -76,7 +82,7 @@ pub fn run(plan: &Plan) -> ExitCode {
     for binary in [old, &new] {
         assert!(binary.is_file(), "{} is not a file", binary.display());
     }
-    let mut upgrade = Upgrade::start(Fleet::start(old, &new));
+    let mut upgrade = Upgrade::start(Fleet::start(old, &new), plan);
     if plan.short {
         upgrade.short();
     } else {
@@ -88,6 +94,7 @@ pub fn run(plan: &Plan) -> ExitCode {
 struct Upgrade {
     load: Load,
     fleet: Fleet,
+    recovery: Option<Recovery>,
     began: Instant,
     phases: usize,
     /// The builds that have sent a Raft snapshot to a node of the other build.
@@ -99,12 +106,17 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    fn start(fleet: Fleet) -> Self {
+    fn start(mut fleet: Fleet, plan: &Plan) -> Self {
         records::set_up(&mut fleet.balanced_caller()).expect("setting up the load");
+        let secondary_nodes = if plan.short { 1 } else { 3 };
+        let recovery = plan
+            .dr_first
+            .map(|first| Recovery::start(&mut fleet, first, secondary_nodes));
         let callers = (0..CLIENTS).map(|_| fleet.balanced_caller()).collect();
         Self {
             load: Load::start(callers),
             fleet,
+            recovery,
             began: Instant::now(),
             phases: 0,
             snapshot_senders: BTreeSet::new(),
@@ -116,9 +128,10 @@ impl Upgrade {
     fn short(&mut self) {
         use Method::{EmptyDisk, InPlace, Kill};
         self.phase(Build::Old);
-        self.roll(Build::New, [InPlace, EmptyDisk, InPlace], 1);
-        self.roll(Build::Old, [Kill, EmptyDisk, InPlace], 1);
+        self.roll_sites(Build::New, [InPlace, EmptyDisk, InPlace], 1);
+        self.roll_sites(Build::Old, [Kill, EmptyDisk, InPlace], 1);
         self.audit();
+        self.roll_secondary_if(First::Secondary, Build::New);
         self.roll(Build::New, [InPlace; 3], 0);
         self.finalize();
     }
@@ -127,12 +140,28 @@ impl Upgrade {
         use Method::{EmptyDisk, InPlace, Kill};
         self.phase(Build::Old);
         for methods in [[InPlace, Kill, InPlace], [EmptyDisk; 3]] {
-            self.roll(Build::New, methods, 2);
-            self.roll(Build::Old, methods, 2);
+            self.roll_sites(Build::New, methods, 2);
+            self.roll_sites(Build::Old, methods, 2);
             self.audit();
         }
+        self.roll_secondary_if(First::Secondary, Build::New);
         self.replace_under_new_names();
         self.finalize();
+    }
+
+    /// As [`Upgrade::roll`], with the secondary before or after it.
+    fn roll_sites(&mut self, to: Build, methods: [Method; 3], mixed: usize) {
+        self.roll_secondary_if(First::Secondary, to);
+        self.roll(to, methods, mixed);
+        self.roll_secondary_if(First::Primary, to);
+    }
+
+    /// Gives the secondary the build `to`, if there is one and the order of the sites is `first`.
+    fn roll_secondary_if(&mut self, first: First, to: Build) {
+        if let Some(recovery) = self.recovery.as_ref().filter(|it| it.first == first) {
+            self.say(&format!("the secondary gets the {to} build"));
+            recovery.roll_secondary(&mut self.fleet, to);
+        }
     }
 
     /// Gives each node the build `to`. After each of the first `mixed` nodes there is a phase under either build's leader.
@@ -165,7 +194,7 @@ impl Upgrade {
     /// Under a leader of the other build, if one is left, so that the Raft snapshot crosses versions.
     fn replace_disk(&mut self, node: usize, build: Build) {
         self.fleet.stop(node);
-        self.fleet.cluster.wipe(node);
+        self.fleet.sites.primary.wipe(node);
         let sender = self.fleet.members_of(build.other()).pop();
         if let Some(sender) = sender {
             self.fleet.make_leader(sender);
@@ -194,7 +223,7 @@ impl Upgrade {
             self.fleet.start_node(new, Build::New);
             self.say(&format!("node {new} is healthy; node {old} is destroyed"));
             self.fleet.stop(old);
-            self.fleet.cluster.wipe(old);
+            self.fleet.sites.primary.wipe(old);
         }
         self.fleet.wait_settled();
         self.phase(Build::New);
@@ -202,11 +231,15 @@ impl Upgrade {
 
     fn finalize(&mut self) {
         if self.has_higher_level != Some(true) {
+            self.roll_secondary_if(First::Primary, Build::New);
             return;
         }
         let before = level::save_snapshot(&self.fleet);
         self.say("finalizing");
-        self.levels = Some(level::finalize(&self.fleet));
+        self.levels = Some(match &mut self.recovery {
+            Some(recovery) => recovery.finalize(&mut self.fleet),
+            None => level::finalize(&self.fleet),
+        });
         self.phase(Build::New);
         let after = level::save_snapshot(&self.fleet);
 
@@ -230,11 +263,14 @@ impl Upgrade {
         let has_led = (0..PHASE_ATTEMPTS).any(|_| {
             self.fleet.make_leader(leader);
             self.exercise();
-            self.fleet.cluster.leader() == leader
+            self.fleet.sites.primary.leader() == leader
         });
         assert!(has_led, "node {leader} does not stay the leader");
         if is_mixed {
             self.try_to_finalize(leading);
+        }
+        if let Some(recovery) = &mut self.recovery {
+            recovery.add_point(&self.fleet);
         }
         self.phases += 1;
         let builds = self.fleet.members().into_iter();
@@ -266,22 +302,36 @@ impl Upgrade {
             self.has_higher_level = Some(level::builds_differ(&self.fleet));
         }
         if self.has_higher_level == Some(true) {
-            level::assert_finalize_is_refused(&self.fleet);
+            level::assert_finalize_is_refused(&self.fleet, leading);
             if leading == Build::New {
                 level::assert_old_member_is_named(&self.fleet);
             }
         }
     }
 
-    fn audit(&self) -> usize {
+    fn audit(&self) {
         let intact = self.load.audit(&mut self.fleet.direct_callers());
         self.say(&format!("audit: {intact} records are intact"));
-        intact
+    }
+
+    /// Checks every record in the restored backup and on the promoted secondary. Returns the part of the summary that says so.
+    fn audit_recovery(&mut self) -> String {
+        let Some(mut recovery) = self.recovery.take() else {
+            return String::new();
+        };
+        self.say("restoring the backup");
+        let restored = recovery.restore(&mut self.fleet);
+        let restored = self.load.final_audit(&mut [restored]);
+        self.say("promoting the secondary");
+        let mut promoted = recovery.fail_over(&mut self.fleet);
+        let promoted = self.load.final_audit(&mut promoted);
+        self.say("both copies are checked");
+        format!(", {restored} in the restored backup, {promoted} on the promoted secondary")
     }
 
     fn conclude(mut self) -> ExitCode {
         self.load.stop();
-        let records = self.audit();
+        let records = self.load.final_audit(&mut self.fleet.direct_callers());
         let expiring = format!("sys/leases/lookup/{}", records::EXPIRING_LEASES);
         wait_for("the short leases to expire", TIMEOUT, || {
             self.fleet
@@ -290,7 +340,9 @@ impl Upgrade {
                 .is_empty()
                 .then_some(())
         });
-        self.fleet.cluster.assert_no_panics();
+        let copies = self.audit_recovery();
+        self.fleet.sites.primary.assert_no_panics();
+        self.fleet.sites.secondary.assert_no_panics();
         let senders = &self.snapshot_senders;
         assert_eq!(
             senders.len(),
@@ -313,7 +365,7 @@ impl Upgrade {
             None => "finalize skipped: both builds have the same feature level".to_owned(),
         };
         println!(
-            "{} requests in {} phases, {} failed, {} interrupted by kill -9; {records} records intact; {finalized}",
+            "{} requests in {} phases, {} failed, {} interrupted by kill -9; {records} records intact{copies}; {finalized}",
             counts.total(),
             self.phases,
             counts.failed,

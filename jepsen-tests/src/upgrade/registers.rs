@@ -17,6 +17,16 @@ pub(super) const KIND: &str = "register";
 /// Operations on one register before the next takes its place, so that the search for an order stays quick.
 const OPERATIONS_PER_REGISTER: u64 = 100;
 
+/// The register that the step `number` uses.
+fn key_of(number: u64) -> usize {
+    usize::try_from(2 * number / OPERATIONS_PER_REGISTER).unwrap()
+}
+
+fn path(key: usize) -> String {
+    let mount = ["load-kv1", "load-kv1-wrapped"][key % 2];
+    format!("{mount}/registers/{key}")
+}
+
 /// The registers and their history.
 #[derive(Debug)]
 pub(super) struct Registers {
@@ -41,30 +51,38 @@ impl Registers {
     /// Writes the current register, then reads it.
     pub(super) fn step(&self, caller: &mut Caller) -> Result<(), Unexpected> {
         let number = self.sequence.fetch_add(1, Ordering::Relaxed);
-        let key = usize::try_from(2 * number / OPERATIONS_PER_REGISTER).unwrap();
-        let mount = ["load-kv1", "load-kv1-wrapped"][key % 2];
-        let path = format!("{mount}/registers/{key}");
-        let record = |action, start, end| {
-            self.history.lock().unwrap().push(Op {
-                process: number,
-                key,
-                action,
-                start,
-                end,
-            });
-        };
-
+        let key = key_of(number);
         let (value, start) = (ABSENT + 1 + number, self.now());
-        let written = caller.send(KIND, &Request::post(&path, json!({"value": value})));
+        let written = caller.send(KIND, &Request::post(&path(key), json!({"value": value})));
         let end = written.is_ok().then(|| self.now());
-        record(Action::Write(value), start, end);
+        self.record(number, key, Action::Write(value), start, end);
         written?;
+        self.read(caller, number, key)
+    }
 
+    /// Reads every register once more. The clients must have stopped. A copy of the data that lacks a write fails the checkers.
+    pub(super) fn read_all(&self, caller: &mut Caller) -> Result<(), Unexpected> {
+        let steps = self.sequence.load(Ordering::Relaxed);
+        let last = key_of(steps.saturating_sub(1));
+        (0..=last).try_for_each(|key| self.read(caller, steps, key))
+    }
+
+    fn read(&self, caller: &mut Caller, process: u64, key: usize) -> Result<(), Unexpected> {
         let start = self.now();
-        let read = caller.send(KIND, &Request::get(&path))?;
+        let read = caller.send(KIND, &Request::get(&path(key)))?;
         let value = read["data"]["value"].as_u64().unwrap_or(ABSENT);
-        record(Action::Read(value), start, Some(self.now()));
+        self.record(process, key, Action::Read(value), start, Some(self.now()));
         Ok(())
+    }
+
+    fn record(&self, process: u64, key: usize, action: Action, start: u64, end: Option<u64>) {
+        self.history.lock().unwrap().push(Op {
+            process,
+            key,
+            action,
+            start,
+            end,
+        });
     }
 
     fn now(&self) -> u64 {

@@ -1,8 +1,8 @@
 . "$HERE/cluster.sh"
-# The old version is the previous release if deploy/baseline has built it, and otherwise this one at feature level 1.
+# The old version is the previous release if deploy/baseline has built it, and otherwise this one at feature level 2.
 OLD=$CACHE/baseline/$(<deploy/baseline-commit)/strongroom
 INIT_FLAGS=()
-if [ ! -x "$OLD" ]; then OLD=/run/bin/strongroom INIT_FLAGS=(-feature-level=1); fi
+if [ ! -x "$OLD" ]; then OLD=/run/bin/strongroom INIT_FLAGS=(-feature-level=2); fi
 touch /run/bin/previous
 mount --bind "$OLD" /run/bin/previous
 install_hosts /run/bin/previous
@@ -19,7 +19,7 @@ enter 'snapshot save'
 UPGRADE=$NEXT
 upgrade() { VAULT_ADDR=https://$NODE.example.com:8200; enter sys/health; prints '"sealed":false'; }
 on_nodes '3 2 1' upgrade
-enter 'upgrade status'; prints 'Active Feature Level      1'
+enter 'upgrade status'; prints 'Active Feature Level      2'
 FINALIZE=$NEXT
 
 # The rollback, which follows on the page, is only possible at this point. Then the upgrade is repeated.
@@ -28,6 +28,6 @@ on_nodes '1 2 3' upgrade
 VAULT_TOKEN=$ROOT has_secret before
 END=$NEXT NEXT=$UPGRADE
 on_nodes '3 2 1' upgrade
-enter 'upgrade finalize'; prints 'Active Feature Level      2'
+enter 'upgrade finalize'; prints 'Active Feature Level      3'
 VAULT_TOKEN=$ROOT has_secret before
 NEXT=$END
