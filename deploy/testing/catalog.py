@@ -28,7 +28,7 @@ LINTS, RUST, CLIENTS, FAULTS, DEPLOYMENT = (
     Path(__file__).resolve().parent / "stages" / f"{name}.sh" for name in ("lints", "rust", "clients", "faults", "deployment")
 )
 BUILD = ("build",)
-BOTH_BASELINES = ("build", "baseline", "baseline-oldest")
+BOTH_BASELINES = ("build", "baseline", "baseline-full")
 
 STAGES = (
     Stage("format", LINTS, "rustfmt"),
@@ -58,7 +58,7 @@ STAGES = (
     Stage("alerts", DEPLOYMENT, "the Prometheus alert rules"),
     Stage("baseline", FAULTS, "builds the previous release, once; needs the git history", alone=True),
     Stage("upgrade", FAULTS, "a short rolling upgrade from the previous release, with a backup and a DR secondary", ("build", "baseline"), alone=True),
-    Stage("baseline-oldest", FAULTS, "builds the first release, once; needs the git history", full=True, alone=True),
+    Stage("baseline-full", FAULTS, "builds the first release, once; needs the git history", full=True, alone=True),
     Stage("upgrade-full", FAULTS, "upgrades from both releases, also by replacement, and with either DR site first", BOTH_BASELINES, full=True, alone=True),
     Stage("faults-full", FAULTS, "every workload under twelve kinds of fault; needs root", BUILD, full=True, alone=True),
     Stage("planted", FAULTS, "bugs that the checkers must find; needs root", BUILD, full=True, alone=True),

@@ -94,8 +94,8 @@ baseline() {
 }
 run_baseline() { baseline; }
 
-prepare_baseline_oldest() { prepare_baseline; }
-run_baseline_oldest() { baseline --oldest; }
+prepare_baseline_full() { prepare_baseline; }
+run_baseline_full() { baseline --oldest; }
 
 # upgrade NAME OLD ARGUMENT…: one run from the server OLD. NAME is the folder of its history.
 upgrade() {
