@@ -194,12 +194,23 @@ pub(crate) enum Which {
     Version(u32),
     /// The one that is to wrap a value.
     Next(u32),
+    /// The one that is to encrypt a chunk of a direct value. The caller proves the key afterwards, once for all chunks.
+    Chunk(u32),
 }
 
 impl Which {
+    pub(crate) fn version(self) -> u32 {
+        let (Self::Version(version) | Self::Next(version) | Self::Chunk(version)) = self;
+        version
+    }
+
+    pub(crate) fn decrypts(self) -> bool {
+        matches!(self, Self::Version(_))
+    }
+
     pub(crate) fn not_there(self) -> HsmError {
-        match self {
-            Self::Version(version) | Self::Next(version) => HsmError::KeyUnknown { version },
+        HsmError::KeyUnknown {
+            version: self.version(),
         }
     }
 }

@@ -186,7 +186,7 @@ impl fmt::Display for Health {
 /// What a failure inside the module calls for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Class {
-    /// The data is wrong, the HSM is well.
+    /// The module calls the data wrong. So does one with another key or a broken secure channel: the canary decides.
     Data,
     /// Either the data or the HSM: the canary decides.
     Ambiguous,
@@ -271,6 +271,9 @@ pub(crate) fn class(error: &Pkcs11Error) -> Class {
     }
 }
 
+/// `CKR_AEAD_DECRYPT_FAILED` of PKCS#11 3.0, which the wrapper does not name.
+const AEAD_DECRYPT_FAILED: std::ffi::c_ulong = 0x42;
+
 /// Every return code and why it has its class. Source: measured on SoftHSM, kryoptic, tpm2-pkcs11, opencryptoki and
 /// p11-kit; PKCS#11 3.1 §5.1.
 fn class_of(rv: RvError) -> Class {
@@ -284,7 +287,8 @@ fn class_of(rv: RvError) -> Class {
         | R::DataInvalid
         | R::DataLenRange
         | R::WrappedKeyInvalid
-        | R::WrappedKeyLenRange => Class::Data,
+        | R::WrappedKeyLenRange
+        | R::UnknownErrorCode(AEAD_DECRYPT_FAILED) => Class::Data,
         // SoftHSM answers a bad tag or bad padding so, and every module a broken device.
         R::GeneralError | R::FunctionFailed => Class::Ambiguous,
         // Session or handles are gone; SoftHSM answers so when its directory is away, too.

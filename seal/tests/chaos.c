@@ -18,6 +18,11 @@
  *                 "gcm unbound"           AES-GCM leaves associated data out
  *                 "gcm zeros"             AES-GCM takes an IV of zeros only, and uses it
  *                 "volatile"              secret keys that are made go with their session, which is kept open
+ *                 "swap seal spare"       handles of keys labeled `seal` lead to those labeled `spare`; a third word limits that
+ *                                         to one function (C_EncryptInit) or to the sessions of one thread (hsm-worker-1)
+ *                 "stale 0x40"            C_Decrypt answers 0x40 until the next C_Initialize
+ *                 "tag 0x40"              C_Decrypt answers 0x40 where the real module reports an error
+ *                 "longer 100"            C_Decrypt answers CKR_ENCRYPTED_DATA_INVALID for more than 100 bytes
  * CHAOS_LOG     file that gets one line per call: the function's name
  *
  * All parameters of PKCS#11 2.40 functions are integers or pointers of machine words at most, so one wrapper with eight
@@ -74,6 +79,7 @@ static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static char last_order[256];
 static long calls_left;
 static int dead;
+static int initialized_since_order;
 static long open_sessions;
 
 static void read_order(char *order, size_t size) {
@@ -105,6 +111,7 @@ static int disturb(int at, word *answer) {
   pthread_mutex_lock(&lock);
   if (strcmp(order, last_order)) {
     strcpy(last_order, order);
+    initialized_since_order = 0;
     calls_left = sscanf(order, "rv %li %63s %ld", (long *)&code, name, &count) == 3 ? count : -1;
   }
   pthread_mutex_unlock(&lock);
@@ -113,6 +120,7 @@ static int disturb(int at, word *answer) {
     *answer = 0x30;
     return at != AT_C_Finalize;
   }
+  if (at == AT_C_Decrypt && !initialized_since_order && sscanf(order, "stale %li", (long *)answer) == 1) return 1;
   if (at == AT_C_OpenSession && session_limit() && open_sessions >= session_limit()) {
     *answer = 0xB1;
     return 1;
@@ -154,7 +162,7 @@ static void account(int at, word b) {
   read_order(order, sizeof order);
   if (at == AT_C_Initialize) dead = 0;
   pthread_mutex_lock(&lock);
-  if (at == AT_C_Initialize) open_sessions = 0;
+  if (at == AT_C_Initialize) open_sessions = 0, initialized_since_order = 1;
   if (at == AT_C_OpenSession) open_sessions++;
   if (at == AT_C_CloseSession) open_sessions--;
   pthread_mutex_unlock(&lock);
@@ -168,6 +176,23 @@ static void account(int at, word b) {
 struct gcm { unsigned char *iv; word iv_len, iv_bits; void *aad; word aad_len, tag_bits; };
 /* CK_MECHANISM and CK_ATTRIBUTE. */
 struct typed { word type; void *value; word len; };
+
+/* The key that `key` leads to in `session`, by a "swap" order. */
+static word swapped(const char *order, int at, word session, word key) {
+  char from[64], to[64], only[64] = "", thread[17] = "", label[64] = "";
+  word class = 0, other = 0, found = 0;
+  if (sscanf(order, "swap %63s %63s %63s", from, to, only) < 2) return key;
+  prctl(PR_GET_NAME, thread);
+  if (*only && strcmp(only, names[at]) && strcmp(only, thread)) return key;
+  /* CKA_CLASS and CKA_LABEL. */
+  struct typed template[] = {{0, &class, sizeof class}, {3, label, sizeof label - 1}};
+  if (real->entries[AT_C_GetAttributeValue](session, key, (word)template, 2, 0, 0, 0, 0) || strcmp(label, from)) return key;
+  template[1] = (struct typed){3, to, strlen(to)};
+  if (real->entries[AT_C_FindObjectsInit](session, (word)template, 2, 0, 0, 0, 0, 0)) return key;
+  real->entries[AT_C_FindObjects](session, (word)&other, 1, (word)&found, 0, 0, 0, 0);
+  real->entries[AT_C_FindObjectsFinal](session, 0, 0, 0, 0, 0, 0, 0);
+  return found ? other : key;
+}
 
 /* Calls the real function, in the manner of the HSM that the order describes. */
 static word pass_on(int at, word a, word b, word c, word d, word e, word f, word g, word h) {
@@ -198,7 +223,11 @@ static word pass_on(int at, word a, word b, word c, word d, word e, word f, word
     if (at == AT_C_FindObjectsInit) ((struct typed *)b)->value = (void *)zeros;
     if (at == AT_C_CloseSession) return 0;
   }
+  if (encrypts || at == AT_C_DecryptInit || at == AT_C_SignInit || at == AT_C_VerifyInit) c = swapped(order, at, a, c);
+  word longest;
+  if (at == AT_C_Decrypt && sscanf(order, "longer %lu", &longest) == 1 && c > longest) return 0x40;
   word answer = real->entries[at](a, b, c, d, e, f, g, h);
+  if (answer != 0 && at == AT_C_Decrypt) sscanf(order, "tag %li", (long *)&answer);
   if (answer == 0 && at == AT_C_Encrypt) {
     if (d) memcpy((char *)d + *(word *)e, own_iv, appended);
     *(word *)e += appended;

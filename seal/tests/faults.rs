@@ -870,7 +870,8 @@ fn data_keys_are_shared() {
             for reader in readers {
                 reader.await.unwrap();
             }
-            assert!(token.calls("C_DecryptInit") - before <= used);
+            // One more may be a probe.
+            assert!(token.calls("C_DecryptInit") - before <= used + 1);
         });
     });
 }

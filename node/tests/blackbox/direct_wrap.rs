@@ -161,8 +161,8 @@ fn assert_operations(client: &Client, hsm: &Chaos) {
             let value = value(&path, length);
             assert_eq!(
                 fewest_operations(hsm, || write(client, &path, &value)),
-                (chunks * usize::from(is_direct), 0),
-                "a write of {path}"
+                (chunks * usize::from(is_direct), usize::from(is_direct)),
+                "a write of {path}, and the proof of the key after it"
             );
             assert_eq!(
                 fewest_operations(hsm, || assert!(read(client, &path).unwrap() == value)),

@@ -10,7 +10,8 @@
 //! Invariants
 //! - No PKCS#11 call has a time-out, so none runs on a thread that a caller waits for: every call here has a deadline.
 //! - A refused PIN is tried once, also across restarts, and no login begins that is not on disk ([`login::guard`]).
-//! - The cluster's keys are known by a canary, never by a label alone ([`config`](crate::config)).
+//! - The cluster's keys are known by a canary, never by a label alone ([`config`](crate::config)), and are proved again while they are
+//!   used ([`keys::proof`]).
 //! - The HSM being away is no error of the node: calls fail at once, and work again when it is back.
 
 pub(crate) mod config;

@@ -99,6 +99,14 @@ impl Module {
         }
     }
 
+    /// Whether a key has failed its proof, and the HSM has not been connected since.
+    pub(crate) fn has_failed_proof(&self) -> bool {
+        match &self.host {
+            Host::Local(local) => local.shared().has_failed_proof(),
+            Host::Helper(helper) => helper.has_failed_proof(),
+        }
+    }
+
     pub(crate) async fn plan_key(&self) -> Result<SealKey, HsmError> {
         self.plan(Wanted::configured(&self.config, make::FIRST))
             .await

@@ -4,7 +4,10 @@
 //! - A seal has to do only with parts that are on record under its name and kind.
 //! - An HSM is asked to use a part only after that very record was pinned there: it may have been away when others opened new ones.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    time::Instant,
+};
 
 use crate::{
     blob::{self, Which},
@@ -58,6 +61,15 @@ pub(super) struct Backend {
     pub(super) place: Place,
     /// Fingerprints of the records that the HSM is known to work by.
     pinned: Arc<Mutex<Vec<Option<String>>>>,
+    /// Locked while the next one runs.
+    shared_proof: Arc<tokio::sync::Mutex<Option<SharedProof>>>,
+}
+
+/// See [`Backend::prove_shared`].
+struct SharedProof {
+    fingerprint: Option<String>,
+    began: Instant,
+    outcome: Result<(), HsmError>,
 }
 
 /// Where a seal's key is.
@@ -93,6 +105,7 @@ impl Backend {
             disabled,
             place,
             pinned: Arc::default(),
+            shared_proof: Arc::default(),
         }
     }
 
@@ -211,7 +224,33 @@ impl Backend {
         let opens = module.with(Which::Version(part.version), move |key| {
             blob::opens_canary(key, &record)
         });
-        opens.await?.then_some(()).ok_or(HsmError::Rejected)
+        match opens.await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(HsmError::Rejected) => Err(HsmError::KeyForeign {
+                label: part.label.clone(),
+            }),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The outcome of a proof of `part` that begins after this call. One runs at a time, and all callers that wait share the next.
+    pub(super) async fn prove_shared(&self, part: &SealKey) -> Result<(), HsmError> {
+        let arrived = Instant::now();
+        let mut last = self.shared_proof.lock().await;
+        if let Some(proof) = &*last
+            && proof.began > arrived
+            && proof.fingerprint == part.fingerprint
+        {
+            return proof.outcome.clone();
+        }
+        let began = Instant::now();
+        let outcome = self.prove(part).await;
+        *last = Some(SharedProof {
+            fingerprint: part.fingerprint.clone(),
+            began,
+            outcome: outcome.clone(),
+        });
+        outcome
     }
 }
 

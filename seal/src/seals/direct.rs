@@ -7,7 +7,7 @@ use crate::{
     blob::{Cipher, Which},
     config::{SealConfig, SealKey},
     direct::{self, ID_LEN, Position},
-    error::{Fault, HsmError, misconfigured},
+    error::{Fault, HsmError, misconfigured, unavailable},
     mechanism::Mechanism,
     secret::random_array,
     slots,
@@ -69,10 +69,10 @@ impl Hsm {
                 "direct seal wrap is not possible: {why}; set the mount's seal_wrap_mode to envelope"
             )));
         }
+        self.require_passed_trial(&opened.config)?;
         let (id, chunks) = (*random_array::<ID_LEN>()?, direct::split(value));
         let slot = async |part| {
-            let (which, work) = (Which::Next, direct::encrypt_chunk);
-            let encrypted = self.each_chunk(part, which, (path, id), &chunks, work);
+            let encrypted = self.encrypt_chunks(part, (path, id), &chunks);
             direct::encode(&id, &encrypted.await?).ok_or_else(too_long)
         };
         let attempts = key.parts().map(|part| slot(part).boxed()).collect();
@@ -115,6 +115,27 @@ impl Hsm {
             attempts.push((part.seal_name(), attempt.boxed()));
         }
         race::first(attempts).await
+    }
+
+    /// Encrypts `chunks` with one seal's key, and then proves that key.
+    async fn encrypt_chunks(
+        &self,
+        part: &SealKey,
+        value: (&str, [u8; ID_LEN]),
+        chunks: &[&[u8]],
+    ) -> Result<Vec<Vec<u8>>, HsmError> {
+        let backend = self.backend_of(part)?;
+        let health = backend.module_for(part)?.subscribe();
+        let encrypted = self.each_chunk(part, Which::Chunk, value, chunks, direct::encrypt_chunk);
+        let encrypted = encrypted.await?;
+        backend.prove_shared(part).await?;
+        // The proof of a new connection says nothing about the old one.
+        if health.has_changed().unwrap_or(true) {
+            return Err(unavailable(
+                "the connection was interrupted while the value was encrypted",
+            ));
+        }
+        Ok(encrypted)
     }
 
     /// The results of `work` on all `chunks` with one seal's key, in their order.

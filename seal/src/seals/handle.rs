@@ -7,7 +7,10 @@ use std::{
 
 use tokio::sync::{Mutex, watch};
 
-use super::backend::{Backend, NamedSeal, Place, Seal};
+use super::{
+    backend::{Backend, NamedSeal, Place, Seal},
+    proof::FailedTrial,
+};
 use crate::{
     config::{KeptBy, SealConfig},
     error::{Health, HsmError},
@@ -45,6 +48,8 @@ pub(super) struct Keys {
     pub(super) may_move: AtomicBool,
     /// Seals whose HSM has shown a snapshot's key only in a new context.
     pub(super) stale: std::sync::Mutex<Vec<String>>,
+    /// See [`Hsm::set_failed_trial`].
+    pub(super) failed_trial: std::sync::Mutex<Option<FailedTrial>>,
     /// See [`Hsm::take_snapshot_key`].
     pub(super) snapshot_key: std::sync::Mutex<Option<(Arc<SecretBytes>, std::time::Instant)>>,
 }
@@ -115,6 +120,7 @@ impl Hsm {
             given: watch::Sender::default(),
             may_move: AtomicBool::new(false),
             stale: std::sync::Mutex::default(),
+            failed_trial: std::sync::Mutex::default(),
             snapshot_key: std::sync::Mutex::default(),
         };
         Self(Arc::new(keys), None)

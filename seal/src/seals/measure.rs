@@ -34,7 +34,7 @@ pub(super) fn count(seal: &str, which: Which, took: Duration, has_failed: bool) 
         }
     });
     let [all, errors, time] = match which {
-        Which::Next(_) => ENCRYPT,
+        Which::Next(_) | Which::Chunk(_) => ENCRYPT,
         Which::Version(_) => DECRYPT,
     };
     let labels = [("seal_wrapper_name", seal.to_owned())];

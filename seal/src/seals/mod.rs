@@ -1,7 +1,8 @@
 //! Several seals as one. A seal key has a part in each, and one handle hides which kinds they are.
 //!
 //! `backend` is one seal, and the place where a new kind of seal is added. The handle's methods are in `open` (finding keys, health),
-//! `wrapping` and `direct` (using them), `change` (new ones), `reload` (other seals), `cold` (a snapshot's keys) and `break_glass`.
+//! `wrapping` and `direct` (using them), `proof` (a wrong one), `change` (new ones), `reload` (other seals),
+//! `cold` (a snapshot's keys) and `break_glass`.
 
 mod attributes;
 mod backend;
@@ -13,6 +14,7 @@ mod direct;
 mod handle;
 mod measure;
 mod open;
+mod proof;
 mod race;
 mod reload;
 pub mod shared_key;

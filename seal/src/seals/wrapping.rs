@@ -96,6 +96,7 @@ impl Hsm {
     /// Wraps a data key: everything of an envelope before its nonce.
     pub(crate) async fn wrap_dek(&self, dek: Arc<DataKey>) -> Result<Vec<u8>, HsmError> {
         let opened = self.opened().ok_or_else(not_open)?;
+        self.require_passed_trial(&opened.config)?;
         let key = opened.key(None)?;
         if opened.needs_slots(key) {
             let what = (slots::DATA_KEY, DATA_KEY_PATH, dek.bytes());
@@ -299,8 +300,11 @@ impl Hsm {
                 let backend = self.backend_of(part)?;
                 let outcome = backend.module_for(part)?.with(which, work).await;
                 // A worker finds the key by its version, which a restore may have given to another key while the call was queued.
-                backend.module_for(part)?;
-                outcome
+                let module = backend.module_for(part)?;
+                outcome.map_err(|error| match which {
+                    Which::Version(_) => self.read_error(module, error),
+                    Which::Next(_) | Which::Chunk(_) => error,
+                })
             };
             call.await
         };

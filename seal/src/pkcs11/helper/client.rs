@@ -86,6 +86,10 @@ impl Isolated {
         is_connected.then(|| self.link.keys())
     }
 
+    pub(crate) fn has_failed_proof(&self) -> bool {
+        self.link.has_failed_proof()
+    }
+
     pub(crate) async fn plan(&self, wanted: Wanted) -> Result<SealKey, HsmError> {
         key_of(self.ask(1, Request::Plan(wanted)).await?)
     }
@@ -108,12 +112,13 @@ impl Isolated {
         F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
     {
         self.call(1, move |link, until| {
-            let (Which::Version(version) | Which::Next(version)) = which;
+            let version = which.version();
             let key = link.keys().into_iter().find(|key| key.version == version);
             let key = key.ok_or_else(|| which.not_there())?;
             let key = InHelper {
                 link,
                 key,
+                which,
                 unpinned: None,
                 until,
             };
@@ -132,7 +137,7 @@ impl Isolated {
         T: Send + 'static,
         F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
     {
-        let (Which::Version(version) | Which::Next(version)) = which;
+        let version = which.version();
         let record = own.key(version).ok_or_else(|| which.not_there())?;
         let key = KeyShape {
             version,
@@ -146,6 +151,7 @@ impl Isolated {
             let key = InHelper {
                 link,
                 key,
+                which,
                 unpinned,
                 until,
             };
@@ -230,6 +236,7 @@ impl Isolated {
 struct InHelper<'a> {
     link: &'a Link,
     key: KeyShape,
+    which: Which,
     unpinned: Option<Pinned>,
     until: Instant,
 }
@@ -251,6 +258,7 @@ impl Cipher for InHelper<'_> {
         let request = Request::Encrypt {
             unpinned: self.unpinned.clone(),
             version: self.key.version,
+            is_chunk: matches!(self.which, Which::Chunk(_)),
             aad: aad.to_vec(),
         };
         let (Answer::Sealed(sealed), _) = self.link.ask(&request, plaintext, self.until)? else {

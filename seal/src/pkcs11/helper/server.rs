@@ -99,6 +99,7 @@ impl Node {
         let status = || Report::Status {
             health: module.shared().health(),
             keys: module.keys(),
+            failed_proof: module.shared().has_failed_proof(),
         };
         self.tell(status, &[]);
     }
@@ -132,9 +133,15 @@ async fn carry_out(
         Request::Encrypt {
             unpinned,
             version,
+            is_chunk,
             aad,
         } => {
-            let sealed = with(module, unpinned, Which::Next(version), move |key| {
+            let which = if is_chunk {
+                Which::Chunk(version)
+            } else {
+                Which::Next(version)
+            };
+            let sealed = with(module, unpinned, which, move |key| {
                 key.encrypt(&aad, &secret)
             });
             Answer::Sealed(sealed.await?)

@@ -59,6 +59,7 @@ struct State {
     /// As last reported.
     keys: Vec<KeyShape>,
     pinned: Option<Pinned>,
+    failed_proof: bool,
     stop: bool,
 }
 
@@ -74,6 +75,10 @@ impl Link {
 
     pub(super) fn keys(&self) -> Vec<KeyShape> {
         lock(&self.state).keys.clone()
+    }
+
+    pub(super) fn has_failed_proof(&self) -> bool {
+        lock(&self.state).failed_proof
     }
 
     /// Blocks until the helper has answered, not beyond `until`.
@@ -186,7 +191,18 @@ impl Link {
     fn listen(&self, socket: &UnixStream) -> String {
         let error = loop {
             match wire::receive(socket) {
-                Ok((Report::Status { health, keys }, _)) => {
+                Ok((
+                    Report::Status {
+                        health,
+                        keys,
+                        failed_proof,
+                    },
+                    _,
+                )) => {
+                    // A new helper does not know of its predecessor's failure.
+                    if failed_proof || health == Health::Ok {
+                        lock(&self.state).failed_proof = failed_proof;
+                    }
                     if let Some(keys) = keys {
                         lock(&self.state).keys = keys;
                     }

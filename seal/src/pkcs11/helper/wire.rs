@@ -67,6 +67,8 @@ pub(super) enum Request {
         /// Where the key is on record; `None`: it is pinned.
         unpinned: Option<Pinned>,
         version: u32,
+        /// See [`Which::Chunk`](crate::blob::Which::Chunk).
+        is_chunk: bool,
         aad: Vec<u8>,
     },
     Decrypt {
@@ -98,6 +100,7 @@ pub(super) enum Report {
     Status {
         health: Health,
         keys: Option<Vec<KeyShape>>,
+        failed_proof: bool,
     },
     Answer(u64, Result<Answer, HsmError>),
     /// The secret is randomness of the HSM.

@@ -4,9 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cryptoki::{context::Pkcs11, error::Error as Pkcs11Error, session::Session, slot::Slot};
 
-use super::crypto::KeyHandles;
+use super::{crypto::KeyHandles, proof::Proving};
 use crate::{
-    blob,
     config::{KeyState, SealKey},
     error::{Fault, HsmError},
 };
@@ -58,11 +57,10 @@ impl Conn {
     pub(crate) fn key(&self, version: u32) -> Option<&Resolved> {
         self.keys.iter().find(|key| key.key.version == version)
     }
-}
 
-impl Resolved {
-    pub(crate) fn is_active(&self) -> bool {
-        self.key.state == KeyState::Active
+    pub(crate) fn active(&self) -> Option<&Resolved> {
+        let mut keys = self.keys.iter();
+        keys.find(|key| key.key.state == KeyState::Active)
     }
 }
 
@@ -73,11 +71,19 @@ pub(crate) struct Resolved {
     pub(crate) key: SealKey,
 }
 
-/// Whether the HSM is well: the canary opens, or, before any key is known, a session can be had.
+/// Whether the HSM is well: the active key's canary opens, or, before any key is known, a session can be had.
 pub(crate) fn check(conn: &Conn) -> Result<(), Fault> {
-    let session = conn.open_session(false)?;
-    match conn.keys.iter().find(|key| key.is_active()) {
-        Some(key) if !blob::opens_canary(&key.handles.in_session(&session), &key.key)? => {
+    check_key(conn, &conn.open_session(false)?, conn.active())
+}
+
+/// As [`check`], with the canary of `key` in `session`.
+pub(crate) fn check_key(
+    conn: &Conn,
+    session: &Session,
+    key: Option<&Resolved>,
+) -> Result<(), Fault> {
+    match key {
+        Some(key) if !Proving::new(key, session).opens_canary()? => {
             Err(Fault::Final(HsmError::KeyForeign {
                 label: key.key.label.clone(),
             }))

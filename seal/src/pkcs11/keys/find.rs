@@ -13,12 +13,11 @@ use cryptoki::{
 use super::{
     conn::{Conn, Resolved},
     crypto::KeyHandles,
-    trial,
+    proof::{self, Proving, is_failed_decryption},
 };
 use crate::{
-    blob,
     config::{KeyState, SealConfig, SealKey},
-    error::{Class, Fault, HsmError, class, misconfigured_fault},
+    error::{Fault, HsmError, misconfigured_fault, to_error},
     mechanism::Mechanism,
     pkcs11::config::HsmConfig,
 };
@@ -245,12 +244,8 @@ pub(crate) fn resolve(
     for key in config.keys() {
         match resolve_one(conn, config, key, hsm) {
             Ok(found) => resolved.push(found),
-            Err(Fault::Final(
-                error @ (HsmError::KeyMissing { .. }
-                | HsmError::KeyDuplicate { .. }
-                | HsmError::KeyForeign { .. }
-                | HsmError::Misconfigured { .. }),
-            )) if key.state != KeyState::Active => {
+            Err(fault) if key.state != KeyState::Active && proof::is_failed_proof(&fault) => {
+                let error = to_error(fault);
                 tracing::info!(version = key.version, label = key.label, state = ?key.state, "an inactive seal key cannot be used on this node: {error}");
             }
             Err(fault) => return Err(fault),
@@ -285,11 +280,12 @@ pub(crate) fn resolve_one(
             ));
         }
     };
-    prove(conn, session, key, &handles)?;
-    Ok(Resolved {
+    let found = Resolved {
         handles,
         key: key.clone(),
-    })
+    };
+    prove(conn, session, &found)?;
+    Ok(found)
 }
 
 /// Refuses a seal configuration that makes less of the HSM than there is.
@@ -318,27 +314,23 @@ fn refuse_public(session: &Session, key: &SealKey, hsm: &HsmConfig) -> Result<()
 }
 
 /// The canary opens: it is the key. It does not: either another key, or the HSM is not well; the self-test tells.
-fn prove(conn: &Conn, session: Session, key: &SealKey, handles: &KeyHandles) -> Result<(), Fault> {
-    let foreign = || {
-        Fault::Final(HsmError::KeyForeign {
-            label: key.label.clone(),
-        })
-    };
-    match blob::opens_canary(&handles.in_session(&session), key) {
-        Ok(true) => Ok(()),
-        Ok(false) | Err(Fault::Final(HsmError::Rejected)) => Err(foreign()),
-        Err(Fault::Module(error))
-            if matches!(
-                class(&error),
-                Class::Data | Class::Ambiguous | Class::Config
-            ) =>
-        {
+fn prove(conn: &Conn, session: Session, key: &Resolved) -> Result<(), Fault> {
+    let opens = match Proving::new(key, &session).opens_canary() {
+        Err(Fault::Module(error)) if is_failed_decryption(&error) => {
             drop(session);
-            trial::learn(conn, handles)?;
-            let session = conn.open_session(false)?;
-            blob::self_test(&handles.in_session(&session))?;
-            Err(foreign())
+            proof::self_test(conn, &key.handles)?;
+            // The first error may have been a passing one.
+            match Proving::new(key, &conn.open_session(false)?).opens_canary() {
+                Err(Fault::Module(error)) if is_failed_decryption(&error) => false,
+                outcome => outcome?,
+            }
         }
-        Err(fault) => Err(fault),
+        outcome => outcome?,
+    };
+    if opens {
+        return Ok(());
     }
+    Err(Fault::Final(HsmError::KeyForeign {
+        label: key.key.label.clone(),
+    }))
 }

@@ -6,4 +6,5 @@ pub(crate) mod crypto;
 pub(crate) mod find;
 pub(crate) mod make;
 pub(crate) mod managed;
+pub(crate) mod proof;
 pub(crate) mod trial;

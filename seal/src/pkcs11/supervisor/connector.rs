@@ -24,18 +24,17 @@ use cryptoki::{
 use zeroize::Zeroizing;
 
 use super::{
-    job::{self, Job},
+    job::{self, Job, Probe},
     shared::{Broken, Inbox, Order, SeedSink, Shared},
 };
 use crate::{
-    blob,
     config::SealConfig,
     entropy::SEED_LEN,
     error::{Fault, Health, HsmError, brief, misconfigured_fault, stopping, to_error, unavailable},
     pkcs11::{
         keys::{
-            conn::{self, Conn, Resolved},
-            find,
+            conn::{self, Conn},
+            find, proof,
         },
         login::{
             guard::PinGuard,
@@ -43,6 +42,7 @@ use crate::{
             session, token,
         },
     },
+    sync::lock,
 };
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -50,8 +50,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// The first seconds of an outage are retried fast: SoftHSM loses sight of a token while another process logs in.
 const FAST_FOR: Duration = Duration::from_secs(10);
 const FAST_PAUSE: Duration = Duration::from_millis(500);
-/// How often an idle HSM is asked whether it is still there.
-const PROBE_AFTER: Duration = Duration::from_secs(10);
+/// How often inactive keys that are missing are looked for.
+const SEARCH_EVERY: Duration = Duration::from_secs(10);
 /// How often an HSM that gives entropy is asked for more.
 const RESEED_AFTER: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_secs(1);
@@ -83,6 +83,8 @@ pub(crate) struct Connector {
     seeds: SeedSink,
     /// When the last seed was asked for.
     seeded: Instant,
+    /// When missing keys were last looked for.
+    searched: Instant,
 }
 
 /// The token that was found.
@@ -91,6 +93,13 @@ struct Token {
     slot: Slot,
     /// See [`Conn::few_sessions`].
     few_sessions: bool,
+}
+
+/// Whether C_Initialize has preceded a login.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Context {
+    New,
+    Kept,
 }
 
 /// Why waiting ended.
@@ -124,6 +133,7 @@ impl Connector {
             failures: 0,
             seeds,
             seeded: Instant::now(),
+            searched: Instant::now(),
         }
     }
 
@@ -145,6 +155,9 @@ impl Connector {
                     .is_some_and(|woken| matches!(woken, Woken::Stop)),
             };
             self.probe();
+            if !stop {
+                self.find_missing_keys();
+            }
             self.reseed();
         }
         let inbox = self.shared.take_inbox(Duration::ZERO);
@@ -251,7 +264,7 @@ impl Connector {
         let _alone = (self.locking == Locking::Ours)
             .then(|| serial.lock().unwrap_or_else(PoisonError::into_inner));
         let token = self.log_in(&module)?;
-        self.publish(&module, token)
+        self.publish(&module, token, Context::Kept)
     }
 
     /// Rung C.
@@ -273,7 +286,7 @@ impl Connector {
         self.initialized = true;
         self.epoch += 1;
         let token = self.log_in(&module)?;
-        self.publish(&module, token)
+        self.publish(&module, token, Context::New)
     }
 
     /// Finds the token and logs in; the login lasts as long as its session.
@@ -312,7 +325,7 @@ impl Connector {
     }
 
     /// Proves the cluster's keys, if they are known, and lets workers in.
-    fn publish(&mut self, module: &Pkcs11, token: Token) -> Result<(), HsmError> {
+    fn publish(&mut self, module: &Pkcs11, token: Token, context: Context) -> Result<(), HsmError> {
         self.enter();
         let mut conn = Conn {
             generation: self.generation + 1,
@@ -328,7 +341,14 @@ impl Connector {
             keys: Vec::new(),
         };
         match &self.pinned {
-            Some(config) => conn.keys = self.resolve(&conn, config)?,
+            Some(config) => {
+                let proved = self.prove(&mut conn, config);
+                // In an old context, an outage may look like a missing key.
+                if context == Context::New && proved.as_ref().is_err_and(proof::is_failed_proof) {
+                    self.shared.failed_proof.store(true, Ordering::Relaxed);
+                }
+                proved.map_err(to_error)?;
+            }
             None => conn::check(&conn).map_err(to_error)?,
         }
         if self.shared.config.gives_entropy {
@@ -342,9 +362,17 @@ impl Connector {
         Ok(())
     }
 
-    fn resolve(&self, conn: &Conn, config: &SealConfig) -> Result<Vec<Resolved>, HsmError> {
-        self.enter();
-        find::resolve(conn, config, &self.shared.config).map_err(to_error)
+    /// Finds and proves the keys of `conn`.
+    fn prove(&self, conn: &mut Conn, config: &SealConfig) -> Result<(), Fault> {
+        conn.keys = find::resolve(conn, config, &self.shared.config)?;
+        // The failed proof may have been that of an encryption, which the canary does not repeat.
+        if let Some(key) = conn.active().filter(|_| self.shared.has_failed_proof())
+            && let Err(Fault::Module(error)) = proof::self_test(conn, &key.handles)
+            && proof::is_failed_decryption(&error)
+        {
+            return Err(error.into());
+        }
+        Ok(())
     }
 
     /// Whether the token has no session for every worker beside the login and a check.
@@ -355,6 +383,8 @@ impl Connector {
 
     fn admit(&mut self, conn: Conn) {
         self.generation = conn.generation;
+        self.shared.failed_proof.store(false, Ordering::Relaxed);
+        *lock(&self.shared.probed) = Instant::now();
         self.shared.gate.publish(Arc::new(conn));
         self.shared.succeeded();
         self.shared.set_health(Health::Ok);
@@ -492,7 +522,7 @@ impl Connector {
             serial: current.serial.clone(),
             trial: Mutex::default(),
             few_sessions: current.few_sessions,
-            keys: self.resolve(&current, config)?,
+            keys: find::resolve(&current, config, &self.shared.config).map_err(to_error)?,
         })
     }
 
@@ -507,15 +537,35 @@ impl Connector {
         self.shared.set_health(health_of(error, Instant::now()));
     }
 
-    /// Asks an idle or stuck HSM whether it is well; the answer is dealt with like any other call's.
+    /// Queues a probe for an idle or stuck HSM. Busy workers claim the probe themselves.
     fn probe(&self) {
-        let stuck = matches!(self.shared.health(), Health::Stuck);
-        let due = self.shared.idle() >= PROBE_AFTER || stuck;
-        // A job that waits asks the same question.
-        if !due || self.shared.gate.current().is_none() || !self.shared.jobs.is_empty() {
+        let is_idle = self.shared.gate.current().is_some() && self.shared.jobs.is_empty();
+        if is_idle && (self.shared.claim_probe() || self.shared.health() == Health::Stuck) {
+            self.submit(Probe);
+        }
+    }
+
+    /// Takes an inactive key into use that was missing or wrong at the last connection, and is back.
+    fn find_missing_keys(&mut self) {
+        if self.searched.elapsed() < SEARCH_EVERY || self.shared.health() != Health::Ok {
             return;
         }
-        self.submit(Probe);
+        self.searched = Instant::now();
+        let (Some(conn), Some(config)) = (self.shared.gate.current(), &self.pinned) else {
+            return;
+        };
+        let mut missing = (config.keys().iter()).filter(|key| conn.key(key.version).is_none());
+        let is_back = missing.any(|key| {
+            let _alone = conn.lock();
+            self.enter();
+            find::resolve_one(&conn, config, key, &self.shared.config).is_ok()
+        });
+        let found = is_back.then(|| self.look(config));
+        self.shared.connector_inside(false);
+        // A worker may have closed the gate meanwhile.
+        if let Some(Ok(conn)) = found.filter(|_| self.shared.gate.current().is_some()) {
+            self.admit(conn);
+        }
     }
 
     fn reseed(&mut self) {
@@ -531,13 +581,7 @@ impl Connector {
         let Some(sender) = self.sender.upgrade() else {
             return;
         };
-        let deadline = self.shared.config.call_deadline;
-        let job = Job {
-            deadline: Instant::now() + deadline,
-            limit: deadline.saturating_mul(2),
-            opens: false,
-            run: Box::new(run),
-        };
+        let job = Job::background(run, self.shared.config.call_deadline);
         // A full queue has more urgent work, and this comes again.
         let _ = sender.try_send(job);
     }
@@ -579,37 +623,11 @@ fn lacks_prepared(conn: &Conn, config: &SealConfig) -> bool {
     prepared.is_some_and(|key| conn.key(key.version).is_none())
 }
 
-/// A job nobody waits for: it counts by what the worker does with its failure.
-struct Probe;
-
-impl job::Run for Probe {
-    fn run(&mut self, conn: &Conn, session: &Session) -> Result<(), Fault> {
-        match conn.keys.iter().find(|key| key.is_active()) {
-            Some(key) => blob::opens_canary(&key.handles.in_session(session), &key.key).map(|_| ()),
-            None => {
-                session.get_session_info()?;
-                Ok(())
-            }
-        }
-    }
-
-    fn finish(self: Box<Self>, outcome: Result<(), HsmError>) {
-        if let Err(error) = outcome {
-            tracing::debug!(%error, "probing the HSM failed");
-        }
-    }
-
-    fn is_abandoned(&self) -> bool {
-        false
-    }
-}
-
-/// Asks for a seed. Since its success keeps the HSM from counting as idle, it is a [`Probe`] as well.
+/// Asks for a seed.
 struct Reseed(SeedSink);
 
 impl job::Run for Reseed {
-    fn run(&mut self, conn: &Conn, session: &Session) -> Result<(), Fault> {
-        Probe.run(conn, session)?;
+    fn run(&mut self, _: &Conn, session: &Session) -> Result<(), Fault> {
         draw_seed(session, &self.0)
     }
 

@@ -6,8 +6,9 @@ use cryptoki::session::Session;
 use tokio::sync::oneshot;
 
 use crate::{
+    blob::Which,
     error::{Fault, HsmError, unavailable},
-    pkcs11::keys::conn::Conn,
+    pkcs11::keys::{conn::Conn, proof::Proving},
 };
 
 /// Something to do inside the module.
@@ -25,9 +26,43 @@ pub(crate) struct Job {
     pub(crate) deadline: Instant,
     /// How long the call itself may take before its thread is given up.
     pub(crate) limit: Duration,
-    /// Whether wrong data can be the caller's blob.
-    pub(crate) opens: bool,
+    /// The pinned key that it uses, and what for.
+    pub(crate) key: Option<Which>,
     pub(crate) run: Box<dyn Run>,
+}
+
+impl Job {
+    /// A job that nobody waits for.
+    pub(crate) fn background(run: impl Run + 'static, call_deadline: Duration) -> Self {
+        Self {
+            deadline: Instant::now() + call_deadline,
+            limit: call_deadline.saturating_mul(2),
+            key: None,
+            run: Box::new(run),
+        }
+    }
+}
+
+/// Proves the active key. It counts by what the worker does with its failure.
+pub(crate) struct Probe;
+
+impl Run for Probe {
+    fn run(&mut self, conn: &Conn, session: &Session) -> Result<(), Fault> {
+        match conn.active() {
+            Some(key) => Proving::new(key, session).require_canary(),
+            None => Ok(session.get_session_info().map(drop)?),
+        }
+    }
+
+    fn finish(self: Box<Self>, outcome: Result<(), HsmError>) {
+        if let Err(error) = outcome {
+            tracing::debug!(%error, "probing the HSM failed");
+        }
+    }
+
+    fn is_abandoned(&self) -> bool {
+        false
+    }
 }
 
 /// A [`Run`] made of a closure.

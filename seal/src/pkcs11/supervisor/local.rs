@@ -28,6 +28,7 @@ use crate::{
             find,
             make::{self, SLOW, Wanted},
             managed::operation::Operation,
+            proof::Proving,
             trial,
         },
     },
@@ -78,7 +79,7 @@ impl Local {
 
     pub(crate) async fn plan(&self, wanted: Wanted) -> Result<SealKey, HsmError> {
         let shared = Arc::clone(&self.shared);
-        self.call(1, false, move |conn, session| {
+        self.call(1, None, move |conn, session| {
             make::plan(session, conn, &shared.config, &wanted)
         })
         .await
@@ -96,7 +97,7 @@ impl Local {
 
     pub(crate) async fn establish_key(&self, intent: &SealKey) -> Result<SealKey, HsmError> {
         let (shared, intent) = (Arc::clone(&self.shared), intent.clone());
-        self.call(SLOW, false, move |conn, session| {
+        self.call(SLOW, None, move |conn, session| {
             let key = make::establish(session, conn, &shared.config, &intent)?;
             if key.version == make::FIRST && key.origin == KeyOrigin::Generated {
                 shared.first_key_made.store(true, Ordering::Relaxed);
@@ -135,21 +136,22 @@ impl Local {
         T: Send + 'static,
         F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
     {
-        let opens = matches!(which, Which::Version(_));
-        self.call(1, opens, move |conn, session| {
-            let (Which::Version(version) | Which::Next(version)) = which;
-            let key = conn.key(version);
+        self.call(1, Some(which), move |conn, session| {
+            let key = conn.key(which.version());
             let key = key.ok_or_else(|| which.not_there())?;
-            if !opens {
+            if !which.decrypts() {
                 trial::learn(conn, &key.handles)?;
             }
-            work(&key.handles.in_session(session))
+            match which {
+                Which::Chunk(_) => work(&key.handles.in_session(session)),
+                Which::Version(_) | Which::Next(_) => work(&Proving::new(key, session)),
+            }
         })
         .await
     }
 
     pub(crate) async fn attributes(&self, version: u32) -> Result<KeyAttributes, HsmError> {
-        self.call(1, false, move |conn, session| {
+        self.call(1, None, move |conn, session| {
             let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
             Ok(attributes::read(session, &key.handles))
         })
@@ -161,7 +163,7 @@ impl Local {
         operation: Operation,
         input: SecretBytes,
     ) -> Result<SecretBytes, HsmError> {
-        self.call(operation.deadlines(), false, move |conn, session| {
+        self.call(operation.deadlines(), None, move |conn, session| {
             operation.run(conn, session, &input)
         })
         .await
@@ -192,7 +194,7 @@ impl Local {
     pub(crate) async fn call<T, F>(
         &self,
         deadlines: u32,
-        opens: bool,
+        key: Option<Which>,
         work: F,
     ) -> Result<T, HsmError>
     where
@@ -206,7 +208,7 @@ impl Local {
         let job = Job {
             deadline,
             limit: patience.saturating_mul(2),
-            opens,
+            key,
             run: Box::new(Call {
                 work,
                 result: None,
@@ -240,18 +242,19 @@ impl Local {
         T: Send + 'static,
         F: FnMut(&dyn Cipher) -> Result<T, Fault> + Send + 'static,
     {
-        let opens = matches!(which, Which::Version(_));
+        let opens = which.decrypts();
         let hsm = Arc::clone(&self.shared().config);
-        self.call(1, opens, move |conn, session| {
-            let (Which::Version(version) | Which::Next(version)) = which;
-            let record = own.key(version).ok_or_else(|| which.not_there())?;
+        self.call(1, None, move |conn, session| {
+            let record = own.key(which.version()).ok_or_else(|| which.not_there())?;
             let key = find::resolve_one(conn, &own, record, &hsm)?;
             if !opens {
                 trial::learn(conn, &key.handles)?;
             }
-            match work(&key.handles.in_session(session)) {
+            match work(&Proving::new(&key, session)) {
                 // This key's canary decides: the connection may have none, and would be given up for a damaged blob.
-                Err(Fault::Module(error)) if opens && class(&error) == Class::Ambiguous => {
+                Err(Fault::Module(error))
+                    if opens && matches!(class(&error), Class::Data | Class::Ambiguous) =>
+                {
                     find::resolve_one(conn, &own, record, &hsm)?;
                     Err(HsmError::Rejected.into())
                 }

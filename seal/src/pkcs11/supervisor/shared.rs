@@ -20,13 +20,15 @@ use super::{gate::Gate, job::Job};
 use crate::{
     config::SealConfig,
     error::{Health, HsmError, stopping},
-    pkcs11::{config::HsmConfig, login::guard},
+    pkcs11::{config::HsmConfig, keys::conn::Conn, login::guard},
     secret::SecretString,
     sync::lock,
 };
 
 /// Calls given up on before the HSM counts as stuck; each costs a thread until it returns.
 const MAX_GIVEN_UP: usize = 4;
+/// How often the active key is proved, however busy the HSM is. The manual states it.
+const PROBE_EVERY: Duration = Duration::from_secs(5);
 
 /// What is asked of the connector.
 pub(crate) enum Order {
@@ -58,6 +60,20 @@ pub(crate) struct Broken {
     pub(crate) soft: bool,
     /// Whether the HSM has dropped the login.
     pub(crate) login: bool,
+    /// Whether the HSM has responded, and the key has failed its proof.
+    pub(crate) failed_proof: bool,
+}
+
+impl Broken {
+    /// `conn` needs a new context.
+    pub(crate) fn of(conn: &Conn) -> Self {
+        Self {
+            generation: conn.generation,
+            soft: false,
+            login: false,
+            failed_proof: false,
+        }
+    }
 }
 
 /// Takes the seeds that the HSM gives.
@@ -85,6 +101,10 @@ pub(crate) struct Shared {
     pub(crate) first_key_made: AtomicBool,
     /// Another process has seen a key that this context does not show.
     pub(crate) is_stale: AtomicBool,
+    /// A key has failed its proof, and no connection has been admitted since.
+    pub(crate) failed_proof: AtomicBool,
+    /// When the last probe was begun, or the last connection was admitted.
+    pub(crate) probed: Mutex<Instant>,
     started: Instant,
     /// Milliseconds after `started`.
     last_success: AtomicU64,
@@ -113,6 +133,8 @@ impl Shared {
             stopping: AtomicBool::new(false),
             first_key_made: AtomicBool::new(false),
             is_stale: AtomicBool::new(false),
+            failed_proof: AtomicBool::new(false),
+            probed: Mutex::new(Instant::now()),
             started: Instant::now(),
             last_success: AtomicU64::new(0),
             connecting: Mutex::default(),
@@ -167,6 +189,8 @@ impl Shared {
             return;
         }
         self.gate.close(false);
+        self.failed_proof
+            .fetch_or(broken.failed_proof, Ordering::Relaxed);
         self.set_health(Health::Down {
             since: Instant::now(),
             why: why.to_owned(),
@@ -184,8 +208,22 @@ impl Shared {
         }
     }
 
+    /// Whether a probe is due. Only one caller is told so, and must see to it.
+    pub(crate) fn claim_probe(&self) -> bool {
+        let mut probed = lock(&self.probed);
+        let is_due = probed.elapsed() >= PROBE_EVERY;
+        if is_due {
+            *probed = Instant::now();
+        }
+        is_due
+    }
+
+    pub(crate) fn has_failed_proof(&self) -> bool {
+        self.failed_proof.load(Ordering::Relaxed)
+    }
+
     /// How long ago the HSM last answered a call.
-    pub(crate) fn idle(&self) -> Duration {
+    fn idle(&self) -> Duration {
         let last = Duration::from_millis(self.last_success.load(Ordering::Relaxed));
         self.started.elapsed().saturating_sub(last)
     }

@@ -4,8 +4,9 @@
 //! - A job whose deadline has passed, or whose caller no longer waits, never reaches the HSM: otherwise an outage is
 //!   followed by a storm of dead work.
 //! - A session that has answered an error is not used again: some modules keep the broken operation active.
-//! - An answer that may mean either "damaged blob" or "broken HSM" is decided by the canary, so that neither is taken
-//!   for the other.
+//! - A blob is called damaged only if it fails twice, and the canary of its key opens after each failure. Whatever the return code,
+//!   the cause may as well be another key or a broken HSM.
+//! - A probe that is due goes before the queue, so that no load can delay it.
 
 use std::{
     io,
@@ -17,14 +18,22 @@ use std::{
 use cryptoki::{error::Error as Pkcs11Error, session::Session};
 
 use super::{
-    job::Job,
+    job::{Job, Probe},
     metrics,
     shared::{Broken, Shared},
 };
 use crate::{
+    blob::{self, Which},
     error::{Class, Fault, HsmError, brief, class, misconfigured, unavailable},
-    pkcs11::keys::conn::{Conn, check},
+    pkcs11::keys::{
+        conn::{Conn, check_key},
+        proof::{Proving, is_failed_decryption},
+        trial,
+    },
 };
+
+/// For so long after its last full proof, a session's chunks rely on the proof that their writers share. The manual states it.
+const SESSION_PROOF_TTL: Duration = Duration::from_secs(1);
 
 /// Starts one more worker.
 pub(crate) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
@@ -34,6 +43,7 @@ pub(crate) fn spawn(shared: &Arc<Shared>) -> io::Result<()> {
         shared: Arc::clone(&shared),
         seat,
         held: None,
+        proved: None,
     };
     thread::Builder::new()
         .name(format!("hsm-worker-{seat}"))
@@ -47,6 +57,15 @@ struct Worker {
     seat: u64,
     /// The session, and the context it belongs to.
     held: Option<(u64, Session)>,
+    proved: Option<SessionProof>,
+}
+
+/// A worker's last full proof of a key that encrypts chunks.
+#[derive(Clone, Copy)]
+struct SessionProof {
+    generation: u64,
+    version: u32,
+    began: Instant,
 }
 
 /// What becomes of a call that failed.
@@ -64,7 +83,7 @@ impl Drop for Worker {
 impl Worker {
     fn serve(mut self) {
         let shared = Arc::clone(&self.shared);
-        while let Ok(mut job) = shared.jobs.recv_blocking() {
+        while let Some(mut job) = self.next_job() {
             if job.run.is_abandoned() || job.deadline <= Instant::now() {
                 job.run.finish(Err(HsmError::Timeout));
                 continue;
@@ -81,6 +100,14 @@ impl Worker {
                 return;
             }
         }
+    }
+
+    /// `None`: the queue is closed.
+    fn next_job(&self) -> Option<Job> {
+        if self.shared.claim_probe() {
+            return Some(Job::background(Probe, self.shared.config.call_deadline));
+        }
+        self.shared.jobs.recv_blocking().ok()
     }
 
     /// Carries the job out; also says whether this worker was given up meanwhile.
@@ -106,18 +133,12 @@ impl Worker {
     fn carry_out(&mut self, conn: &Conn, job: &mut Job) -> Result<(), HsmError> {
         let mut first = true;
         loop {
-            let outcome = match self.session(conn) {
-                Ok(session) => job.run.run(conn, session),
-                Err(error) => Err(error.into()),
-            };
-            let fault = match outcome {
-                Ok(()) => {
-                    self.shared.succeeded();
-                    return Ok(());
-                }
-                Err(fault) => fault,
+            let Err(fault) = self.attempt(conn, job) else {
+                self.shared.succeeded();
+                return Ok(());
             };
             self.discard();
+            self.proved = None;
             match self.decide(conn, job, fault, first) {
                 Next::Again => first = false,
                 Next::Fail(error) => return Err(error),
@@ -125,45 +146,106 @@ impl Worker {
         }
     }
 
-    fn decide(&self, conn: &Conn, job: &Job, fault: Fault, first: bool) -> Next {
+    fn attempt(&mut self, conn: &Conn, job: &mut Job) -> Result<(), Fault> {
+        if let Some(Which::Chunk(version)) = job.key {
+            self.prove_session(conn, version)?;
+        }
+        job.run.run(conn, self.session(conn)?)
+    }
+
+    /// The proof that direct writes share runs in any session, and a module may connect each session to another device.
+    fn prove_session(&mut self, conn: &Conn, version: u32) -> Result<(), Fault> {
+        let is_proved = self.proved.is_some_and(|proof| {
+            (proof.generation, proof.version) == (conn.generation, version)
+                && proof.began.elapsed() < SESSION_PROOF_TTL
+        });
+        if is_proved {
+            return Ok(());
+        }
+        let began = Instant::now();
+        let key = conn.key(version).ok_or(HsmError::KeyUnknown { version })?;
+        trial::learn(conn, &key.handles)?;
+        blob::self_test(&Proving::new(key, self.session(conn)?))?;
+        self.proved = Some(SessionProof {
+            generation: conn.generation,
+            version,
+            began,
+        });
+        Ok(())
+    }
+
+    fn decide(&mut self, conn: &Conn, job: &Job, fault: Fault, first: bool) -> Next {
         let error = match fault {
             Fault::Final(error) => return Next::Fail(error),
             Fault::Module(error) => error,
         };
         let class = class(&error);
         match class {
-            Class::Data if job.opens => {
-                // The HSM has answered: it is well, and the blob is not.
-                self.shared.succeeded();
-                Next::Fail(HsmError::Rejected)
+            Class::Ambiguous | Class::Device | Class::Config | Class::Data => {
+                match self.check(conn, job, &error) {
+                    Err(fault) => self.failed_check(conn, fault),
+                    Ok(()) => self.well(conn, job, &error, first),
+                }
             }
-            // The canary tells whether it is the HSM, or only this operation.
-            Class::Ambiguous | Class::Device | Class::Config | Class::Data => match check(conn) {
-                Err(fault) => self.broken(conn, &fault, false),
-                Ok(()) => self.well(conn, job, &error, first),
-            },
             Class::Session if first => Next::Again,
             Class::Session | Class::Login | Class::Pin => {
-                let soft = class != Class::Pin;
-                self.broken(conn, &Fault::Module(error), soft)
+                let broken = Broken {
+                    soft: class != Class::Pin,
+                    login: class == Class::Login,
+                    ..Broken::of(conn)
+                };
+                self.report(broken, brief(&error))
             }
         }
+    }
+
+    /// Has the canary tell whether `error` is the HSM's, or only this operation's. It runs in the session of the next attempt.
+    fn check(&mut self, conn: &Conn, job: &Job, error: &Pkcs11Error) -> Result<(), Fault> {
+        // Other errors of an old key do not make a blob look damaged, and say nothing about the connection.
+        let may_be_damage = matches!(class(error), Class::Data | Class::Ambiguous);
+        let own = job.key.filter(|_| may_be_damage);
+        let key = own.and_then(|which| conn.key(which.version()));
+        check_key(conn, self.session(conn)?, key.or(conn.active()))
+    }
+
+    fn failed_check(&mut self, conn: &Conn, fault: Fault) -> Next {
+        self.discard();
+        let mut broken = Broken::of(conn);
+        let why = match fault {
+            Fault::Module(error) => {
+                broken.login = class(&error) == Class::Login;
+                // Other codes may be an outage; the connector finds out.
+                broken.failed_proof = class(&error) == Class::Data;
+                brief(&error)
+            }
+            Fault::Final(error) => {
+                broken.failed_proof = true;
+                error.to_string()
+            }
+        };
+        self.report(broken, why)
     }
 
     /// What an error means although the canary opens.
     fn well(&self, conn: &Conn, job: &Job, error: &Pkcs11Error, first: bool) -> Next {
         match class(error) {
             Class::Config => Next::Fail(misconfigured(brief(error))),
-            Class::Ambiguous | Class::Device if first => Next::Again,
-            // Without a key there is no canary, and a session alone proves little.
-            Class::Ambiguous | Class::Device if conn.keys.is_empty() => {
-                let why = brief(error);
-                self.report(conn, false, false, &why);
-                Next::Fail(unavailable(why))
-            }
-            Class::Ambiguous if job.opens => {
+            Class::Ambiguous | Class::Device | Class::Data if first => Next::Again,
+            Class::Ambiguous | Class::Data if job.key.is_some_and(Which::decrypts) => {
                 self.shared.succeeded();
                 Next::Fail(HsmError::Rejected)
+            }
+            // No stored blob is involved: the key does not decrypt what it has just encrypted.
+            Class::Ambiguous | Class::Data if is_failed_decryption(error) => {
+                let broken = Broken {
+                    failed_proof: true,
+                    ..Broken::of(conn)
+                };
+                self.report(broken, brief(error))
+            }
+            // Without a key there is no canary, and a session alone proves little.
+            Class::Ambiguous | Class::Device if conn.keys.is_empty() => {
+                self.report(Broken::of(conn), brief(error))
             }
             Class::Ambiguous
             | Class::Device
@@ -174,23 +256,9 @@ impl Worker {
         }
     }
 
-    fn broken(&self, conn: &Conn, fault: &Fault, soft: bool) -> Next {
-        let (why, login) = match fault {
-            Fault::Module(error) => (brief(error), class(error) == Class::Login),
-            Fault::Final(error) => (error.to_string(), false),
-        };
-        self.report(conn, soft, login, &why);
+    fn report(&self, broken: Broken, why: String) -> Next {
+        self.shared.report(broken, &why);
         Next::Fail(unavailable(why))
-    }
-
-    fn report(&self, conn: &Conn, soft: bool, login: bool, why: &str) {
-        let generation = conn.generation;
-        let broken = Broken {
-            generation,
-            soft,
-            login,
-        };
-        self.shared.report(broken, why);
     }
 
     /// The worker's session in `conn`'s context.

@@ -84,21 +84,59 @@ pub(super) fn find(
 }
 
 /// The key that was registered.
-pub(super) fn registered(
+fn registered(
     session: &Session,
     name: &KeyName,
     public: &PublicKey,
 ) -> Result<ObjectHandle, Fault> {
     let key = name.one(session, ObjectClass::SECRET_KEY)?;
+    prove(session, key, public)?;
+    Ok(key)
+}
+
+/// Encrypts with the registered key, which is proved before and after.
+pub(super) fn encrypt_proved(
+    session: &Session,
+    (name, public): (&KeyName, &PublicKey),
+    aad: &[u8],
+    plaintext: &[u8],
+) -> Result<Vec<u8>, Fault> {
+    let key = registered(session, name, public)?;
+    let sealed = encrypt(session, key, aad, plaintext)?;
+    prove(session, key, public)?;
+    Ok(sealed)
+}
+
+/// Decrypts with the registered key. A ciphertext is rejected only if the key is still that one, and decrypts another ciphertext.
+pub(super) fn decrypt_proved(
+    session: &Session,
+    (name, public): (&KeyName, &PublicKey),
+    aad: &[u8],
+    sealed: &[u8],
+) -> Result<SecretBytes, Fault> {
+    let key = registered(session, name, public)?;
+    match decrypt(session, key, aad, sealed) {
+        // Some modules say the same of a wrong tag and of a broken device. A client's garbage must not end everybody's connection.
+        Err(Fault::Module(error)) if matches!(class(&error), Class::Data | Class::Ambiguous) => {
+            prove(session, key, public)?;
+            let intact = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
+            decrypt(session, key, DOMAIN, &intact)?;
+            Err(HsmError::Rejected.into())
+        }
+        outcome => outcome,
+    }
+}
+
+fn prove(session: &Session, key: ObjectHandle, public: &PublicKey) -> Result<(), Fault> {
     if fingerprint(session, key)? != public.der {
         return Err(unfit(
             "this node's HSM has another key with this label, not the one that was registered",
         ));
     }
-    Ok(key)
+    Ok(())
 }
 
-pub(super) fn encrypt(
+fn encrypt(
     session: &Session,
     key: ObjectHandle,
     aad: &[u8],
@@ -110,7 +148,7 @@ pub(super) fn encrypt(
     Ok([vec![len], sealed.iv, sealed.ciphertext].concat())
 }
 
-pub(super) fn decrypt(
+fn decrypt(
     session: &Session,
     key: ObjectHandle,
     aad: &[u8],
@@ -121,22 +159,13 @@ pub(super) fn decrypt(
         .and_then(|(len, rest)| rest.split_at_checked(usize::from(*len)))
         .filter(|(_, ciphertext)| ciphertext.len() > TAG_LEN)
         .ok_or(HsmError::Rejected)?;
-    match gcm(key).in_session(session).decrypt(
-        aad,
-        SealedRef {
-            iv,
-            ciphertext,
-            mac: None,
-        },
-    ) {
-        Ok(padded) => Ok(padded.get(1..).ok_or(HsmError::Rejected)?.to_vec().into()),
-        // Some modules say the same of a wrong tag and of a broken device. A client's garbage must not end everybody's connection.
-        Err(Fault::Module(error)) if matches!(class(&error), Class::Data | Class::Ambiguous) => {
-            fingerprint(session, key)?;
-            Err(HsmError::Rejected.into())
-        }
-        Err(fault) => Err(fault),
-    }
+    let sealed = SealedRef {
+        iv,
+        ciphertext,
+        mac: None,
+    };
+    let padded = gcm(key).in_session(session).decrypt(aad, sealed)?;
+    Ok(padded.get(1..).ok_or(HsmError::Rejected)?.to_vec().into())
 }
 
 fn fingerprint(session: &Session, key: ObjectHandle) -> Result<Vec<u8>, Fault> {

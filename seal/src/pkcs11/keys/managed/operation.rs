@@ -86,10 +86,10 @@ impl Operation {
                 sign(session, key, public, digest, *pss)?.into()
             }
             Self::Encrypt { name, public, aad } => {
-                aes::encrypt(session, aes::registered(session, name, public)?, aad, input)?.into()
+                aes::encrypt_proved(session, (name, public), aad, input)?.into()
             }
             Self::Decrypt { name, public, aad } => {
-                aes::decrypt(session, aes::registered(session, name, public)?, aad, input)?
+                aes::decrypt_proved(session, (name, public), aad, input)?
             }
         })
     }

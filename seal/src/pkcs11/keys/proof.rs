@@ -1,0 +1,125 @@
+//! Proofs that a handle still leads to the cluster's key.
+//!
+//! A module may fail over to another device without telling its caller, so a key that was proved at connection can be another one in
+//! the next call.
+//!
+//! Invariant: a proof that fails is a [`Fault::Module`], so the worker repeats it in a new session before it gives up the connection.
+
+use cryptoki::{context::Function, error::Error as Pkcs11Error, session::Session};
+
+use super::{
+    conn::{Conn, Resolved},
+    crypto::{InHsm, KeyHandles},
+    trial,
+};
+use crate::{
+    blob::{self, Cipher},
+    config::SealKey,
+    constant_time_eq,
+    envelope::{Sealed, SealedRef, Suite},
+    error::{Class, Fault, HsmError, class},
+    mechanism::Mechanism,
+    secret::SecretBytes,
+};
+
+/// A key in a session that returns a ciphertext only after it has decrypted the canary, and then that ciphertext.
+///
+/// In this order the proof fails whenever the key changes once: the canary does not decrypt after a change to another key, and the
+/// ciphertext does not after a change back. The second step also covers the public half of an RSA key, which the canary does not use.
+pub(crate) struct Proving<'a> {
+    key: InHsm<'a>,
+    record: &'a SealKey,
+}
+
+impl<'a> Proving<'a> {
+    pub(crate) fn new(key: &'a Resolved, session: &'a Session) -> Self {
+        Self {
+            key: key.handles.in_session(session),
+            record: &key.key,
+        }
+    }
+
+    /// Whether the key decrypts its canary.
+    pub(crate) fn opens_canary(&self) -> Result<bool, Fault> {
+        match blob::opens_canary(&self.key, self.record) {
+            Err(Fault::Final(HsmError::Rejected)) => Ok(false),
+            outcome => outcome,
+        }
+    }
+
+    pub(crate) fn require_canary(&self) -> Result<(), Fault> {
+        require(self.opens_canary()?)
+    }
+}
+
+impl Cipher for Proving<'_> {
+    fn version(&self) -> u32 {
+        self.key.version()
+    }
+
+    fn dek_suite(&self) -> Suite {
+        self.key.dek_suite()
+    }
+
+    fn whole_suite(&self) -> Option<Suite> {
+        self.key.whole_suite()
+    }
+
+    fn encrypt(&self, aad: &[u8], plaintext: &[u8]) -> Result<Sealed, Fault> {
+        let sealed = self.key.encrypt(aad, plaintext)?;
+        self.require_canary()?;
+        let decrypted = self.key.decrypt(aad, sealed.as_ref())?;
+        require(constant_time_eq(&decrypted, plaintext))?;
+        Ok(sealed)
+    }
+
+    fn decrypt(&self, aad: &[u8], sealed: SealedRef<'_>) -> Result<SecretBytes, Fault> {
+        let plaintext = self.key.decrypt(aad, sealed)?;
+        // The HMAC key says nothing about the AES key, and CBC under another one may return garbage without an error.
+        if self.record.mechanism == Mechanism::AesCbcPadHmac {
+            self.require_canary()?;
+        }
+        Ok(plaintext)
+    }
+}
+
+/// Encrypts and decrypts a random value in a new session: whether the key works, whichever it is.
+pub(crate) fn self_test(conn: &Conn, key: &KeyHandles) -> Result<(), Fault> {
+    trial::learn(conn, key)?;
+    blob::self_test(&key.in_session(&conn.open_session(false)?))
+}
+
+/// Whether a decryption or its authentication has failed, although the session and the login are valid.
+pub(crate) fn is_failed_decryption(error: &Pkcs11Error) -> bool {
+    use Function::{Decrypt, DecryptInit, Verify, VerifyInit};
+    let decrypts = matches!(
+        error,
+        Pkcs11Error::Pkcs11(_, DecryptInit | Decrypt | VerifyInit | Verify)
+    );
+    decrypts && !matches!(class(error), Class::Session | Class::Login | Class::Pin)
+}
+
+/// Whether `fault`, from finding and proving a key in a new context, comes from an HSM that responds. Anything else is an outage.
+pub(crate) fn is_failed_proof(fault: &Fault) -> bool {
+    match fault {
+        Fault::Final(error) => {
+            error.is_key_absent()
+                || matches!(
+                    error,
+                    HsmError::KeyDuplicate { .. } | HsmError::Misconfigured { .. }
+                )
+        }
+        // After the canary's failure, the self-test decrypts only what the device has just encrypted.
+        Fault::Module(error) => {
+            is_failed_decryption(error) || matches!(class(error), Class::Data | Class::Config)
+        }
+    }
+}
+
+fn require(is_proved: bool) -> Result<(), Fault> {
+    if is_proved {
+        Ok(())
+    } else {
+        Err(Fault::Module(Pkcs11Error::InvalidValue))
+    }
+}

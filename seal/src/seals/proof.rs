@@ -1,0 +1,89 @@
+//! What follows from a failed proof of the seal key: the node says so, and wraps no more values.
+//!
+//! An HSM that fails a proof refuses all calls by itself (`pkcs11/supervisor`). A failure that only the caller's unseal trial can see
+//! is recorded here.
+
+use super::handle::Hsm;
+use crate::{
+    config::SealConfig,
+    error::{Health, HsmError, unavailable},
+    pkcs11::module::Module,
+    sync::lock,
+};
+
+/// An unseal trial in which a seal responded, and did not decrypt the cluster's keys.
+pub(super) struct FailedTrial {
+    /// Of the seal key that was active. Its successor is not affected.
+    fingerprint: Option<String>,
+    why: String,
+}
+
+impl Hsm {
+    /// Why no seal of `config` has the active key, although one responds. `None` during a mere outage. Never touches the HSM.
+    #[must_use]
+    pub fn failed_proof(&self, config: &SealConfig) -> Option<String> {
+        if let Some(why) = self.failed_trial(config) {
+            return Some(why);
+        }
+        let health = self.health_for(Some(config));
+        let has_failed = config.active_parts().any(|part| {
+            let backend = self.backend_of(part);
+            backend.is_ok_and(|backend| backend.module().is_some_and(|hsm| hsm.has_failed_proof()))
+        });
+        (has_failed && health != Health::Ok).then(|| health.to_string())
+    }
+
+    /// Records `why` the seals of `config` respond and do not decrypt the cluster's keys; `None`: they decrypt them.
+    ///
+    /// Until they do, no data key and no direct value is wrapped. Core parameters still are, so that the seal key can be rotated.
+    pub fn set_failed_trial(&self, config: &SealConfig, why: Option<String>) {
+        *lock(&self.0.failed_trial) = config.active().zip(why).map(|(key, why)| FailedTrial {
+            fingerprint: key.fingerprint.clone(),
+            why,
+        });
+    }
+
+    /// Reinitializes the module of every connected HSM and proves its keys again. Calls wait meanwhile.
+    pub async fn reinitialize(&self) {
+        let _turn = self.0.turn.lock().await;
+        let Some(opened) = self.opened() else { return };
+        let search = self.search(&opened.config, true);
+        for backend in self.backends().iter() {
+            let Some(module) = backend.module() else {
+                continue;
+            };
+            let restart = async {
+                module.mark_stale().await?;
+                backend.open(&opened.config, &self.0.soft, search).await
+            };
+            if let Err(error) = restart.await {
+                tracing::debug!(seal = backend.name, %error, "reinitializing the module failed");
+            }
+        }
+    }
+
+    /// Refuses to wrap a value while the last conclusive unseal trial has failed.
+    pub(super) fn require_passed_trial(&self, config: &SealConfig) -> Result<(), HsmError> {
+        self.failed_trial(config)
+            .map_or(Ok(()), |why| Err(unavailable(why)))
+    }
+
+    /// What a reader is told for `error` of `module`. After a failed proof nothing is known about the value, and it may be readable later.
+    pub(super) fn read_error(&self, module: &Module, error: HsmError) -> HsmError {
+        if let HsmError::Misconfigured { why } = &error
+            && module.has_failed_proof()
+        {
+            return unavailable(why.clone());
+        }
+        let opened = self.opened().filter(|_| error == HsmError::Rejected);
+        let why = opened.and_then(|opened| self.failed_trial(&opened.config));
+        why.map_or(error, unavailable)
+    }
+
+    fn failed_trial(&self, config: &SealConfig) -> Option<String> {
+        let active = config.active()?;
+        let failed = lock(&self.0.failed_trial);
+        let failed = failed.as_ref()?;
+        (failed.fingerprint == active.fingerprint).then(|| failed.why.clone())
+    }
+}
