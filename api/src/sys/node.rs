@@ -261,6 +261,10 @@ pub trait Node: Send + Sync + 'static {
     fn unseal_trial(&self) -> Option<UnsealTrial> {
         None
     }
+    /// Whether the node is unsealed, and its seal responds but does not decrypt with the cluster's key. Never calls the seal.
+    fn has_failed_seal_proof(&self) -> bool {
+        false
+    }
     /// Tries it now. Why this node could not unseal itself; `None`: it could.
     async fn try_unseal(&self) -> Option<String> {
         self.unseal_trial().and_then(|tried| tried.why)

@@ -348,6 +348,11 @@ impl Shared {
         }
     }
 
+    /// Why the seal key of this unsealed node has failed its proof; `None`: it has not.
+    pub(crate) fn failed_proof(&self) -> Option<String> {
+        self.hsm.failed_proof(&self.running()?.bundle.load().config)
+    }
+
     /// Sentences for `seal-status`: what keeps the node from serving, and how the HSM is.
     pub(crate) fn warnings(&self, phase: &Phase) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -401,6 +406,11 @@ impl Shared {
             None => {}
             Some(false) => warnings.push(MIGRATION.to_owned()),
             Some(true) => warnings.push(MIGRATES.to_owned()),
+        }
+        if let Some(why) = self.failed_proof() {
+            warnings.push(format!(
+                "the seal key failed its proof, so seal-wrapped writes are refused: {why}"
+            ));
         }
         let health = self.seal_health(phase);
         if !matches!(health, Health::Ok | Health::Connecting | Health::Locked) {

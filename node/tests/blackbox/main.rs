@@ -52,6 +52,7 @@ mod restore_memory;
 mod restore_proof;
 mod rotation;
 mod seal_keys;
+mod seal_proof;
 mod seal_report;
 mod seals;
 mod service;

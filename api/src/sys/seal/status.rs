@@ -440,8 +440,8 @@ struct Codes {
     standbycode: String,
     /// Whether a follower returns `activecode` instead of `standbycode`. Any value except a false one enables it.
     standbyok: Option<String>,
-    /// The status code for an unsealed node that could not auto-unseal after a restart. If empty, that condition does not affect the
-    /// status.
+    /// The status code for an unsealed node that could not auto-unseal after a restart. If empty, a node whose seal key failed its proof
+    /// returns `sealedcode`, and an unreachable seal does not affect the status.
     sealunhealthycode: String,
     /// The status code for a node that is not initialized.
     #[schemars(extend("default" = "501"))]
@@ -475,7 +475,12 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         wanted => Some(code(wanted, 200)?),
     };
     let seal_fails = || node.unseal_trial().is_some_and(|tried| tried.why.is_some());
-    let could_not_unseal = could_not_unseal.filter(|_| seal_fails());
+    let has_failed_proof = node.has_failed_seal_proof();
+    let could_not_unseal = if has_failed_proof {
+        could_not_unseal.or(Some(sealed))
+    } else {
+        could_not_unseal.filter(|_| seal_fails())
+    };
     let dr_secondary = code(&wanted.drsecondarycode, 472)?;
     code(&wanted.performancestandbycode, 200)?;
     let dr_mode = node
@@ -537,6 +542,9 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     }
     if is_damaged {
         body.insert("storage_damaged".to_owned(), true.into());
+    }
+    if has_failed_proof {
+        body.insert("seal_proof_failed".to_owned(), true.into());
     }
     if awaits_promotion {
         body.insert("awaiting_promotion".to_owned(), true.into());

@@ -64,7 +64,13 @@ impl TransitKey {
         let body = Zeroizing::new(json!({ field: text }).to_string());
         let path = format!("{mount_path}/{operation}/{key_name}");
         let answer = send(&self.0, Method::PUT, &path, body).await;
-        answer.map_err(|why| failure(&why))
+        answer.map_err(|error| match error {
+            // The server works, and its key of this name does not decrypt the cluster's ciphertext.
+            SendError::BadRequest(why) if operation == "decrypt" => HsmError::Misconfigured {
+                why: failure(&why).to_string(),
+            },
+            SendError::BadRequest(why) | SendError::Failed(why) => failure(&why),
+        })
     }
 }
 
@@ -113,14 +119,24 @@ fn failure(why: &str) -> HsmError {
     }
 }
 
-/// One request; the error is for a person.
+/// Why a request failed; the texts are for a person.
+#[derive(Debug, thiserror::Error)]
+enum SendError {
+    /// Status 400.
+    #[error("{0}")]
+    BadRequest(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+/// One request.
 async fn send(
     settings: &TransitSeal,
     method: Method,
     path: &str,
     body: Zeroizing<String>,
-) -> Result<Value, String> {
-    let failed = |why: String| format!("{}: {why}", settings.address);
+) -> Result<Value, SendError> {
+    let failed = |why: String| SendError::Failed(format!("{}: {why}", settings.address));
     let mut client = Client::new(ClientSettings {
         tls: settings.tls.clone(),
         timeout: TIMEOUT,
@@ -157,7 +173,16 @@ async fn send(
         .flatten()
         .filter_map(Value::as_str)
         .collect();
-    Err(failed(format!("{path}: {status}: {}", errors.join("; "))))
+    let why = format!(
+        "{}: {path}: {status}: {}",
+        settings.address,
+        errors.join("; ")
+    );
+    Err(if status == http::StatusCode::BAD_REQUEST {
+        SendError::BadRequest(why)
+    } else {
+        SendError::Failed(why)
+    })
 }
 
 /// Renews the token when half of its time has passed. Runs as long as the seal is in use.
@@ -171,7 +196,8 @@ async fn renew(settings: Arc<TransitSeal>) {
             }
             // It has no end, or cannot be renewed: that has been said.
             Ok(None) => return,
-            Err(why) => {
+            Err(error) => {
+                let why = error.to_string();
                 // Once per cause, or it fills the log.
                 if why != last_why {
                     tracing::warn!("the token of seal \"transit\" was not renewed: {why}");
@@ -185,7 +211,7 @@ async fn renew(settings: Arc<TransitSeal>) {
 }
 
 /// Gives the token's new time to live in seconds; `None` if there is nothing to renew.
-async fn renewed(settings: &TransitSeal) -> Result<Option<u64>, String> {
+async fn renewed(settings: &TransitSeal) -> Result<Option<u64>, SendError> {
     let none = Zeroizing::default();
     let known = send(settings, Method::GET, "auth/token/lookup-self", none).await?;
     let fact = |name: &str| known.get("data").and_then(|data| data.get(name));
@@ -206,5 +232,5 @@ async fn renewed(settings: &TransitSeal) -> Result<Option<u64>, String> {
     let lease = lease.and_then(Value::as_u64).filter(|seconds| *seconds > 0);
     lease
         .map(Some)
-        .ok_or_else(|| "the response contains no TTL".to_owned())
+        .ok_or_else(|| SendError::Failed("the response contains no TTL".to_owned()))
 }

@@ -40,7 +40,8 @@ use crate::{
         shared::{Running, Shared},
         unsealed::{
             auto, autopilot, backup, feature_level, log_hold::LogHold, measure, readiness,
-            readiness::Readiness, restore, retained::Retained, save, serving, sweep, unseal_trial,
+            readiness::Readiness, restore, retained::Retained, save, seal_failover, serving, sweep,
+            unseal_trial,
         },
     },
 };
@@ -173,6 +174,8 @@ pub(crate) async fn start(
     running.spawn_critical("DR replication", stop, replicate);
     let trials = unseal_trial::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("unseal checks", stop, trials);
+    let failover = seal_failover::run(Arc::clone(shared), Arc::clone(&running));
+    running.spawn_critical("seal failover", stop, failover);
     running.spawn_critical(
         "seal recovery",
         stop,

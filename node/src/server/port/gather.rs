@@ -150,10 +150,18 @@ fn node(gauges: &mut Gauges, shared: &Shared) {
             "1 while this node's seal cannot decrypt the cluster's rotated keys",
         );
     }
+    let has_failed_proof = shared.failed_proof().is_some();
+    gauges.add(
+        "strongroom.seal_proof_failed",
+        &[],
+        truth(has_failed_proof),
+        "1 while the seal responds, but does not decrypt with the cluster's key",
+    );
+    let health = shared.seal_health(&shared.phase.load());
     gauges.add(
         "strongroom.hsm_available",
         &[],
-        truth(shared.seal_health(&shared.phase.load()) == strongroom_seal::hsm::Health::Ok),
+        truth(health == strongroom_seal::hsm::Health::Ok && !has_failed_proof),
         "1 while the HSM is available",
     );
     let trial = running.as_ref();

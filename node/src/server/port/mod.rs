@@ -614,6 +614,10 @@ impl Node for NodePort {
         running.unseal_trial.load().as_deref().cloned()
     }
 
+    fn has_failed_seal_proof(&self) -> bool {
+        self.0.failed_proof().is_some()
+    }
+
     async fn try_unseal(&self) -> Option<String> {
         match self.0.running() {
             Some(running) => unseal_trial::obstacle(&self.0, &running.bundle.load_full()).await,

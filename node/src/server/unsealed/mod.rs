@@ -17,6 +17,7 @@ pub(crate) mod restore_upload;
 pub(crate) mod retained;
 mod retained_buckets;
 pub(crate) mod save;
+pub(crate) mod seal_failover;
 pub(crate) mod serving;
 mod startup_files;
 pub(crate) mod stop;
