@@ -176,6 +176,13 @@ groups:
         annotations:
           summary: "The leader changes often"
           description: "Look for a slow disk, a slow network or an overloaded host."
+      - alert: StrongroomSealProofFailed
+        expr: strongroom_seal_proof_failed == 1
+        for: 30s
+        labels: { severity: page }
+        annotations:
+          summary: "The seal of {{ $labels.instance }} does not decrypt with the cluster's key"
+          description: "Do not restart this node: it would stay sealed. Check which device or key its seal uses. The node refuses seal-wrapped writes, and recovers when the key is back."
       - alert: StrongroomCouldNotUnseal
         expr: strongroom_could_unseal == 0
         for: 2m

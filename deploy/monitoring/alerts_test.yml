@@ -60,6 +60,8 @@ tests:
     input_series:
       - { series: 'strongroom_could_unseal{instance="a"}', values: "0x15" }
       - { series: 'strongroom_could_unseal{instance="b"}', values: "1x15" }
+      - { series: 'strongroom_seal_proof_failed{instance="a"}', values: "1x15" }
+      - { series: 'strongroom_seal_proof_failed{instance="b"}', values: "0x15" }
       - { series: 'strongroom_seal_available{instance="a"}', values: "0x15" }
       - { series: 'strongroom_seal_available{instance="b"}', values: "1x15" }
       - { series: 'strongroom_keys_are_old{instance="a"}', values: "1x15" }
@@ -73,7 +75,7 @@ tests:
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 12m
-        exp_samples: [{ labels: '{instance="a"}', value: 6 }]
+        exp_samples: [{ labels: '{instance="a"}', value: 7 }]
   - name: a stays damaged, b is repaired, c is repaired at its start, d is healthy
     interval: 1m
     input_series:
