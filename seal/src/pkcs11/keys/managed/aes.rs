@@ -109,6 +109,7 @@ pub(super) fn encrypt_proved(
 
 /// Decrypts with the registered key. A ciphertext is rejected only if the key is still that one, and decrypts another ciphertext.
 pub(super) fn decrypt_proved(
+    conn: &Conn,
     session: &Session,
     (name, public): (&KeyName, &PublicKey),
     aad: &[u8],
@@ -118,6 +119,8 @@ pub(super) fn decrypt_proved(
     match decrypt(session, key, aad, sealed) {
         // Some modules say the same of a wrong tag and of a broken device. A client's garbage must not end everybody's connection.
         Err(Fault::Module(error)) if matches!(class(&error), Class::Data | Class::Ambiguous) => {
+            // The failed operation may still be active in the old one.
+            let session = &conn.open_session(false)?;
             prove(session, key, public)?;
             let intact = encrypt(session, key, DOMAIN, CHECK_BLOCK)?;
             decrypt(session, key, DOMAIN, &intact)?;

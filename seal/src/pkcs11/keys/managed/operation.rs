@@ -89,7 +89,7 @@ impl Operation {
                 aes::encrypt_proved(session, (name, public), aad, input)?.into()
             }
             Self::Decrypt { name, public, aad } => {
-                aes::decrypt_proved(session, (name, public), aad, input)?
+                aes::decrypt_proved(conn, session, (name, public), aad, input)?
             }
         })
     }
