@@ -8,6 +8,7 @@
 mod bucket;
 mod credentials;
 mod folder;
+mod listing;
 mod transport;
 
 use std::{io, path::PathBuf};

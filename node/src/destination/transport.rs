@@ -11,6 +11,8 @@ use object_store::{
     },
 };
 
+use super::listing::ListingApi;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Until the response starts, and between two pieces of it.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,6 +54,7 @@ impl HttpService for Transport {
         let (head, body) = request.into_parts();
         let is_download =
             head.method == http::Method::GET && head.uri.query().is_none_or(str::is_empty);
+        let listing = head.uri.query().and_then(ListingApi::of_query);
         let body = body.collect().await?.to_bytes();
         let mut request = self
             .0
@@ -74,6 +77,10 @@ impl HttpService for Transport {
             Err(error) => return Err(HttpError::new_boxed(HttpErrorKind::Interrupted, error)),
         };
         let body = if head.status.is_success() {
+            if let Some(api) = listing {
+                let checked = api.check(&body);
+                checked.map_err(|error| HttpError::new(HttpErrorKind::Decode, error))?;
+            }
             HttpResponseBody::from(body)
         } else {
             HttpResponseBody::from(error_code(&body))

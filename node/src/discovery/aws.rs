@@ -130,7 +130,7 @@ fn listed(answer: &[u8], field: &str) -> Option<BTreeSet<IpAddr>> {
 }
 
 /// Whether elements nest at most [`MAX_DEPTH`] deep. Comments and the like, which could hide tags from this count, are refused.
-fn is_shallow(xml: &str) -> bool {
+pub(crate) fn is_shallow(xml: &str) -> bool {
     let mut depth = 0_usize;
     xml.strip_prefix("<?xml")
         .unwrap_or(xml)

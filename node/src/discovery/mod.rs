@@ -7,7 +7,7 @@
 //! - Only the configuration names a provider. `sys/storage/raft/join` needs no token, so it must not direct the machine's credentials.
 //! - No message repeats a value of the setting that may be a key.
 
-mod aws;
+pub(crate) mod aws;
 mod kubernetes;
 
 use std::{
