@@ -63,6 +63,10 @@ pub trait Node: Send + Sync + 'static {
     fn timeline(&self) -> Option<String> {
         None
     }
+    /// The current value for [`Outcome::timeline`](super::cluster::snapshot_auto::Outcome::timeline). Cheap.
+    fn schedule_timeline(&self) -> Option<String> {
+        None
+    }
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
     fn storage_damage(&self) -> Option<String> {
         None

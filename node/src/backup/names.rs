@@ -4,6 +4,13 @@ use std::collections::{HashMap, HashSet};
 
 /// Hex digits of a SHA-256 in the name of a change file.
 const LINK: usize = 16;
+/// How far the clocks of two machines may differ before a time counts as wrong.
+const MAX_CLOCK_SKEW_MS: u64 = 5000;
+
+/// Whether a time in a backup is in the future, and so does not tell when its change was made.
+pub(crate) fn is_ahead(time_ms: u64, now_ms: u64) -> bool {
+    time_ms > now_ms.saturating_add(MAX_CLOCK_SKEW_MS)
+}
 
 /// The snapshot that a chain starts with. Sorts by age. IDs and digests are in hex.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

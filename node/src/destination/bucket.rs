@@ -165,6 +165,9 @@ impl Bucket {
                         name: name.to_owned(),
                         size: object.size,
                         version,
+                        modified_ms: u64::try_from(object.last_modified.timestamp_millis())
+                            .unwrap_or(0),
+                        is_regular: true,
                     });
                 }
             }

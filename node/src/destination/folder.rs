@@ -91,6 +91,10 @@ pub(super) async fn list(dir: &str, prefix: &str) -> io::Result<Vec<Listed>> {
             name,
             size: meta.len(),
             version,
+            modified_ms: u64::try_from(meta.mtime())
+                .unwrap_or(0)
+                .saturating_mul(1000),
+            is_regular: meta.is_file(),
         });
     }
     Ok(found)

@@ -32,6 +32,10 @@ pub(crate) struct Listed {
     pub(crate) size: u64,
     /// Changes when the file is replaced.
     pub(crate) version: String,
+    /// When it was stored, by the destination's clock, in milliseconds since the Unix epoch.
+    pub(crate) modified_ms: u64,
+    /// False for a link, a directory or a device.
+    pub(crate) is_regular: bool,
 }
 
 /// The space that a local directory must leave free if it is on the disk of `data_dir`.

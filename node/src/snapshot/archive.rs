@@ -93,6 +93,12 @@ pub(crate) struct Own {
     pub(crate) rows: u64,
     /// Writes that the barrier keys' use was counted at.
     pub(crate) puts: u64,
+    /// The schedule that saved it; empty if none did, or below feature level 3.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) schedule: String,
+    /// The timeline in that schedule's outcome.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) schedule_timeline: String,
 }
 
 /// How an HSM key is known.
@@ -241,13 +247,7 @@ pub(crate) fn read(
     let mut entries = tar.entries().map_err(ArchiveError::Broken)?.raw(true);
 
     let meta_json = small(&mut entries, META)?;
-    let meta: Meta = serde_json::from_slice(&meta_json)
-        .map_err(|_| ArchiveError::Layout(format!("{META} cannot be parsed")))?;
-    match meta.strongroom.format {
-        FORMAT => {}
-        0 => return Err(ArchiveError::Foreign),
-        newer => return Err(ArchiveError::Format(newer)),
-    }
+    let meta = parse_meta(&meta_json)?;
 
     let (rows, state_sum) = {
         let mut state = Summed::new(next(&mut entries, STATE)?);
@@ -281,6 +281,24 @@ pub(crate) fn read(
         sealed,
         rows,
     })
+}
+
+/// The `meta.json` in the first bytes of a snapshot. Nothing is verified.
+pub(crate) fn read_meta(mut start: &[u8]) -> Result<Meta, ArchiveError> {
+    is_gzip(&mut start)?;
+    let mut tar = tar::Archive::new(GzDecoder::new(start));
+    let mut entries = tar.entries().map_err(ArchiveError::Broken)?.raw(true);
+    parse_meta(&small(&mut entries, META)?)
+}
+
+fn parse_meta(json: &[u8]) -> Result<Meta, ArchiveError> {
+    let meta: Meta = serde_json::from_slice(json)
+        .map_err(|_| ArchiveError::Layout(format!("{META} cannot be parsed")))?;
+    match meta.strongroom.format {
+        FORMAT => Ok(meta),
+        0 => Err(ArchiveError::Foreign),
+        newer => Err(ArchiveError::Format(newer)),
+    }
 }
 
 fn is_gzip(input: &mut impl io::BufRead) -> Result<(), ArchiveError> {

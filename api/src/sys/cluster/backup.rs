@@ -19,7 +19,7 @@ use strongroom_kit::{
 use super::{
     destination::{Destination, WithDestination},
     locations::Locations,
-    snapshot_auto::{check_name, exclusive_batch, number, rfc3339},
+    snapshot_auto::{check_name, exclusive_batch, is_first_timeline, number, rfc3339},
     snapshot_locations::BucketLocation,
 };
 use crate::{
@@ -54,10 +54,22 @@ pub struct Config {
     pub base_interval: u64,
     /// Chains that are kept.
     pub retain: u32,
-    /// Random, and new with each write.
+    /// New with each write: a random ID. If `@` and a timeline follow, retention on that timeline covers the earlier ones too.
     pub revision: String,
     /// The cluster that wrote it, as in `sys/seal-status`. A restored copy in another cluster must not use it.
     pub cluster_id: String,
+}
+
+impl Config {
+    /// Whether retention on `timeline`, given in hex, covers the chains of other timelines.
+    #[must_use]
+    pub fn covers_earlier_timelines(&self, timeline: &str) -> bool {
+        covers_earlier_timelines(self.revision.as_bytes(), timeline)
+    }
+}
+
+fn covers_earlier_timelines(revision: &[u8], timeline: &str) -> bool {
+    revision.ends_with(format!("@{timeline}").as_bytes())
 }
 
 /// How far the backup is. Times are milliseconds since the Unix epoch; 0: never.
@@ -271,16 +283,23 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
     let (mut batch, _) = exclusive_batch(core).await?;
     let location = location_of(&destination);
     DESTINATIONS.put(core, &location, &mut batch).await?;
+    let is_new = config_version(core).await?.is_none();
+    let node = &cx.engine.node;
+    let mut revision = uuid::Uuid::new_v4().to_string();
+    // A restore may have removed the configuration. Creating it again must not delete the chains from before.
+    if !is_new || is_first_timeline(&node.schedule_timeline().unwrap_or_default()) {
+        revision = format!("{revision}@{}", node.timeline().unwrap_or_default());
+    }
     let config = Config {
         destination,
         interval,
         base_interval,
         retain,
-        revision: uuid::Uuid::new_v4().to_string(),
+        revision,
         cluster_id: cx.engine.node.seal_status().cluster_id.unwrap_or_default(),
     };
     // The leader may have recorded a status just after the previous configuration was deleted.
-    if config_version(core).await?.is_none() {
+    if is_new {
         batch.delete(STATUS);
     }
     batch.put(CONFIG, encode(&config)?, Layer::SealWrapped);
@@ -316,7 +335,7 @@ struct BackupStatus {
     config_applied: bool,
     /// The age of the oldest change that is not in the backup yet, rounded up to seconds; 0 if there is none. Null if it is unknown, as in a stale read on a follower.
     age_seconds: Option<u64>,
-    /// Whether the last attempt failed, or the leader cannot read the configuration.
+    /// Whether the last attempt failed, the backup's time is ahead of the clock, or the leader cannot read the configuration.
     failing: bool,
     /// The earliest time that can be restored, in RFC 3339 format. Null if there is no backup yet.
     restorable_from: Option<String>,
@@ -328,6 +347,8 @@ struct BackupStatus {
     chains: u32,
     /// The ID of the cluster's history. It changes with each restore and quorum recovery.
     timeline: String,
+    /// Whether chains from before a restore or quorum recovery are exempt from `retain`. Writing the configuration ends that.
+    keeps_earlier_timelines: bool,
     /// The log index of the current chain's base snapshot.
     base_index: u64,
     /// The time of the current chain's base snapshot, in RFC 3339 format.
@@ -371,6 +392,7 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
         restorable_until: rfc3339(status.last_change_ms.max(status.base_ms)),
         chain: status.chain,
         chains: status.chains,
+        keeps_earlier_timelines: !covers_earlier_timelines(&revision.value, &status.timeline),
         timeline: status.timeline,
         base_index: status.base_index,
         base_time: rfc3339(status.base_ms),

@@ -4,10 +4,15 @@
 //! the node carries them out.
 //!
 //! Invariants
-//! - A schedule holds no credentials: one that writes to a bucket names its location, which no other schedule uses.
+//! - A schedule holds no credentials: one that writes to a bucket names its location.
+//! - A schedule is refused if another one writes the same files.
 //! - What came of the last attempt is kept with the data, so that a new leader goes on where the last one was.
 
-use std::time::Instant;
+use std::{
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -40,6 +45,12 @@ const MAX_SCHEDULES: usize = 32;
 /// Seconds.
 const SHORTEST_INTERVAL: u64 = 1;
 const LONGEST_INTERVAL: u64 = 366 * 24 * 3600;
+/// A recorded start may be this far ahead of the clock, because the clocks of two leaders differ.
+const MAX_CLOCK_SKEW_MS: u64 = 60_000;
+const STAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Ends [`Outcome::last_error`] from a restore until the schedule is written again, at feature level 1, which has no `restored_ms`.
+pub const RETENTION_SUSPENDED: &str =
+    "no snapshot is deleted after a restore until the schedule is written again";
 
 /// One schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,28 +89,75 @@ pub struct Outcome {
     pub consecutive_errors: u32,
     /// Node that made the last attempt.
     pub node: String,
-    /// For a bucket: the cluster that made the last attempt, and its number of restores.
+    /// The cluster that last ran or wrote the schedule, and its numbers of restores and quorum recoveries.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub timeline: String,
-    /// For a bucket: when the schedule came back with a restore. Retention leaves earlier files alone.
+    /// When the schedule came back with a restore. Retention leaves earlier files alone, and those that name another timeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_ms: Option<u64>,
 }
 
 impl Outcome {
-    /// When the next attempt is due, milliseconds since the Unix epoch. A failure is tried again sooner.
+    /// When the next attempt is due, milliseconds since the Unix epoch. A snapshot that was not saved is retried sooner.
     #[must_use]
     pub fn next_ms(&self, schedule: &Schedule) -> u64 {
         let interval = schedule.interval.saturating_mul(1000);
-        let pause = match self.consecutive_errors {
-            0 => interval,
-            errors => interval.min(15_000_u64.saturating_mul(1 << errors.min(8))),
+        let pause = if self.consecutive_errors == 0 || self.has_only_retention_failed() {
+            interval
+        } else {
+            interval.min(self.retry_delay().as_secs().saturating_mul(1000))
         };
         match self.last_start_ms {
             0 => 0,
             start => start.saturating_add(pause),
         }
     }
+
+    /// As [`Outcome::next_ms`], but `now_ms` if the last attempt is dated in the future: the clock was wrong then, or is now.
+    #[must_use]
+    pub fn due_ms(&self, schedule: &Schedule, now_ms: u64) -> u64 {
+        let skew = MAX_CLOCK_SKEW_MS.min(schedule.interval.saturating_mul(1000));
+        if self.last_start_ms > now_ms.saturating_add(skew) {
+            return now_ms;
+        }
+        self.next_ms(schedule)
+    }
+
+    /// The pause before a failure is retried.
+    #[must_use]
+    pub fn retry_delay(&self) -> Duration {
+        Duration::from_secs(15 << self.consecutive_errors.min(8))
+    }
+
+    /// The `last_error` of an attempt that saved `last_url`, and then failed to delete older snapshots.
+    #[must_use]
+    pub fn retention_error(&self, cause: &str) -> String {
+        format!("{} was saved, but {cause}", self.last_url)
+    }
+
+    /// Whether `last_error` is a [`Outcome::retention_error`].
+    #[must_use]
+    pub fn has_only_retention_failed(&self) -> bool {
+        self.last_error.starts_with(&self.retention_error(""))
+    }
+
+    /// See [`RETENTION_SUSPENDED`].
+    #[must_use]
+    pub fn is_retention_suspended(&self) -> bool {
+        self.last_error.ends_with(RETENTION_SUSPENDED)
+    }
+
+    /// Whether it was recorded by another cluster than the one whose timeline is `current`.
+    #[must_use]
+    pub fn is_of_other_cluster(&self, current: &str) -> bool {
+        !self.timeline.is_empty() && self.timeline.split('/').next() != current.split('/').next()
+    }
+}
+
+/// Whether this value of [`Outcome::timeline`] is from before the cluster's first restore or quorum recovery.
+#[must_use]
+pub fn is_first_timeline(timeline: &str) -> bool {
+    timeline.split_once('/').is_none_or(|(_, rest)| rest == "0")
 }
 
 /// Every schedule with what came of it, by name. One that cannot be decoded is left out.
@@ -107,14 +165,26 @@ impl Outcome {
 /// # Errors
 /// When the state cannot be read.
 pub async fn schedules(core: &Core) -> Result<Vec<(String, Schedule, Outcome)>, StorageError> {
+    Ok(schedules_and_unreadable(core).await?.0)
+}
+
+/// As [`schedules`], with the number of those that were left out.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn schedules_and_unreadable(
+    core: &Core,
+) -> Result<(Vec<(String, Schedule, Outcome)>, usize), StorageError> {
     let storage = core.storage();
     let mut found = Vec::new();
+    let mut unreadable = 0;
     for name in storage.list(CONFIGS).await? {
         let schedule = get(storage, CONFIGS, &name).await;
         match (schedule, get(storage, OUTCOMES, &name).await) {
             (Err(error @ StorageError::Malformed(_)), _)
             | (_, Err(error @ StorageError::Malformed(_))) => {
                 tracing::warn!(%error, "skipping an unreadable snapshot schedule");
+                unreadable += 1;
             }
             (schedule, outcome) => {
                 if let Some(schedule) = schedule? {
@@ -123,7 +193,44 @@ pub async fn schedules(core: &Core) -> Result<Vec<(String, Schedule, Outcome)>, 
             }
         }
     }
-    Ok(found)
+    Ok((found, unreadable))
+}
+
+/// A schedule other than `name` that writes the same files as `schedule`, to a directory of this node.
+///
+/// # Errors
+/// When the state cannot be read.
+pub async fn directory_user(
+    core: &Core,
+    name: &str,
+    schedule: &Schedule,
+) -> Result<Option<String>, StorageError> {
+    if !schedule.location.is_empty() {
+        return Ok(None);
+    }
+    for (other_name, other, _) in schedules(core).await? {
+        if other_name != name
+            && other.location.is_empty()
+            && other.file_prefix == schedule.file_prefix
+            && is_same_directory(&other.path_prefix, &schedule.path_prefix).await
+        {
+            return Ok(Some(other_name));
+        }
+    }
+    Ok(None)
+}
+
+/// Also through a symbolic link or a second mount. A directory that is missing or does not respond can only be compared by its path.
+async fn is_same_directory(one: &str, other: &str) -> bool {
+    async fn identity(path: &str) -> Option<(u64, u64)> {
+        let found = tokio::time::timeout(STAT_TIMEOUT, tokio::fs::metadata(path)).await;
+        found.ok()?.ok().map(|meta| (meta.dev(), meta.ino()))
+    }
+    if Path::new(one) == Path::new(other) {
+        return true;
+    }
+    let first = identity(one).await;
+    first.is_some() && first == identity(other).await
 }
 
 /// Records what came of an attempt. Only the leader can.
@@ -214,28 +321,63 @@ async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Fai
     let (mut schedule, destination) = checked(given, cx.request.fields)?;
     let is_bucket = destination.storage_type != StorageType::Local;
     Feature::VaultSettings.require_for("storage_type", is_bucket, storage.feature_level())?;
-    if is_bucket {
+    let user = if is_bucket {
         let location = BucketLocation {
             destination,
             file_prefix: schedule.file_prefix.clone(),
         };
         schedule.location = location.id();
         schedule.revision = changed;
-        let user = user_of(core, &schedule.location).await?;
-        if let Some(other) = user.filter(|user| *user != name) {
-            return Err(bad(format!(
-                "the schedule {other:?} writes the same files; use another path_prefix or file_prefix"
-            )));
-        }
         location.put(core, &mut batch).await?;
-        // The new settings are tried at once, and retention covers all files again.
-        batch.delete(format!("{OUTCOMES}/{name}"));
+        user_of(core, &schedule.location).await?
+    } else {
+        directory_user(core, &name, &schedule).await?
+    };
+    if let Some(other) = user.filter(|user| *user != name) {
+        return Err(bad(format!(
+            "the schedule {other:?} writes the same files; use another path_prefix or file_prefix"
+        )));
     }
+
+    let earlier = match get(storage, OUTCOMES, &name).await {
+        Err(StorageError::Malformed(_)) => None,
+        earlier => earlier?,
+    };
+    let mut timeline = String::new();
+    if storage.feature_level() >= Feature::VaultSettings.level() {
+        timeline = sys.node.schedule_timeline().unwrap_or_default();
+    }
+    let mut outcome = outcome_after_write(earlier.unwrap_or_default(), &schedule, timeline);
+    // A restore may have removed the schedule. Creating it again must not delete the files that name an earlier timeline.
+    if !known.contains(&name) && !is_first_timeline(&outcome.timeline) {
+        outcome.restored_ms = Some(0);
+    }
+    let json =
+        serde_json::to_vec(&outcome).map_err(|error| Failure::Internal(error.to_string()))?;
+    batch.put(format!("{OUTCOMES}/{name}"), json, Layer::Barrier);
     let json =
         serde_json::to_vec(&schedule).map_err(|error| Failure::Internal(error.to_string()))?;
     batch.put(format!("{CONFIGS}/{name}"), json, Layer::Barrier);
     sys.commits(batch);
     Ok(())
+}
+
+/// Retention covers the files from before a restore again. New settings of a bucket are tried at once. A working directory keeps
+/// its pace, or a tool that writes the schedule regularly would replace its snapshots.
+fn outcome_after_write(earlier: Outcome, schedule: &Schedule, timeline: String) -> Outcome {
+    let starts_over = !schedule.location.is_empty()
+        || earlier.is_of_other_cluster(&timeline)
+        || earlier.is_retention_suspended()
+        || (earlier.consecutive_errors > 0 && !earlier.has_only_retention_failed());
+    Outcome {
+        timeline,
+        restored_ms: None,
+        ..if starts_over {
+            Outcome::default()
+        } else {
+            earlier
+        }
+    }
 }
 
 /// A batch that conflicts with every other one from here, and the log index of the last. Of two at once, the second looks again.
@@ -276,14 +418,19 @@ async fn status(cx: At<'_>, Name { name }: Name) -> Result<Data<Map<String, Valu
     let outcome: Outcome = get(core.storage(), OUTCOMES, &name)
         .await?
         .unwrap_or_default();
+    let timeline = cx.engine.node.schedule_timeline().unwrap_or_default();
+    let is_restored = outcome.restored_ms.is_some()
+        || outcome.is_retention_suspended()
+        || (!outcome.timeline.is_empty() && outcome.timeline != timeline);
     Ok(Data(object(&json!({
+        "keeps_earlier_timelines": is_restored,
         "consecutive_errors": outcome.consecutive_errors,
         "last_snapshot_start": rfc3339(outcome.last_start_ms),
         "last_snapshot_end": rfc3339(outcome.last_end_ms),
         "last_snapshot_error": outcome.last_error,
         "last_snapshot_url": outcome.last_url,
         "last_snapshot_node": outcome.node,
-        "next_snapshot_start": rfc3339(outcome.next_ms(&schedule)),
+        "next_snapshot_start": rfc3339(outcome.due_ms(&schedule, cx.request.now_ms)),
     }))?))
 }
 

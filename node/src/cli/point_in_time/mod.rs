@@ -1,5 +1,6 @@
 //! `operator raft snapshot restore -from`: lists a continuous backup, selects files and uploads them. Needs no key.
 
+mod misdated;
 mod orphans;
 mod select;
 mod source;
@@ -19,12 +20,12 @@ use clap::Args;
 use serde_json::{Value, json};
 use strongroom_api::destination::Destination;
 
-use self::{select::Chain, upload::Upload};
+use self::{misdated::DatedFile, select::Chain, upload::Upload};
 use super::{Context, Failure, api, api::ApiError, import::progress::Progress};
 use crate::{
     backup::{bundle::Until, names::Base},
-    clock::rfc3339,
-    destination::Client,
+    clock::{self, rfc3339},
+    destination::{Client, Listed},
     errors::chain,
 };
 
@@ -76,7 +77,29 @@ struct Listing {
     from: Destination,
     /// Oldest first.
     chains: Vec<Chain>,
-    sizes: HashMap<String, u64>,
+    /// By name.
+    files: HashMap<String, Listed>,
+}
+
+impl Listing {
+    fn dated_files(&self, timeline: &str) -> Vec<DatedFile> {
+        let dated = |name: String, index, recorded_ms| DatedFile {
+            recorded_ms,
+            index,
+            stored_ms: self.files.get(&name).map_or(0, |file| file.modified_ms),
+        };
+        let mut found = Vec::new();
+        for Chain { base, links, .. } in &self.chains {
+            if base.timeline == timeline {
+                found.push(dated(base.name(), base.index, base.time_ms));
+                let links = links.iter();
+                found.extend(
+                    links.map(|link| dated(base.name_of(link), link.through, link.last_ms)),
+                );
+            }
+        }
+        found
+    }
 }
 
 impl PointInTime {
@@ -107,7 +130,7 @@ impl PointInTime {
 
     async fn read_names(&self, from: Destination) -> io::Result<Listing> {
         let client = Box::pin(Client::open(&from, None)).await?;
-        let (mut chains, mut sizes) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
+        let (mut chains, mut listed) = (Box::pin(orphans::find(&client)).await?, HashMap::new());
         chains.retain(|chain| self.includes(&chain.base));
         for file in Box::pin(client.list("backup-base-")).await? {
             let base = Base::parse(&file.name).filter(|base| self.includes(base));
@@ -119,14 +142,14 @@ impl PointInTime {
                 .filter_map(|file| base.parse_link(&file.name))
                 .collect();
             chains.push(Chain::new(base, links));
-            sizes.insert(file.name, file.size);
-            sizes.extend(files.into_iter().map(|file| (file.name, file.size)));
+            listed.insert(file.name.clone(), file);
+            listed.extend(files.into_iter().map(|file| (file.name.clone(), file)));
         }
         chains.sort_by(|a, b| a.base.cmp(&b.base));
         Ok(Listing {
             from,
             chains,
-            sizes,
+            files: listed,
         })
     }
 
@@ -162,6 +185,10 @@ impl PointInTime {
         let (listing, until) = (self.read()?, self.until.unwrap_or(Until::End));
         let (base, links) = select::select(&listing.chains, until)
             .map_err(|why| failed(&format!("{why}. Use -list to see the chains.")))?;
+        if let Until::TimeMs(ms) = until {
+            misdated::check(listing.dated_files(&base.timeline), ms, clock::now_ms())
+                .map_err(|error| failed(&format!("{error}. Nothing was changed.")))?;
+        }
         cx.complain(&format!(
             "Using the base snapshot of {} on timeline {}. Change files: {}",
             rfc3339(base.time_ms),
@@ -176,7 +203,8 @@ impl PointInTime {
         );
         let total: u64 = files
             .iter()
-            .filter_map(|(name, _)| listing.sizes.get(name))
+            .filter_map(|(name, _)| listing.files.get(name))
+            .map(|file| file.size)
             .sum();
         let upload = Arc::new(Upload {
             from: listing.from,

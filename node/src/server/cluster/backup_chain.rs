@@ -18,6 +18,7 @@ use crate::{
         bundle::{Reader, Until},
         file::{ChangeFile, Header, MAX_FILE, sha256},
         merge::Overlay,
+        names::is_ahead,
     },
     clock,
     server::cluster::candidate::{Candidate, bad, require_room, spool_error, unnamed},
@@ -225,6 +226,17 @@ impl Chain {
         self.puts = self.puts.max(header.put_count);
         let (until, before) = (self.reader.until, self.point.index);
         for change in changes {
+            if !self.is_cut
+                && matches!(until, Until::TimeMs(ms) if change.time_ms > ms)
+                && is_ahead(change.time_ms, clock::now_ms())
+            {
+                let what = format!(
+                    "the change at index {} is dated in the future",
+                    change.index
+                );
+                let why = "a clock was wrong, so it may precede the requested time; restore to a log index instead";
+                return Err(refused(&what, why));
+            }
             self.is_cut |= match until {
                 Until::End => false,
                 Until::Index(index) => change.index > index,

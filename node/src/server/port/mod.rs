@@ -260,6 +260,11 @@ impl Node for NodePort {
         Some(hex::encode(self.0.running()?.raft.state().timeline()))
     }
 
+    fn schedule_timeline(&self) -> Option<String> {
+        let running = self.0.running()?;
+        Some(crate::server::unsealed::auto::timeline(&running))
+    }
+
     fn storage_damage(&self) -> Option<String> {
         Some(self.0.running()?.raft.damage()?.to_string())
     }

@@ -9,7 +9,7 @@ use strongroom_api::snapshot_auto::Schedule;
 use super::{credentials::fingerprint, position::Position};
 use crate::server::{
     keys::{replication::Upstream, rows::failed},
-    process::files,
+    process::{chain, files},
     shared::{Running, Shared},
     unsealed::{auto, retained::REPLACED},
 };
@@ -51,14 +51,19 @@ pub(super) async fn save(shared: &Shared, running: &Running, name: &str) -> Resu
             .mode(0o700)
             .create(&dir)
             .map_err(failed)?;
-        let path = auto::take(shared, running, &schedule).await?;
+        let file = Box::pin(auto::save_once(shared, running, &schedule)).await;
+        let file = file.map_err(|error| format!("{}: {}", dir.display(), chain(&error)))?;
         files::write_atomically(&shared.config.storage.path, LAST_SAVED, name.as_bytes())
             .map_err(failed)?;
-        Ok::<_, String>(path)
+        Ok::<_, String>(file)
     };
-    let path = saved
+    let file = saved
         .await
         .map_err(|why| format!("saving the data that a full copy would replace failed: {why}"))?;
-    tracing::warn!(path = %path.display(), "this cluster has data that its primary lacks; saved a snapshot before replacing it");
+    tracing::warn!(path = %dir.join(&file).display(), "this cluster has data that its primary lacks; saved a snapshot before replacing it");
+    // Not an error: another attempt would save the same data again.
+    if let Err(error) = Box::pin(auto::prune_once(running, &schedule, &file)).await {
+        tracing::warn!(error = %chain(&error), "older snapshots of replaced data remain");
+    }
     Ok(())
 }

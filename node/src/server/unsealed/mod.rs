@@ -2,6 +2,11 @@
 
 pub(crate) mod auto;
 mod auto_bucket;
+mod auto_files;
+mod auto_folder;
+mod auto_history;
+mod auto_job;
+mod auto_retention;
 pub(crate) mod autopilot;
 pub(crate) mod backup;
 pub(crate) mod feature_level;
@@ -16,6 +21,7 @@ pub(crate) mod restore_checks;
 pub(crate) mod restore_upload;
 pub(crate) mod retained;
 mod retained_buckets;
+mod retained_list;
 pub(crate) mod save;
 pub(crate) mod seal_failover;
 pub(crate) mod serving;

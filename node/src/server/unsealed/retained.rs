@@ -25,9 +25,10 @@ use tokio::sync::Mutex;
 
 use crate::{
     server::{
-        process::{chain, files},
+        process::chain,
         unsealed::{
-            auto::listed, backup::needs::RetainedChains, retained_buckets::RetainedInBuckets,
+            auto_folder::listed, backup::needs::RetainedChains,
+            retained_buckets::RetainedInBuckets, retained_list,
         },
     },
     snapshot::{archive, needs::Collector},
@@ -145,9 +146,8 @@ impl Location {
 
     fn files(&self, data_dir: &Path) -> io::Result<Vec<PathBuf>> {
         let dir = Path::new(&self.path_prefix);
-        let is_absent = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
         let is_own = self.inode.is_none() && dir == data_dir.join(REPLACED);
-        if is_own && dir.symlink_metadata().is_err_and(is_absent) {
+        if is_own && is_absent(dir) {
             return Ok(Vec::new());
         }
         let inode = dir.metadata().ok().map(|meta| meta.ino());
@@ -158,18 +158,12 @@ impl Location {
                 self.path_prefix
             )));
         }
-        let found =
-            listed(dir, &self.file_prefix).map_err(|error| about(&self.path_prefix, &error))?;
-        Ok(found.into_iter().map(|file| file.path).collect())
+        listed(dir, &self.file_prefix).map_err(|error| about(&self.path_prefix, &error))
     }
 }
 
 /// Records that this node writes the snapshots of `schedule`, and forgets locations that hold none any more. Blocks.
 pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
-    let mut locations = load(data_dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the list of earlier snapshot directories could not be read and was reset");
-        BTreeSet::new()
-    });
     let dir = Path::new(&schedule.path_prefix);
     let inode = dir.metadata()?.ino();
     // This folder has another inode after it was deleted and created again.
@@ -178,21 +172,16 @@ pub(super) fn remember(data_dir: &Path, schedule: &Schedule) -> io::Result<()> {
         inode: (!is_own).then_some(inode),
         ..Location::of(schedule)
     };
-    if locations.contains(&location) {
-        return Ok(());
-    }
-    locations.retain(|known| !known.files(data_dir).is_ok_and(|files| files.is_empty()));
-    locations.insert(location);
-    files::write_atomically(data_dir, LOCATIONS, &serde_json::to_vec_pretty(&locations)?)
+    retained_list::update(data_dir, LOCATIONS, |locations: &mut BTreeSet<Location>| {
+        if !locations.contains(&location) {
+            locations.retain(|known| !known.files(data_dir).is_ok_and(|files| files.is_empty()));
+            locations.insert(location);
+        }
+    })
 }
 
 fn load(data_dir: &Path) -> io::Result<BTreeSet<Location>> {
-    let name = data_dir.join(LOCATIONS).display().to_string();
-    match files::read_if_there(data_dir, LOCATIONS) {
-        Ok(None) => Ok(BTreeSet::new()),
-        Ok(Some(json)) => serde_json::from_slice(&json).map_err(|error| about(&name, &error)),
-        Err(error) => Err(about(&name, &error)),
-    }
+    retained_list::load::<BTreeSet<Location>>(data_dir, LOCATIONS).map(BTreeSet::from_iter)
 }
 
 /// Whether it is known to be neither a symbolic link nor a mount point, so that its files cannot outlive it.
@@ -203,6 +192,11 @@ fn is_plain_directory(dir: &Path) -> bool {
         it.stx_attributes_mask.contains(mount) && !it.stx_attributes.contains(mount)
     });
     is_unmounted && dir.symlink_metadata().is_ok_and(|meta| meta.is_dir())
+}
+
+fn is_absent(path: &Path) -> bool {
+    let found = path.symlink_metadata();
+    found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
 fn about(path: &str, error: &dyn std::error::Error) -> io::Error {
@@ -224,7 +218,7 @@ fn scan(
         let keys = match scan_file(&path, earlier.remove(&path)) {
             Ok(file) => scanned.entry(path.clone()).or_insert(file).keys.clone(),
             // Retention has just removed it.
-            Err(_) if path.symlink_metadata().is_err() => continue,
+            Err(_) if is_absent(&path) => continue,
             Err(error) => Err(error.to_string()),
         };
         snapshots.push(RetainedSnapshot {

@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, HashMap},
     io::{self, Read},
     path::Path,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -26,10 +26,11 @@ use tokio::sync::{Mutex, mpsc};
 use crate::{
     destination::Client,
     server::{
-        process::{chain, files},
+        process::chain,
         unsealed::{
-            auto::{ENDING, taken_at},
+            auto_retention::{ENDING, taken_at},
             retained::{RETRY, RetainedSnapshot, needed_keys},
+            retained_list,
         },
     },
 };
@@ -64,17 +65,22 @@ impl RetainedInBuckets {
     ) -> Result<Vec<RetainedSnapshot>, String> {
         let list = async {
             let data_dir = data_dir.to_owned();
-            let uploads = tokio::task::spawn_blocking(move || load(&data_dir)).await;
+            let uploads = tokio::task::spawn_blocking(move || {
+                retained_list::load::<Uploads>(&data_dir, UPLOADS)
+            })
+            .await;
             let uploads = uploads
                 .map_err(|error| chain(&error))?
-                .map_err(|error| format!("{UPLOADS}: {error}"))?;
+                .map_err(|error| error.to_string())?;
             let mut locations = HashMap::new();
             for id in snapshot_locations::ids(core)
                 .await
                 .map_err(|error| chain(&error))?
             {
                 let is_used = Box::pin(snapshot_locations::is_used(core, &id)).await;
-                if !is_used.map_err(|error| chain(&error))? && !uploads.contains_key(&id) {
+                if !is_used.map_err(|error| chain(&error))?
+                    && uploads.iter().all(|(known, _)| *known != id)
+                {
                     continue;
                 }
                 let location = Box::pin(snapshot_locations::get(core, &id)).await;
@@ -123,21 +129,9 @@ impl RetainedInBuckets {
 
 /// Records that this node starts an upload to the location `id`. Blocks.
 pub(super) fn remember(data_dir: &Path, id: String, url: String, now: u64) -> io::Result<()> {
-    static WRITER: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _turn = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut uploads = load(data_dir).unwrap_or_else(|error| {
-        tracing::warn!(%error, "the list of earlier snapshot buckets could not be read and was reset");
-        Uploads::new()
-    });
-    uploads.insert(id, (url, now));
-    files::write_atomically(data_dir, UPLOADS, &serde_json::to_vec_pretty(&uploads)?)
-}
-
-fn load(data_dir: &Path) -> io::Result<Uploads> {
-    match files::read_if_there(data_dir, UPLOADS)? {
-        Some(json) => Ok(serde_json::from_slice(&json)?),
-        None => Ok(Uploads::new()),
-    }
+    retained_list::update(data_dir, UPLOADS, |uploads: &mut Uploads| {
+        uploads.insert(id, (url, now));
+    })
 }
 
 async fn scan(location: &BucketLocation, known: &mut Files) -> io::Result<Vec<RetainedSnapshot>> {
@@ -156,8 +150,13 @@ async fn scan(location: &BucketLocation, known: &mut Files) -> io::Result<Vec<Re
             None => {
                 let read = tokio::time::timeout(DOWNLOAD_TIMEOUT, read_keys(&client, &file.name));
                 let keys = match read.await {
-                    // Retention has just deleted it.
-                    Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => continue,
+                    // Retention has just deleted it. A 404 alone does not prove that: it can be a proxy's.
+                    Ok(Err(error))
+                        if error.kind() == io::ErrorKind::NotFound
+                            && client.list(&file.name).await?.is_empty() =>
+                    {
+                        continue;
+                    }
                     Ok(keys) => keys.map_err(|error| error.to_string()),
                     Err(_elapsed) => Err("the download timed out".to_owned()),
                 };

@@ -48,6 +48,12 @@ const PIECES: usize = 4;
 /// Longest rest after a piece.
 const MAX_REST: Duration = Duration::from_millis(10);
 
+/// Names the schedule that saves a snapshot. Needs `Feature::BackupRetention`.
+pub(crate) struct ScheduleStamp {
+    pub(crate) name: String,
+    pub(crate) timeline: String,
+}
+
 /// A snapshot that is ready to be written.
 pub(crate) struct Snapshot {
     checkpoint: Checkpoint,
@@ -102,6 +108,15 @@ impl Snapshot {
             seal_key,
             _slot: slot,
         })
+    }
+
+    /// Records in the file which schedule owns it.
+    pub(crate) fn stamped(mut self, stamp: Option<ScheduleStamp>) -> Self {
+        if let Some(stamp) = stamp {
+            self.meta.strongroom.schedule = stamp.name;
+            self.meta.strongroom.schedule_timeline = stamp.timeline;
+        }
+        self
     }
 
     /// Names it.

@@ -126,6 +126,13 @@ impl State {
         self.position.borrow().timeline(&self.identity.cluster_id)
     }
 
+    /// How many recoveries from lost quorum this state descends from.
+    #[must_use]
+    pub fn recoveries(&self) -> u64 {
+        let applied = self.position.borrow().applied;
+        Epoch::of(applied.map_or(0, |id| id.leader_id.term)).recoveries()
+    }
+
     /// See [`crate::Raft::changes`].
     pub(crate) async fn changes(
         self: &Arc<Self>,

@@ -3,6 +3,7 @@
 //! Invariant: this loop never waits for a destination or the seal.
 
 pub(crate) mod needs;
+mod retention;
 mod store;
 mod tail;
 mod writer;
@@ -245,7 +246,10 @@ impl Active {
             };
             self.behind = since.map(|ms| (shipped, if ms == 0 { now } else { ms.min(now) }));
         }
-        self.behind
-            .map_or(0, |(_, since)| now.saturating_sub(since))
+        self.behind.as_mut().map_or(0, |(_, since)| {
+            // Otherwise the age would stay 0 after the clock was set back.
+            *since = now.min(*since);
+            now - *since
+        })
     }
 }

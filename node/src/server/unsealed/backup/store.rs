@@ -5,6 +5,7 @@ use std::{io, time::Duration};
 use bytes::Bytes;
 use futures_util::{TryStreamExt as _, future::try_join_all};
 
+use super::retention::{EarlierTimelines, superseded};
 use crate::{
     backup::{
         file::{self, ChangeFile, Header, MAX_FILE},
@@ -81,17 +82,18 @@ pub(super) async fn header(
     Ok((header, sha256))
 }
 
-/// Deletes the oldest chains beyond `retain`, but none from `current` on. Returns the remaining ones.
-/// If `current` is missing, nothing is deleted.
-pub(super) async fn prune(client: &Client, current: &Base, retain: u32) -> io::Result<Vec<Base>> {
-    let mut all = bases(client, &current.cluster).await?;
-    let Some(older) = all.iter().position(|base| base == current) else {
-        return Ok(all);
-    };
-    let retain = usize::try_from(retain).unwrap_or(usize::MAX);
-    let kept = all.split_off(all.len().saturating_sub(retain).min(older));
-    let oldest = kept.first().filter(|_| !all.is_empty());
-    for base in all {
+/// Deletes the [`superseded`] chains. Returns the remaining ones.
+pub(super) async fn prune(
+    client: &Client,
+    current: &Base,
+    retain: u32,
+    earlier: EarlierTimelines,
+) -> io::Result<Vec<Base>> {
+    let mut kept = bases(client, &current.cluster).await?;
+    let expired = superseded(&kept, current, retain, earlier);
+    kept.retain(|base| !expired.contains(base));
+    let oldest = kept.first().filter(|_| !expired.is_empty());
+    for base in expired {
         let mut files = links(client, &base).await?;
         // From the end, so that an interrupted deletion leaves a usable chain.
         files.sort_by_key(|link| std::cmp::Reverse(link.through));

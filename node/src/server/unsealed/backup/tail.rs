@@ -74,12 +74,13 @@ impl Tail {
         }
     }
 
-    /// Uploads a base.
+    /// Uploads a base. `last_change_ms` is the time of the last change in the backup.
     pub(super) async fn start(
         shared: &Shared,
         running: &Running,
         client: &Client,
         timeline: [u8; 16],
+        last_change_ms: u64,
     ) -> io::Result<Self> {
         let cluster = hex::encode(running.cluster_id);
         // First, so that a destination that is down costs no snapshot.
@@ -87,15 +88,18 @@ impl Tail {
         let _writing = running
             .retained
             .begin_writing(running.raft.state().applied());
-        let spooled = Box::pin(auto_bucket::spool(shared, running)).await;
+        let spooled = Box::pin(auto_bucket::spool(shared, running, None)).await;
         let (file, index, taken_ms) = spooled.map_err(io::Error::other)?;
         if running.raft.state().timeline() != timeline {
             return Err(io::Error::other("a restore has replaced the data"));
         }
         let (file, sha256) = tokio::task::spawn_blocking(move || digest(file)).await??;
         let base = Base {
-            // Chains sort in the order of their creation, whatever the leaders' clocks say.
-            time_ms: taken_ms.max(newest.map_or(0, |base| base.time_ms.saturating_add(1))),
+            // Chains sort in the order of their creation, whatever the leaders' clocks say. And a restore to a time
+            // must not select a base that contains later changes.
+            time_ms: taken_ms
+                .max(last_change_ms)
+                .max(newest.map_or(0, |base| base.time_ms.saturating_add(1))),
             cluster,
             timeline: hex::encode(timeline),
             index,

@@ -5,6 +5,7 @@
 //! - A chain that ends before the recorded status is not continued: its missing changes may need a destroyed seal key.
 //!   Nor is any chain without a recorded status.
 //! - Retention waits until the current chain has caught up, because the one before it may reach further.
+//! - The backup counts as failing while its time is ahead of the clock, because new changes cannot be restored by time.
 
 use std::{
     io,
@@ -20,9 +21,11 @@ use strongroom_api::{
 use strongroom_raft::ChangesError;
 use tokio::task::JoinSet;
 
-use super::{Progress, first_news, is_own, store, tail::Tail, written};
+use super::{
+    Progress, first_news, is_own, retention::EarlierTimelines, store, tail::Tail, written,
+};
 use crate::{
-    backup::names::Base,
+    backup::names::{Base, is_ahead},
     clock,
     destination::{Client, Reserve},
     server::{
@@ -94,6 +97,8 @@ pub(super) struct Writer {
     /// `None`: the destination has not been read yet.
     client: Option<Arc<Client>>,
     tail: Option<Tail>,
+    /// When `tail` became the current chain.
+    adopted: Instant,
     /// A chain whose base is whole, and that `tail` has not reached yet.
     next: Option<Tail>,
     needs_pruning: bool,
@@ -152,6 +157,7 @@ impl Writer {
             recorded_at: None,
             client: None,
             tail: None,
+            adopted: Instant::now(),
             next: None,
             needs_pruning: false,
             caught_up_at: 0,
@@ -248,6 +254,7 @@ impl Writer {
         self.status.chain = tail.base.chain();
         (self.status.base_index, self.status.base_ms) = (tail.base.index, tail.base.time_ms);
         self.tail = Some(tail);
+        self.adopted = Instant::now();
         self.needs_pruning = true;
         self.caught_up_at = self.running.raft.state().applied();
         self.publish();
@@ -345,7 +352,9 @@ impl Writer {
         };
         if let Some(tail) = &self.tail {
             let age_ms = clock::now_ms().saturating_sub(tail.base.time_ms);
-            let is_due = tail.files >= FULL || age_ms / 1000 >= self.config.base_interval;
+            // The clock does not tell the age of a base that is dated in the future.
+            let age = self.adopted.elapsed().as_secs().max(age_ms / 1000);
+            let is_due = tail.files >= FULL || age >= self.config.base_interval;
             if !is_due && !is_rewrapped_since(core, tail.base.index).await {
                 return;
             }
@@ -358,8 +367,16 @@ impl Writer {
             Arc::clone(&self.running),
             self.timeline,
         );
+        let last_change_ms = self.status.last_change_ms;
         self.uploads.spawn(async move {
-            Box::pin(Tail::start(&shared, &running, &client, timeline)).await
+            Box::pin(Tail::start(
+                &shared,
+                &running,
+                &client,
+                timeline,
+                last_change_ms,
+            ))
+            .await
         });
     }
 
@@ -390,11 +407,26 @@ impl Writer {
             && tail.through >= self.caught_up_at
         {
             let (base, retain) = (tail.base.clone(), self.config.retain);
+            let earlier = if self.config.covers_earlier_timelines(&base.timeline) {
+                EarlierTimelines::Counted
+            } else {
+                EarlierTimelines::Kept
+            };
             self.needs_pruning = false;
             self.pruned = Some((base.clone(), Instant::now()));
-            self.prunings
-                .spawn(async move { Box::pin(store::prune(&client, &base, retain)).await });
+            self.prunings.spawn(async move {
+                Box::pin(store::prune(&client, &base, retain, earlier)).await
+            });
         }
+    }
+
+    fn clock_error(&self) -> Option<String> {
+        let last_ms = self.tail.as_ref()?.last_ms;
+        is_ahead(last_ms, clock::now_ms()).then(|| {
+            "the backup's time is ahead of the leader's clock, so new changes can be restored by index but not by time; \
+             correct the clocks of all nodes, and if one was ahead, write the configuration with another path_prefix"
+                .to_owned()
+        })
     }
 
     async fn record(&mut self, core: &Core) {
@@ -402,11 +434,15 @@ impl Writer {
         let failed = all.into_iter().find(|attempts| attempts.errors > 0);
         let (errors, error) = failed
             .map(|failed| (failed.errors, failed.error.clone()))
+            .or_else(|| Some((1, self.clock_error()?)))
             .unwrap_or_default();
         self.progress
             .errors
             .store(u64::from(errors), Ordering::Relaxed);
         let is_urgent = error != self.status.last_error;
+        if is_urgent && failed.is_none() && errors > 0 {
+            tracing::error!(%error, "continuous backup records wrong times");
+        }
         self.is_dirty |= is_urgent || errors != self.status.consecutive_errors;
         (self.status.consecutive_errors, self.status.last_error) = (errors, error);
         let is_due = is_urgent

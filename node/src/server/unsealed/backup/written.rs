@@ -3,13 +3,7 @@
 //! Invariant: until an operator deletes its location, a destination that is no longer in the state, or a directory that is missing or
 //! was replaced, is unknown, not empty.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    os::unix::fs::MetadataExt as _,
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, io, os::unix::fs::MetadataExt as _, path::Path};
 
 use strongroom_api::{
     backup,
@@ -19,7 +13,7 @@ use strongroom_api::{
 
 use crate::{
     clock,
-    server::{keys::rows::failed, process::files},
+    server::{keys::rows::failed, unsealed::retained_list},
 };
 
 /// In the data directory.
@@ -47,31 +41,23 @@ impl Directory {
     }
 }
 
-fn load(data_dir: &Path) -> io::Result<Visits> {
-    match files::read_if_there(data_dir, NAME)? {
-        Some(json) => Ok(serde_json::from_slice(&json)?),
-        None => Ok(Visits::new()),
-    }
+fn load(data_dir: &Path) -> io::Result<Vec<(String, Vec<Visit>)>> {
+    retained_list::load::<Visits>(data_dir, NAME)
 }
 
 /// To be called before this node writes to `to`.
 pub(super) async fn remember(data_dir: &Path, to: &Destination) -> io::Result<()> {
-    static WRITER: Mutex<()> = Mutex::new(());
     let mut inode = None;
     if matches!(to.storage_type, StorageType::Local) {
         inode = Some(tokio::fs::metadata(&to.path_prefix).await?.ino());
     }
     let (data_dir, id, url) = (data_dir.to_owned(), backup::location_id(to), to.url(""));
-    let write = move || -> io::Result<()> {
-        let _turn = WRITER.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut all = load(&data_dir).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the list of earlier backup locations could not be read and was reset");
-            Visits::new()
-        });
-        let visits = all.entry(id).or_default();
-        visits.retain(|(_, known, _)| *known != inode);
-        visits.push((url, inode, clock::now_ms() / 1000));
-        files::write_atomically(&data_dir, NAME, &serde_json::to_vec_pretty(&all)?)
+    let write = move || {
+        retained_list::update(&data_dir, NAME, |all: &mut Visits| {
+            let visits = all.entry(id).or_default();
+            visits.retain(|(_, known, _)| *known != inode);
+            visits.push((url, inode, clock::now_ms() / 1000));
+        })
     };
     tokio::task::spawn_blocking(write).await?
 }
@@ -86,7 +72,7 @@ pub(super) async fn directories(
     let loaded = tokio::task::spawn_blocking(move || load(&data_dir)).await;
     let loaded = loaded.map_err(failed)?;
     let mut found = Vec::new();
-    for (id, visits) in loaded.map_err(|error| format!("{NAME}: {error}"))? {
+    for (id, visits) in loaded.map_err(failed)? {
         let deleted = Box::pin(backup::deleted_at(core, &id)).await;
         let deleted = deleted.map_err(failed)?;
         let known = destinations.iter().find(|to| backup::location_id(to) == id);
@@ -126,7 +112,11 @@ mod tests {
             remember(data.path(), &to).await.unwrap();
         }
         let mut intact = Vec::new();
-        for (_, inode, _) in load(data.path()).unwrap().into_values().flatten() {
+        for (_, inode, _) in load(data.path())
+            .unwrap()
+            .into_iter()
+            .flat_map(|(_, visits)| visits)
+        {
             let directory = Directory(to.path_prefix.clone(), inode.unwrap());
             intact.push(directory.check().await.is_ok());
         }
