@@ -22,7 +22,7 @@ const PATH: &str = "sys/storage/raft/feature-level";
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A cluster that is initialized at level 1.
-fn at_level_one(nodes: usize) -> Cluster {
+pub(crate) fn at_level_one(nodes: usize) -> Cluster {
     let mut cluster = Cluster::prepare(&Options {
         binary: BINARY.into(),
         nodes,

@@ -50,6 +50,7 @@ mod replication;
 mod restore_foreign;
 mod restore_memory;
 mod restore_proof;
+mod retention;
 mod rotation;
 mod seal_keys;
 mod seal_proof;

@@ -52,7 +52,7 @@ fn peers_file(cluster: &Cluster, node: usize) -> PathBuf {
 }
 
 /// Gives `node` a file that lists these nodes, each with whether it is a non-voter.
-fn list_peers(cluster: &Cluster, node: usize, peers: &[(usize, bool)]) {
+pub(crate) fn list_peers(cluster: &Cluster, node: usize, peers: &[(usize, bool)]) {
     let entry = |&(peer, non_voter): &(usize, bool)| {
         let address = cluster.cluster_socket(peer).to_string();
         json!({"id": cluster.name(peer), "address": address, "non_voter": non_voter})

@@ -1,0 +1,447 @@
+//! Retention deletes only files that are its own and superseded: never the newest, and never what a restore has made history.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+use strongroom_jepsen_tests::{
+    Cluster, Output,
+    cluster::{read, write},
+    dr::Sites,
+    machine::wait_for,
+};
+
+use crate::{BINARY, feature_level::at_level_one, recovery::list_peers};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const AUTO: &str = "sys/storage/raft/snapshot-auto";
+const BACKUP: &str = "sys/storage/raft/backup";
+const FUTURE_MS: &str = "9999999999999";
+
+/// One node with a KV mount, and an empty directory.
+fn start() -> (Cluster, PathBuf) {
+    let cluster = Cluster::initialized(1, BINARY);
+    cluster.mount_kv("kv", false);
+    let dir = new_directory(&cluster, "backups");
+    (cluster, dir)
+}
+
+fn new_directory(cluster: &Cluster, name: &str) -> PathBuf {
+    let dir = cluster.dir().join(name);
+    fs::create_dir(&dir).unwrap();
+    dir
+}
+
+/// Null while the node does not serve.
+fn data(cluster: &Cluster, path: &str) -> Value {
+    let client = cluster.client(1);
+    let response = client.request("GET", &format!("/v1/{path}"), None);
+    response.map_or(Value::Null, |response| response.json()["data"].take())
+}
+
+fn wait_data(cluster: &Cluster, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    let mut last = Value::Null;
+    wait_for(&format!("a change of {path}"), TIMEOUT, || {
+        let found = data(cluster, path);
+        if found != last {
+            println!("{found}");
+            last = found.clone();
+        }
+        (!found.is_null() && condition(&found)).then_some(found)
+    })
+}
+
+fn snapshots(dir: &Path) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| path.extension().is_some_and(|found| found == "snap"))
+        .collect()
+}
+
+fn snapshot_command(cluster: &Cluster, words: &[&str]) -> Output {
+    cluster.strongroom(1, &[&["operator", "raft", "snapshot"], words].concat())
+}
+
+fn save(cluster: &Cluster, file: &Path) {
+    let _ = snapshot_command(cluster, &["save", file.to_str().unwrap()]).ok();
+}
+
+fn restore(cluster: &Cluster, file: &Path) {
+    let _ = snapshot_command(cluster, &["restore", file.to_str().unwrap()]).ok();
+    cluster.wait_unsealed(1);
+}
+
+fn recover_quorum(cluster: &mut Cluster) {
+    cluster.kill9(1);
+    list_peers(cluster, 1, &[(1, false)]);
+    cluster.start_node(1);
+    cluster.wait_all();
+}
+
+/// Returns the response's status.
+fn try_schedule(cluster: &Cluster, name: &str, dir: &Path, interval: &str, retain: u32) -> u16 {
+    let body = json!({"storage_type": "local", "path_prefix": dir, "interval": interval, "retain": retain});
+    let path = format!("{AUTO}/config/{name}");
+    cluster.client(1).put(&path, &body).status
+}
+
+fn schedule(cluster: &Cluster, name: &str, dir: &Path, interval: &str, retain: u32) {
+    assert_eq!(try_schedule(cluster, name, dir, interval, retain), 204);
+}
+
+fn unschedule(cluster: &Cluster, name: &str) {
+    let path = format!("{AUTO}/config/{name}");
+    let _ = cluster.client(1).delete(&path).expect(204);
+}
+
+/// The status after `count` more attempts have ended.
+fn after_attempts(cluster: &Cluster, name: &str, count: usize) -> Value {
+    let path = format!("{AUTO}/status/{name}");
+    let mut status = wait_data(cluster, &path, |_| true);
+    for _ in 0..count {
+        let end = status["last_snapshot_end"].take();
+        status = wait_data(cluster, &path, |next| next["last_snapshot_end"] != end);
+    }
+    status
+}
+
+fn first_snapshot(cluster: &Cluster, name: &str) -> PathBuf {
+    let path = format!("{AUTO}/status/{name}");
+    let status = wait_data(cluster, &path, |it| it["last_snapshot_url"] != "");
+    let url = status["last_snapshot_url"].as_str().unwrap();
+    url.strip_prefix("file://").unwrap().into()
+}
+
+fn wait_deleted(dir: &Path, files: &BTreeSet<PathBuf>) {
+    wait_for("the files to be deleted", TIMEOUT, || {
+        snapshots(dir).is_disjoint(files).then_some(())
+    });
+}
+
+#[track_caller]
+fn assert_kept(dir: &Path, files: &BTreeSet<PathBuf>) {
+    assert!(!files.is_empty());
+    let found = snapshots(dir);
+    assert!(
+        found.is_superset(files),
+        "{found:#?} lacks some of {files:#?}"
+    );
+}
+
+#[test]
+fn a_second_schedule_with_the_same_files_is_refused() {
+    let (cluster, dir) = start();
+    let link = cluster.dir().join("link");
+    symlink(&dir, &link).unwrap();
+    schedule(&cluster, "daily", &dir, "24h", 30);
+    let doubled_slash = PathBuf::from(format!("/{}", dir.display()));
+    for spelling in [&dir, &dir.join("."), &doubled_slash, &link] {
+        let status = try_schedule(&cluster, "often", spelling, "1s", 2);
+        assert_eq!(status, 400, "{spelling:?}");
+    }
+    schedule(&cluster, "daily", &link, "24h", 31);
+}
+
+/// The link is created after both schedules were accepted.
+fn share_a_directory(cluster: &Cluster) -> (PathBuf, BTreeSet<PathBuf>, Value) {
+    let dir = new_directory(cluster, "shared");
+    let link = cluster.dir().join("link");
+    schedule(cluster, "daily", &dir, "24h", 30);
+    let daily = BTreeSet::from([first_snapshot(cluster, "daily")]);
+    schedule(cluster, "often", &link, "1s", 1);
+    symlink(&dir, &link).unwrap();
+    let _ = first_snapshot(cluster, "often");
+    let status = after_attempts(cluster, "often", 2);
+    assert_kept(&dir, &daily);
+    (dir, daily, status)
+}
+
+#[test]
+fn a_schedule_keeps_the_files_of_another_also_after_that_is_deleted() {
+    let (cluster, _) = start();
+    let (dir, daily, status) = share_a_directory(&cluster);
+    assert_eq!(status["last_snapshot_error"], "");
+    unschedule(&cluster, "daily");
+    let own = &snapshots(&dir) - &daily;
+    wait_deleted(&dir, &own);
+    assert_kept(&dir, &daily);
+}
+
+#[test]
+fn below_level_3_schedules_with_one_location_report_it_and_delete_nothing() {
+    let (_, _, status) = share_a_directory(&at_level_one(1));
+    let error = status["last_snapshot_error"].as_str().unwrap();
+    assert!(error.contains("the same location"), "{error}");
+}
+
+#[test]
+fn a_restored_copy_leaves_the_files_of_the_original_alone() {
+    restore_a_copy(start().0);
+}
+
+#[test]
+fn at_level_1_a_restored_copy_is_recognized_by_the_files() {
+    restore_a_copy(at_level_one(1));
+}
+
+fn restore_a_copy(mut cluster: Cluster) {
+    let dir = new_directory(&cluster, "original");
+    schedule(&cluster, "often", &dir, "1s", 2);
+    let _ = after_attempts(&cluster, "often", 2);
+    cluster.kill9(1);
+    cluster.wipe(1);
+    cluster.start_node(1);
+    let original = snapshots(&dir);
+    restore(&cluster, original.last().unwrap());
+
+    let status = after_attempts(&cluster, "often", 2);
+    assert_eq!(snapshots(&dir), original);
+    let error = status["last_snapshot_error"].as_str().unwrap();
+    assert!(error.contains("restored from another cluster"), "{error}");
+
+    schedule(&cluster, "often", &dir, "1s", 1);
+    assert_eq!(
+        after_attempts(&cluster, "often", 3)["last_snapshot_error"],
+        ""
+    );
+    wait_deleted(&dir, &(&snapshots(&dir) - &original));
+    assert_kept(&dir, &original);
+}
+
+fn restore_a_lower_retain(cluster: &Cluster) {
+    let dir = new_directory(cluster, "restored");
+    let file = cluster.dir().join("retain-1.snap");
+    schedule(cluster, "often", &dir, "1s", 1);
+    let _ = first_snapshot(cluster, "often");
+    save(cluster, &file);
+    schedule(cluster, "often", &dir, "1s", 100);
+    let _ = after_attempts(cluster, "often", 3);
+    let history = snapshots(&dir);
+
+    restore(cluster, &file);
+    let status = after_attempts(cluster, "often", 3);
+    assert_kept(&dir, &history);
+    assert_eq!(status["keeps_earlier_timelines"], true);
+
+    schedule(cluster, "often", &dir, "1s", 1);
+    wait_deleted(&dir, &history);
+}
+
+#[test]
+fn a_schedule_keeps_the_files_from_before_a_restore_until_it_is_written_again() {
+    restore_a_lower_retain(&start().0);
+}
+
+#[test]
+fn at_level_1_a_restore_suspends_retention() {
+    restore_a_lower_retain(&at_level_one(1));
+}
+
+#[test]
+fn a_schedule_keeps_the_files_from_before_a_quorum_recovery() {
+    let (mut cluster, dir) = start();
+    schedule(&cluster, "often", &dir, "1s", 2);
+    let _ = after_attempts(&cluster, "often", 2);
+    cluster.kill9(1);
+    let history = snapshots(&dir);
+    recover_quorum(&mut cluster);
+    let _ = after_attempts(&cluster, "often", 3);
+    wait_deleted(&dir, &(&snapshots(&dir) - &history));
+    assert_kept(&dir, &history);
+}
+
+#[test]
+fn a_file_with_a_future_name_does_not_displace_the_new_snapshot() {
+    let (cluster, dir) = start();
+    let future = dir.join(format!("vault-snapshot-{FUTURE_MS}000000.snap"));
+    save(&cluster, &future);
+    schedule(&cluster, "daily", &dir, "24h", 1);
+    let new = first_snapshot(&cluster, "daily");
+    assert_eq!(snapshots(&dir), BTreeSet::from([new]));
+}
+
+#[test]
+fn files_of_unknown_origin_are_kept_and_stop_no_other_deletion() {
+    let (cluster, dir) = start();
+    let named = |number: u8| dir.join(format!("vault-snapshot-160000000000{number}000000.snap"));
+    let by_date = dir.join("vault-snapshot-20260131.snap");
+    save(&cluster, &by_date);
+    save(&cluster, &named(1));
+    fs::write(named(2), [7; 4096]).unwrap();
+    fs::create_dir(named(3)).unwrap();
+    symlink(&by_date, named(4)).unwrap();
+
+    schedule(&cluster, "daily", &dir, "24h", 1);
+    let new = first_snapshot(&cluster, "daily");
+    let kept = BTreeSet::from([by_date, named(2), named(3), named(4), new]);
+    assert_eq!(snapshots(&dir), kept);
+    let status = data(&cluster, &format!("{AUTO}/status/daily"));
+    let error = status["last_snapshot_error"].as_str().unwrap();
+    assert!(
+        error.contains("1600000000002000000.snap is kept"),
+        "{error}"
+    );
+}
+
+#[test]
+fn future_names_do_not_displace_the_snapshot_of_replaced_data() {
+    let mut sites = Sites::start(1, BINARY);
+    let dir = sites.secondary.data_dir(1).join("replaced");
+    fs::create_dir(&dir).unwrap();
+    for number in 0..3 {
+        let name = format!("replaced-{FUTURE_MS}00000{number}.snap");
+        save(&sites.secondary, &dir.join(name));
+    }
+    let future = snapshots(&dir);
+    sites.replicate();
+    let found = snapshots(&dir);
+    assert_eq!(
+        (found.len(), (&found - &future).len()),
+        (3, 1),
+        "{found:#?}"
+    );
+}
+
+fn configure_backup(cluster: &Cluster, dir: &Path, retain: u32) {
+    let body =
+        json!({"storage_type": "local", "path_prefix": dir, "interval": "1s", "retain": retain});
+    let path = format!("{BACKUP}/config");
+    let _ = cluster.client(1).put(&path, &body).expect(204);
+}
+
+/// The status, once retention has run for the current configuration and timeline.
+fn after_retention(cluster: &Cluster) -> Value {
+    wait_data(cluster, &format!("{BACKUP}/status"), |status| {
+        status["config_applied"] == true && status["chains"] != 0
+    })
+}
+
+/// Writes `kv/a`, and returns a log index at which the backup has that value.
+fn write_backed_up(cluster: &Cluster, value: &str) -> u64 {
+    let client = cluster.client(1);
+    write(&client, "kv/a", value);
+    let leader = client.get("sys/leader").expect(200).json();
+    let index = leader["raft_applied_index"].as_u64().unwrap();
+    wait_data(cluster, &format!("{BACKUP}/status"), |status| {
+        // The entry at `index` may be the status itself, which causes no file.
+        write(&client, "kv/filler", "a value");
+        status["last_index"].as_u64() >= Some(index)
+    });
+    index
+}
+
+fn restore_until(cluster: &Cluster, dir: &Path, until: impl std::fmt::Display) -> Output {
+    let (from, until) = (
+        format!("-from={}", dir.display()),
+        format!("-until={until}"),
+    );
+    snapshot_command(cluster, &["restore", &from, &until])
+}
+
+#[test]
+fn a_restore_keeps_the_chains_that_it_was_read_from() {
+    let (cluster, dir) = start();
+    configure_backup(&cluster, &dir, 1);
+    let _ = after_retention(&cluster);
+    let good = write_backed_up(&cluster, "good");
+    let bad = write_backed_up(&cluster, "bad");
+    // The restore undoes this precaution.
+    configure_backup(&cluster, &dir, 100);
+    let latest = write_backed_up(&cluster, "latest");
+    let history = snapshots(&dir);
+
+    for (index, value) in [(bad, "bad"), (good, "good"), (latest, "latest")] {
+        let _ = restore_until(&cluster, &dir, index).ok();
+        let status = after_retention(&cluster);
+        assert_kept(&dir, &history);
+        assert_eq!(status["keeps_earlier_timelines"], true);
+        assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), value);
+    }
+
+    configure_backup(&cluster, &dir, 1);
+    let status = after_retention(&cluster);
+    assert_eq!(status["keeps_earlier_timelines"], false);
+    assert_eq!((snapshots(&dir).len(), &status["chains"]), (1, &json!(1)));
+}
+
+#[test]
+fn a_quorum_recovery_keeps_the_earlier_chains() {
+    let (mut cluster, dir) = start();
+    configure_backup(&cluster, &dir, 1);
+    let _ = after_retention(&cluster);
+    let history = snapshots(&dir);
+    recover_quorum(&mut cluster);
+    let _ = after_retention(&cluster);
+    assert_kept(&dir, &history);
+}
+
+#[test]
+fn creating_again_what_a_restore_has_removed_keeps_the_history() {
+    let (cluster, dir) = start();
+    let file = cluster.dir().join("unconfigured.snap");
+    save(&cluster, &file);
+    let configure = || {
+        configure_backup(&cluster, &dir, 1);
+        schedule(&cluster, "daily", &dir, "24h", 1);
+        let _ = (after_retention(&cluster), first_snapshot(&cluster, "daily"));
+    };
+    configure();
+    let history = snapshots(&dir);
+    restore(&cluster, &file);
+    configure();
+    assert_kept(&dir, &history);
+}
+
+#[test]
+fn a_chain_with_a_future_name_is_reported_and_no_time_is_guessed() {
+    let (cluster, dir) = start();
+    configure_backup(&cluster, &dir, 10);
+    let _ = after_retention(&cluster);
+    let _ = write_backed_up(&cluster, "before");
+    let path = format!("{BACKUP}/config");
+    let _ = cluster.client(1).delete(&path).expect(204);
+    // As a leader whose clock was ahead would name it. The next chain is dated after it.
+    let base = snapshots(&dir).pop_first().unwrap();
+    let mut parts: Vec<_> = base
+        .file_name()
+        .unwrap()
+        .to_str()
+        .unwrap()
+        .split('-')
+        .collect();
+    parts[3] = "9000000000000";
+    fs::copy(&base, dir.join(parts.join("-"))).unwrap();
+    configure_backup(&cluster, &dir, 10);
+    let _ = after_retention(&cluster);
+    let wanted = write_backed_up(&cluster, "wanted");
+
+    let status = after_retention(&cluster);
+    assert_eq!(status["failing"], true, "{status}");
+    let refused = restore_until(&cluster, &dir, "2100-01-01T00:00:00Z");
+    assert!(refused.code != 0, "{}", refused.all());
+    let _ = write_backed_up(&cluster, "later");
+    let _ = restore_until(&cluster, &dir, wanted).ok();
+    assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), "wanted");
+}
+
+#[test]
+fn a_damaged_list_of_locations_stays_and_stops_no_backup() {
+    let (cluster, dir) = start();
+    let lists = ["snapshot-locations.json", "backup-locations.json"];
+    let lists = lists.map(|name| cluster.data_dir(1).join(name));
+    for list in &lists {
+        fs::write(list, "damaged").unwrap();
+    }
+    configure_backup(&cluster, &dir, 1);
+    schedule(&cluster, "daily", &dir, "24h", 1);
+    let _ = (after_retention(&cluster), first_snapshot(&cluster, "daily"));
+    for list in &lists {
+        assert_eq!(fs::read_to_string(list).unwrap(), "damaged");
+    }
+}

@@ -1,0 +1,197 @@
+"""Retention and restores with a bucket that misbehaves, and with a clock that steps."""
+
+import os
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from object_stores import AzureContainer, GcsBucket
+from servers import Refused, wait_for
+from test_awskms import configure, node
+from test_continuous_backup import BACKUP, catch_up, events, start, status, succeeded, write_and_tell_time
+from test_snapshot_buckets import AUTO, Schedule, key_of, old_snapshot, own_server
+
+DAY = 24 * 3600
+HTML = b"<html><head><title>Maintenance</title></head><body>Back soon</body></html>"
+
+
+class S3Bucket(GcsBucket):
+    """S3 lists like the XML API of Google Cloud Storage."""
+
+    scheme = "AWS4-HMAC-SHA256"
+
+    def fields(self):
+        keys = {"aws_access_key_id": "id", "aws_secret_access_key": "secret"}
+        return {"storage_type": "aws-s3", "aws_s3_bucket": self.name, "aws_s3_endpoint": self.url, "aws_s3_region": "r", **keys}
+
+
+@contextmanager
+def faulty(kind):
+    """A bucket whose `fault(request, reply)` can replace a reply. `reply()` executes the request."""
+
+    class Faulty(kind):
+        fault = None
+
+        def handle(self, client):
+            execute = super().handle
+            return self.fault(client, lambda: execute(client)) if self.fault else execute(client)
+
+    with Faulty().serving() as bucket:
+        yield bucket
+
+
+def changing_listings(change):
+    def fault(request, reply):
+        code, body, headers = reply()
+        is_listing = "list-type=2" in request.path or "comp=list" in request.path
+        return code, change(body) if is_listing else body, headers
+
+    return fault
+
+
+def without_token(body):
+    for name in [b"NextContinuationToken", b"NextMarker"]:
+        body = body.replace(name, b"Other")
+    return body
+
+
+@pytest.fixture
+def vault():
+    with own_server() as started:
+        yield started
+
+
+@pytest.mark.parametrize("kind", [S3Bucket, GcsBucket, AzureContainer])
+@pytest.mark.parametrize(("change", "error"), [(lambda _: HTML, "not a listing"), (without_token, "incomplete")], ids=["html", "truncated"])
+def test_a_schedule_refuses_an_incomplete_listing(vault, kind, change, error):
+    with faulty(kind) as bucket:
+        for number in range(3):
+            bucket.put(old_snapshot(number), b"old")
+        before, bucket.fault = bucket.objects(), changing_listings(change)
+        with Schedule(vault, bucket.fields()) as schedule:
+            assert error in schedule.failed()
+        assert bucket.objects() == before
+
+
+def test_a_restore_refuses_an_incomplete_listing(vault):
+    with faulty(S3Bucket) as bucket:
+        start(vault, bucket.fields())
+        for name in "abcd":
+            vault.write(f"kv/events/{name}", value=name)
+            catch_up(vault)
+        vault.ask("DELETE", f"{BACKUP}/config")
+        bucket.fault = changing_listings(without_token)
+        options = [f"-from-option={name}={value}" for name, value in bucket.fields().items() if name not in ("storage_type", "aws_s3_bucket")]
+        done = vault.cli("operator", "raft", "snapshot", "restore", f"-from=s3://{bucket.name}/site/a", *options, AWS_EC2_METADATA_DISABLED="true")
+        assert done.returncode != 0 and "incomplete" in done.stderr, done
+        assert events(vault) == list("abcd")
+
+
+def test_a_refused_deletion_is_repeated_without_another_snapshot(vault):
+    with faulty(S3Bucket) as bucket:
+        old = [old_snapshot(number) for number in range(3)]
+        for key in old:
+            bucket.put(key, b"old")
+        bucket.fault = lambda request, reply: (403, b"", {}) if request.command == "DELETE" else reply()
+        with Schedule(vault, bucket.fields(), interval="24h", retain=3) as schedule:
+            failed = schedule.first_attempt()
+            bucket.fault = None
+            assert "could not be deleted" in failed["last_snapshot_error"] and failed["consecutive_errors"] == 1
+            recovered = schedule.recovered()
+            assert bucket.objects() == [*old[1:], recovered]
+            assert key_of(failed) == recovered
+            assert schedule.status()["next_snapshot_start"] == failed["next_snapshot_start"]
+
+
+def test_a_key_is_kept_while_its_snapshots_are_unknown(tmp_path):
+    def stanza(**keys):
+        return 'seal "static" {\n' + "".join(f'{name}_key_id = "{key}"\n{name}_key = "{key * 64}"\n' for name, key in keys.items()) + "}"
+
+    def wait_reason(code):
+        def codes():
+            try:
+                keys = vault.read("sys/sealwrap/keys")["keys"]
+            except Refused:
+                return None
+            return {reason["code"] for key in keys if key["label"] == "a" for reason in key["reasons"]} & {"snapshot", "snapshot_unknown"}
+
+        wait_for(lambda: codes() == {code})
+
+    with faulty(S3Bucket) as bucket:
+        with node(*configure(tmp_path, stanza(current="a")), {}) as vault:
+            token = vault.token = vault.write("sys/init", recovery_shares=1, recovery_threshold=1)["root_token"]
+            wait_for(lambda: not vault.ask("GET", "sys/seal-status")["sealed"])
+            with Schedule(vault, bucket.fields()) as schedule:
+                schedule.saved()
+        bucket.fault = lambda request, reply: reply() if "?" in request.path else (404, b"", {})
+        with node(*configure(tmp_path, stanza(current="b", previous="a")), {}, token) as vault:
+            wait_reason("snapshot_unknown")
+            bucket.fault = None
+            wait_reason("snapshot")
+            bucket.fault = changing_listings(lambda _: HTML)
+            wait_reason("snapshot_unknown")
+            bucket.fault = None
+
+            damaged = tmp_path / "data/snapshot-buckets.json"
+            damaged.write_text("damaged")
+            with Schedule(vault, bucket.fields(), file_prefix="other") as schedule:
+                assert schedule.first_attempt()["last_snapshot_error"] == ""
+            assert damaged.read_text() == "damaged"
+            wait_reason("snapshot_unknown")
+            damaged.unlink()
+            wait_reason("snapshot")
+
+
+@pytest.fixture
+def stepping(tmp_path):
+    """A server, and a function that sets its wall clock to an offset in seconds from the real time."""
+    offset = tmp_path / "offset"
+
+    def step(by):
+        (tmp_path / "next").write_text(str(by))
+        os.replace(tmp_path / "next", offset)
+
+    step(0)
+    library = tmp_path / "stepping_clock.so"
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("stepping_clock.c")], check=True)
+    with own_server(LD_PRELOAD=str(library), CLOCK_OFFSET_FILE=str(offset)) as vault:
+        yield vault, step
+
+
+@pytest.mark.parametrize("by", [20 * DAY, -20 * DAY])
+def test_a_schedule_goes_on_after_a_clock_step(stepping, tmp_path, by):
+    vault, step = stepping
+    with Schedule(vault, {"storage_type": "local"}, path_prefix=str(tmp_path), interval="2s") as schedule:
+        url = schedule.first_attempt()["last_snapshot_url"]
+        for offset in [by, by, 0, 0]:
+            step(offset)
+            url = schedule.wait(lambda now, last=url: now["last_snapshot_url"] != last)["last_snapshot_url"]
+        schedule.update(interval="24h")
+        wait_for(lambda: [f"file://{file}" for file in tmp_path.glob("*.snap")] == [vault.read(f"{AUTO}/status/{schedule.name}")["last_snapshot_url"]])
+
+
+@pytest.mark.parametrize("by", [3600, 20 * DAY])
+def test_a_clock_step_is_reported_and_no_time_after_it_is_guessed(stepping, tmp_path, by):
+    vault, step = stepping
+
+    def restore(until):
+        return vault.cli("operator", "raft", "snapshot", "restore", f"-from={tmp_path}", f"-until={until}")
+
+    start(vault, {"storage_type": "local"}, path_prefix=str(tmp_path))
+    before = write_and_tell_time(vault, "a")
+    write_and_tell_time(vault, "b")
+    catch_up(vault)
+    step(by)
+    catch_up(vault)
+    step(0)
+    wanted = write_and_tell_time(vault, "c")
+    write_and_tell_time(vault, "d")
+    catch_up(vault)
+
+    refused = restore(wanted)
+    assert refused.returncode != 0 and "a clock was wrong" in refused.stderr, refused
+    wait_for(lambda: status(vault)["failing"] and "ahead of the leader's clock" in status(vault)["last_error"])
+    assert events(vault) == list("abcd")
+    succeeded(restore(before))
+    assert events(vault) == ["a"]
