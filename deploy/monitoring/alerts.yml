@@ -107,7 +107,7 @@ groups:
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} cannot save scheduled snapshots"
+          summary: "{{ $labels.instance }} cannot save scheduled snapshots, or delete old ones"
           description: "The status of the schedule has the cause."
       - alert: StrongroomBackupBehind
         expr: strongroom_backup_age_seconds > 300
