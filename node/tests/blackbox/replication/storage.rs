@@ -26,7 +26,7 @@ fn configure(cluster: &Cluster, schedule: &str, max_trailing_logs: u64) {
         AUTOPILOT,
         &json!({ "max_trailing_logs": max_trailing_logs }),
     ));
-    let body = json!({ "storage_type": "local", "interval": "24h", "path_prefix": cluster.dir() });
+    let body = json!({ "storage_type": "local", "interval": "24h", "path_prefix": cluster.dir(), "file_prefix": schedule });
     ok(root.put(&format!("{SCHEDULES}/{schedule}"), &body));
 }
 
