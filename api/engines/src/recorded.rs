@@ -1,7 +1,7 @@
 //! Runs the requests in `recorded/` and compares the answers with those of the real server.
 //!
 //! A file has a request in one line (`PUT data/a {"data":{}}`) and its answer in the next: status, then the body without what the
-//! pipeline adds. Times are written `TIME`.
+//! pipeline adds. Times are written `TIME`, and long messages are Strongroom's own.
 
 use serde_json::{Map, Value, json};
 use strongroom_kit::{Answer, Endpoints, Failure, Operation, testing::TestMount};

@@ -95,7 +95,7 @@ fn parse(policy: &str) -> Result<Recipe, Failure> {
         .fold(0_usize, |sum, (_, least)| sum.saturating_add(*least));
     if least > recipe.length {
         return Err(invalid(format!(
-            "specified rules require at least {least} characters but {} is specified",
+            "the rules need {least} characters, but the length is {}",
             recipe.length
         )));
     }

@@ -67,7 +67,7 @@ impl TokenSettings {
         ];
         if let Some((_, what)) = limits.iter().find(|(limit, _)| is_batch && *limit > 0) {
             return Err(Failure::BadRequest(format!(
-                "'token_type' cannot be 'batch' or 'default_batch' when set to generate {what}"
+                "'token_type' cannot be a batch type for {what}"
             )));
         }
         if self.max_ttl.0 > 0 && self.ttl.0 > self.max_ttl.0 {

@@ -53,7 +53,7 @@ pub async fn random(_: Cx<'_, impl Sync>, wanted: Wanted) -> Result<Answer, Fail
     };
     if !(source.is_empty() || is_source(source)) {
         return Err(Failure::BadRequest(format!(
-            "unsupported entropy source {source:?}; must be \"platform\" or \"seal\", or \"all\""
+            "unsupported entropy source {source:?}; use platform, seal or all"
         )));
     }
     let count = match count {

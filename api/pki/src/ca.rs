@@ -240,7 +240,7 @@ async fn key_for(
             Ok((id, key, exported == "exported"))
         }
         _ => Err(Failure::bad(
-            "the \"exported\" path parameter must be \"internal\", \"existing\", \"exported\" or \"kms\"",
+            "the path must end in internal, exported, existing or kms",
         )),
     }
 }
@@ -277,9 +277,9 @@ pub(crate) struct RootMade {
     serial_number: String,
 }
 
-const NO_ADDRESSES: &str = "This mount hasn't configured any authority information access (AIA) fields; this may make it harder for systems to find missing certificates in the chain or to validate revocation status of certificates. Consider updating /config/urls or the newly generated issuer with this information.";
+const NO_ADDRESSES: &str = "No AIA URLs are configured, so certificates will not say where to find their issuer, CRL or OCSP responder. Set them at config/urls or on the issuer.";
 
-const NO_SUBJECT: &str = "This issuer certificate was generated without a Subject; this makes it likely that issuing leaf certs with this certificate will cause TLS validation libraries to reject this certificate.";
+const NO_SUBJECT: &str = "The issuer has an empty subject. TLS libraries are likely to reject the certificates that it signs.";
 
 /// Makes a root.
 pub(crate) async fn root(cx: Cx<'_>, ask: Root) -> Result<Answer, Failure> {
@@ -363,7 +363,7 @@ async fn make_root(cx: Cx<'_>, ask: Root, named: Option<&str>) -> Result<Answer,
         template.warnings.push(NO_ADDRESSES.to_owned());
     }
     if length == Some(0) {
-        let why = "Max path length of the generated certificate is zero. This certificate cannot be used to issue intermediate CA certificates.";
+        let why = "The certificate has a maximum path length of zero, so it cannot sign intermediate CAs.";
         template.warnings.push(why.to_owned());
     }
     let private_key = is_shown.then(|| form.key(&key)).transpose()?;
@@ -558,10 +558,11 @@ fn intermediate_template(
     };
     let mut template = Template::of(cx, role, &wanted, Some(csr), Some(&issuer), behavior)?;
     if template.is_truncated {
-        let why = "the signed intermediary CA certificate's notAfter was truncated to the issuer's notAfter";
+        let why =
+            "The intermediate CA's notAfter was truncated, so that it expires with its issuer.";
         template.warnings.push(why.to_owned());
     } else if template.not_after > issuer.validity().not_after.timestamp() {
-        let why = "The expiration time for the signed certificate is after the CA's expiration time. Validation paths with the certificate past the issuing CA's expiration time will fail.";
+        let why = "The signed certificate outlives its issuer, and will fail validation once the issuer has expired.";
         template.warnings.push(why.to_owned());
     }
     Ok(template)
@@ -574,7 +575,7 @@ fn allowed_length(
 ) -> Result<Option<u32>, Failure> {
     match x509::authority(issuer).flatten() {
         Some(0) => Err(Failure::bad(
-            "signing certificate has a max path length of zero, and cannot issue further CA certificates",
+            "the issuer cannot sign a CA, because its maximum path length is zero",
         )),
         Some(own) => Ok(Some(wanted.unwrap_or(own - 1).min(own - 1))),
         None => Ok(wanted),
@@ -664,5 +665,5 @@ pub(crate) async fn remove_all(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     }
     register.default_issuer.clear();
     register.save(cx)?;
-    Ok(Answer::default().warn("DELETE /root deletes all keys and issuers; prefer the new DELETE /key/:key_ref and DELETE /issuer/:issuer_ref for finer granularity, unless removal of all keys and issuers is desired."))
+    Ok(Answer::default().warn("This endpoint deletes every issuer and key of the mount. To delete only one, use issuer/:issuer_ref or key/:key_ref."))
 }

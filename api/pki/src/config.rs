@@ -65,7 +65,7 @@ impl Urls {
             for url in urls.iter() {
                 if !(is_url(url) || is_template && url.contains("{{")) {
                     return Err(Failure::BadRequest(format!(
-                        "invalid URL found in Authority Information Access (AIA) parameter {field}: {url}"
+                        "invalid URL in {field}: {url}"
                     )));
                 }
             }
@@ -280,7 +280,7 @@ impl CrlSettings {
         }
         if self.auto_rebuild && seconds(&self.auto_rebuild_grace_period) >= seconds(&self.expiry) {
             return Err(Failure::BadRequest(format!(
-                "CRL auto-rebuilding grace period ({}) must be strictly shorter than CRL expiry ({}) value when auto-rebuilding of CRLs is enabled",
+                "with auto_rebuild, auto_rebuild_grace_period ({}) must be shorter than expiry ({})",
                 self.auto_rebuild_grace_period, self.expiry
             )));
         }
@@ -291,7 +291,7 @@ impl CrlSettings {
         }
         if self.enable_delta && !self.auto_rebuild {
             return Err(Failure::bad(
-                "Delta CRLs cannot be enabled when auto rebuilding is disabled as the complete CRL is always regenerated!",
+                "enable_delta needs auto_rebuild: without it, every revocation rebuilds the complete CRL",
             ));
         }
         Ok(())
@@ -369,7 +369,7 @@ pub(crate) async fn set_issuers(cx: Cx<'_>, change: Change<Issuers>) -> Result<A
     let answer = Answer::of(&issuers_of(&register))?;
     let issuer = cx.store.get::<Issuer>(&register.default_issuer).await?;
     if issuer.is_some_and(|issuer| issuer.key_id.is_empty()) {
-        let why = "This selected default issuer has no key associated with it. Some operations like issuing certificates and signing CRLs will be unavailable with the requested default issuer until a key is imported or the default issuer is changed.";
+        let why = "The default issuer has no private key, so it cannot sign certificates or CRLs. Import its key, or choose another default.";
         return Ok(answer.warn(why));
     }
     Ok(answer)
@@ -377,9 +377,7 @@ pub(crate) async fn set_issuers(cx: Cx<'_>, change: Change<Issuers>) -> Result<A
 
 async fn choose(cx: Cx<'_>, register: &mut Register, reference: &str) -> Result<(), Failure> {
     if matches!(reference, "" | DEFAULT) {
-        return Err(Failure::bad(
-            "Invalid issuer specification; must be non-empty and can't be 'default'.",
-        ));
+        return Err(Failure::bad("default must be the name or ID of an issuer"));
     }
     let found = register.issuer(reference);
     let id = found
@@ -429,9 +427,7 @@ pub(crate) async fn keys(cx: Cx<'_>, (): ()) -> Result<Data<Keys>, Failure> {
 /// Changes it.
 pub(crate) async fn set_keys(cx: Cx<'_>, wanted: Keys) -> Result<Data<Keys>, Failure> {
     if matches!(wanted.default.as_str(), "" | DEFAULT) {
-        return Err(Failure::bad(
-            "Invalid key specification; must be non-empty and can't be 'default'.",
-        ));
+        return Err(Failure::bad("default must be the name or ID of a key"));
     }
     let mut register = Register::load(cx).await?;
     register.default_key = register.key(&wanted.default)?.to_owned();

@@ -177,7 +177,7 @@ pub(crate) fn check(
     }
     violation.map_or(Ok(()), |why| {
         Err(Failure::BadRequest(format!(
-            "a root or intermediate certificate is not authorized to sign for this name: {why}"
+            "the name constraints of the CA chain forbid this name: {why}"
         )))
     })
 }

@@ -102,9 +102,7 @@ impl Form {
     /// The errors are Vault's.
     pub(crate) fn of(format: &str, key: &str) -> Result<Self, Failure> {
         if !matches!(format, "" | "pem" | "der" | "pem_bundle") {
-            return Err(Failure::bad(
-                "the \"format\" path parameter must be \"pem\", \"der\", or \"pem_bundle\"",
-            ));
+            return Err(Failure::bad("format must be pem, der or pem_bundle"));
         }
         if !matches!(key, "" | "pem" | "der" | "pkcs8") {
             return Err(Failure::bad(
@@ -283,13 +281,13 @@ pub(crate) async fn issue(cx: Cx<'_>, ask: Issue) -> Result<Answer, Failure> {
     let mut warnings = Vec::new();
     let kind = if role.key_type != "any" {
         if !ask.key_type.is_empty() || ask.key_bits > 0 {
-            let why = "parameters key_type and key_bits ignored as role had specific values";
+            let why = "key_type and key_bits are ignored, because the role sets them";
             warnings.push(why.to_owned());
         }
         Kind::of(&role.key_type, role.key_bits)?
     } else if ask.key_type.is_empty() {
         return Err(Failure::bad(
-            "role key type \"any\" not allowed for issuing certificates, only signing; set key_type in the request or in the role",
+            "a role with the key type \"any\" cannot generate a key; set key_type in the request or in the role",
         ));
     } else {
         Kind::of(&ask.key_type, ask.key_bits)?
@@ -371,7 +369,7 @@ pub(crate) fn check_key(role: &Role, csr: &Csr<'_>) -> Result<(), Failure> {
     };
     if kind.bits() < least {
         return Err(Failure::BadRequest(format!(
-            "role requires a minimum of a {least}-bit key, but CSR's key is {} bits",
+            "the role needs a key of at least {least} bits, and the CSR has {}",
             kind.bits()
         )));
     }
@@ -415,8 +413,7 @@ pub(crate) async fn sign(cx: Cx<'_>, ask: Sign) -> Result<Answer, Failure> {
     made.answer(cx, how).await
 }
 
-const IGNORED_CONSTRAINTS: &str =
-    "specified CSR contained a Basic Constraints extension that was ignored during issuance";
+const IGNORED_CONSTRAINTS: &str = "the Basic Constraints extension of the CSR is ignored";
 
 /// Warnings about the request's fields that the CSR overrides.
 fn overridden_by_csr(role: &Role, wanted: &Wanted) -> Vec<String> {
@@ -439,9 +436,7 @@ fn overridden_by_csr(role: &Role, wanted: &Wanted) -> Vec<String> {
         .filter(|(_, value, _, is_set)| *is_set && !value.is_empty());
     overridden
         .map(|(field, _, setting, _)| {
-            format!(
-                "the {field} field was provided but the role is set with \"{setting}\" set to true"
-            )
+            format!("{field} is ignored, because the role has {setting}=true")
         })
         .collect()
 }
@@ -589,7 +584,7 @@ impl Made<'_> {
             && self.signer.issuer.leaf_not_after == NotAfter::AlwaysEnforceErr
         {
             return Err(Failure::bad(
-                "cannot satisfy request, as TTL would result in a notAfter that is beyond the expiration of the CA certificate",
+                "the certificate's notAfter would be beyond the expiration of its issuer",
             ));
         }
         let serial = x509::serial()?;

@@ -123,7 +123,7 @@ pub(crate) async fn remove_key(cx: Cx<'_>, which: WhichKey) -> Result<Answer, Fa
     register.save(cx)?;
     Ok(if was_default {
         Answer::default().warn(format!(
-            "Deleted key {id} (via key_ref {}); this was configured as the default key. Operations without an explicit key will not work until a new default is configured.",
+            "Deleted key {id} (reference {}), which was the default. Requests that name no key fail until you set a default at config/keys.",
             which.key_ref
         ))
     } else {
@@ -189,9 +189,7 @@ pub(crate) struct ImportKey {
 pub(crate) async fn import_key(cx: Cx<'_>, ask: ImportKey) -> Result<Data<ShownKey>, Failure> {
     let blocks = read(ask.pem_bundle.reveal())?;
     let [Block { der, .. }] = blocks.as_slice() else {
-        return Err(Failure::bad(
-            "only a single key can be present within the pem_bundle for importing",
-        ));
+        return Err(Failure::bad("pem_bundle must contain exactly one key"));
     };
     let key = PrivateKey::import(der).await?.ok_or_else(|| {
         Failure::bad("the key in pem_bundle is malformed or of an unsupported type")

@@ -243,7 +243,7 @@ async fn set(cx: Cx<'_>, reference: &str, wanted: Shown) -> Result<Data<Shown>, 
         }
         _ => {
             return Err(Failure::bad(
-                "Unknown value for field `leaf_not_after_behavior`. Possible values are `err`, `truncate`, `permit`, and `always_enforce_err`.",
+                "leaf_not_after_behavior must be err, truncate, permit or always_enforce_err",
             ));
         }
     };
@@ -294,12 +294,12 @@ fn allowed_usages(issuer: &Issuer, text: &str) -> Result<Vec<String>, Failure> {
     let has = |usage: &str| requested.iter().any(|one| one == usage);
     if issuer.revoked_at > 0 && has("issuing-certificates") {
         return Err(Failure::bad(
-            "This issuer was revoked; unable to modify its usage to include certificate signing again. Use PATCH to change other settings, or a usage without issuing-certificates.",
+            "a revoked issuer cannot get the usage issuing-certificates again; leave that usage out, or change other settings with PATCH",
         ));
     }
     if has("crl-signing") && !can_have_crl_signing(issuer)? {
         return Err(Failure::bad(
-            "This issuer's underlying certificate lacks the CRLSign KeyUsage value; unable to set CRLSigningUsage on this issuer as a result.",
+            "the usage crl-signing needs a certificate with the key usage CRLSign, which this issuer lacks",
         ));
     }
     Ok(requested)
@@ -359,7 +359,7 @@ pub(crate) async fn remove(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> 
     register.save(cx)?;
     Ok(if was_default {
         Answer::default().warn(format!(
-            "Deleted issuer {id} (via issuer_ref {}); this was configured as the default issuer. Operations without an explicit issuer will not work until a new default is configured.",
+            "Deleted issuer {id} (reference {}), which was the default. Requests that name no issuer fail until you set a default at config/issuers.",
             which.issuer_ref
         ))
     } else {
@@ -389,13 +389,13 @@ pub(crate) async fn revoke(cx: Cx<'_>, which: Which) -> Result<Answer, Failure> 
             }
         }
         if !is_listed {
-            let why = "This issuer lacks another parent issuer within the mount. This means it will not appear on any CRL of this mount. Unless it is self-signed, also revoke it at the CA that signed it.";
+            let why = "No CRL of this mount will list the issuer, because its parent is not here. Unless it is self-signed, also revoke it at the CA that signed it.";
             warnings.push(why.to_owned());
         }
         cx.store.put(&id, &issuer)?;
     }
     if register.default_issuer == id {
-        let why = "This issuer is currently configured as the default issuer for this mount; operations such as certificate issuance may not work until a new default issuer is selected.";
+        let why = "The revoked issuer is the mount's default. Set another at config/issuers to go on issuing certificates.";
         warnings.push(why.to_owned());
     }
     let mut answer = Answer::of(&shown(cx, &register, &id, &issuer).await?)?;
@@ -433,7 +433,7 @@ pub(crate) fn read(text: &str) -> Result<Vec<Block>, Failure> {
     // Vault's bound.
     if text.len() < 75 {
         return Err(Failure::bad(
-            "provided data for import was too short; perhaps a path was passed to the API rather than the contents of a PEM file",
+            "the data is too short to be PEM; send the file's content, not its path",
         ));
     }
     let blocks = pem::blocks(text).map_err(|why| Failure::BadRequest(why.to_string()))?;
@@ -479,7 +479,7 @@ pub(crate) async fn import(cx: Cx<'_>, ask: Import) -> Result<Answer, Failure> {
         }
         if !may_bring_keys {
             return Err(Failure::bad(
-                "private keys found in the PEM bundle but not allowed by the path; use /issuers/import/bundle",
+                "this endpoint accepts no private keys; import them with issuers/import/bundle",
             ));
         }
         let key = PrivateKey::import(&der).await?.ok_or_else(|| {

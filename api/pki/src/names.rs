@@ -274,7 +274,7 @@ impl Rules<'_> {
         }
         if !self.role.allow_ip_sans {
             return Err(Failure::BadRequest(format!(
-                "IP Subject Alternative Names are not allowed in this role, but was provided via {source}"
+                "the role does not allow IP SANs, which were given in {source}"
             )));
         }
         let networks = &self.role.allowed_ip_sans_cidr;
@@ -289,7 +289,7 @@ impl Rules<'_> {
         match names.ips.iter().find(is_outside) {
             None => Ok(()),
             Some(ip) => Err(Failure::BadRequest(format!(
-                "the IP address \"{ip}\" is not allowed in this role"
+                "the role does not allow the IP address \"{ip}\""
             ))),
         }
     }
@@ -301,7 +301,7 @@ impl Rules<'_> {
         let allowed = &self.role.allowed_uri_sans;
         if allowed.is_empty() {
             return Err(Failure::BadRequest(format!(
-                "URI Subject Alternative Names are not allowed in this role, but were provided via {source}"
+                "the role does not allow URI SANs, which were given in {source}"
             )));
         }
         let is_allowed = |uri: &String| glob::any_matches(allowed, uri);
@@ -352,9 +352,7 @@ pub(crate) fn other_names(
             return refuse(format!("expected a colon in other SAN {text:?}"));
         };
         if !matches!(kind.to_lowercase().as_str(), "utf8" | "utf-8") {
-            return refuse(format!(
-                "only utf8 other SANs are supported; found non-supported type in other SAN {text:?}"
-            ));
+            return refuse(format!("the other SAN {text:?} must have the type UTF8"));
         }
         let Some(id) = asn1::oid(id) else {
             return refuse(format!("invalid OID in other SAN {text:?}"));

@@ -75,10 +75,7 @@ pub(crate) async fn rotate_delta(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> 
     if CrlSettings::load(cx).await?.enable_delta {
         return Ok(answer);
     }
-    Ok(
-        answer
-            .warn("requested rebuild of delta CRL when delta CRL is not enabled; this is a no-op"),
-    )
+    Ok(answer.warn("Nothing was rebuilt, because delta CRLs are not enabled."))
 }
 
 /// As [`revoke`], in the mount's queue, and commits the transaction. Only on the leader.
@@ -102,7 +99,7 @@ async fn revoke(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<Revocation, Fail
         let own = issuer.der()?;
         if own == der {
             return Err(Failure::BadRequest(format!(
-                "adding issuer (id: {id}) to its own CRL is not allowed"
+                "issuer {id} cannot be put on its own CRL"
             )));
         }
         if crl.is_none() && x509::is_signed_by(&certificate, &x509::certificate(&own)?) {
@@ -110,7 +107,7 @@ async fn revoke(cx: Cx<'_>, serial: &str, der: &[u8]) -> Result<Revocation, Fail
         }
     }
     let crl = crl.ok_or_else(|| {
-        Failure::bad("unable to verify signature on presented cert from any present issuer in this mount; certificates from previous CAs will need to have their issuing CA and key re-imported if revocation is necessary")
+        Failure::bad("no issuer of this mount has signed the certificate; to revoke it, import the CA that did, with its key")
     })?;
     add(
         cx,
@@ -264,9 +261,7 @@ pub(crate) struct Outcome {
 /// Serial number and DER of what is meant.
 async fn meant(cx: Cx<'_>, serial: &str, pem: &str) -> Result<(String, Vec<u8>), Failure> {
     match (serial, pem) {
-        ("", "") => Err(Failure::bad(
-            "The serial number or certificate to revoke must be provided.",
-        )),
+        ("", "") => Err(Failure::bad("set serial_number or certificate")),
         ("", pem) => {
             let der = x509::certificate_of(pem)
                 .ok_or_else(|| Failure::bad("failed to parse certificate: invalid PEM"))?;
@@ -281,7 +276,7 @@ async fn meant(cx: Cx<'_>, serial: &str, pem: &str) -> Result<(String, Vec<u8>),
             Ok((serial, der))
         }
         _ => Err(Failure::bad(
-            "Must provide either the certificate or the serial to revoke; not both.",
+            "serial_number and certificate are mutually exclusive",
         )),
     }
 }
@@ -298,7 +293,7 @@ async fn prepare(cx: Cx<'_>, (serial, der): (String, Vec<u8>)) -> Result<Answer,
     let is_new = !cx.store.contains::<Revocation>(&serial).await?;
     if is_new && has_expired(cx, &der)? && !settings.allow_expired_cert_revocation {
         return Ok(Answer::default().warn(format!(
-            "certificate with serial {serial} already expired; refusing to add to CRL"
+            "certificate {serial} has already expired, so it is not added to the CRL"
         )));
     }
     let revocation = revoke(cx, &serial, &der).await?;
@@ -335,9 +330,7 @@ pub(crate) async fn by_serial(cx: Cx<'_>, ask: Revoke) -> Result<Answer, Failure
 pub(crate) async fn with_key(cx: Cx<'_>, ask: RevokeWithKey) -> Result<Answer, Failure> {
     let text = ask.private_key.reveal();
     if text.is_empty() {
-        return Err(Failure::bad(
-            "Must have private key to revoke via the /revoke-with-key path.",
-        ));
+        return Err(Failure::bad("revoke-with-key needs private_key"));
     }
     let (serial, der) = meant(cx, &ask.serial_number, &ask.certificate).await?;
     let blocks = pem::blocks(text).map_err(|why| {

@@ -246,14 +246,14 @@ impl Role {
         for id in &self.ext_key_usage_oids {
             if asn1::oid(id).is_none() {
                 return Err(Failure::BadRequest(format!(
-                    "{id:?} could not be parsed as a valid oid for an extended key usage"
+                    "the extended key usage {id:?} is not a valid OID"
                 )));
             }
         }
         for policy in &self.policy_identifiers {
             let Some(parsed) = self::policy(policy) else {
                 return Err(Failure::BadRequest(format!(
-                    "{policy:?} could not be parsed as a valid oid for a policy identifier"
+                    "the policy identifier {policy:?} is not a valid OID"
                 )));
             };
             if !parsed.cps.is_ascii() {
@@ -313,7 +313,7 @@ impl Role {
         }
         if seen.len() > 1 && seen.iter().any(|one| one == "disabled") {
             return Err(Failure::bad(
-                "invalid cn_validations: cannot specify `disabled` along with `email` or `hostname`",
+                "invalid cn_validations: `disabled` must be the only value",
             ));
         }
         if seen.is_empty() {
@@ -409,14 +409,14 @@ async fn keep(cx: Cx<'_>, name: &str, mut role: Role) -> Result<Answer, Failure>
     let register = Register::load(cx).await?;
     let mut answer = Answer::of(&role.clone().response())?;
     if is_overruled {
-        answer = answer.warn("mutually exclusive values no_store=true and generate_lease=true were both specified; no_store=true takes priority");
+        answer = answer.warn("generate_lease is ignored, because no_store is true");
     }
     if register.issuer(&role.issuer_ref).is_err() {
         answer = answer.warn(if role.issuer_ref == DEFAULT {
-            "Issuing Certificate was set to default, but no default issuing certificate (configurable at /config/issuers) is currently set".to_owned()
+            "The role uses the default issuer, and the mount has none yet. Set one at config/issuers.".to_owned()
         } else {
             format!(
-                "Issuing Certificate was set to {} but no issuing certificate currently has that name",
+                "The role uses the issuer {}, which does not exist yet.",
                 role.issuer_ref
             )
         });

@@ -171,7 +171,7 @@ fn requested_names(
         .unwrap_or_else(|| wanted.common_name.clone());
     if common_name.is_empty() && role.require_cn {
         return Err(Failure::bad(
-            "the common_name field is required, or must be provided in a CSR with \"use_csr_common_name\" set to true, unless \"require_cn\" is set to false",
+            "common_name is required, unless the role has require_cn=false, or has use_csr_common_name=true and the CSR contains one",
         ));
     }
     let of_csr = csr.filter(|_| role.use_csr_sans);
@@ -194,7 +194,7 @@ fn requested_names(
             continue;
         } else if name.is_ascii() {
             return Err(Failure::BadRequest(format!(
-                "subject alternate name {name} is not a valid DNS name and cannot be included as a SAN"
+                "the SAN {name} is not a valid DNS name"
             )));
         } else {
             return Err(Failure::bad(
@@ -218,7 +218,7 @@ fn requested_names(
         }
         if let Some(uri) = wanted.uri_sans.iter().find(|uri| uri_host(uri).is_none()) {
             return Err(Failure::BadRequest(format!(
-                "the provided URI Subject Alternative Name {uri:?} is not a valid URI"
+                "the URI SAN {uri:?} is not a valid URI"
             )));
         }
         names.uris.clone_from(&wanted.uri_sans);
@@ -250,7 +250,7 @@ fn begin(
     let begin = time::parse(&wanted.not_before)?;
     if role.not_before_bound == "duration" && begin < earliest {
         return Err(Failure::BadRequest(format!(
-            "not_before_bound is set to duration. Cannot satisfy request as it would result in notBefore of {} that is older than the allowed not_before_duration of {}",
+            "notBefore would be {}, but not_before_bound=duration allows backdating by at most {}",
             time::text(begin),
             duration::go(Duration::from_secs(role.not_before_duration.0))
         )));
@@ -283,15 +283,13 @@ fn end(
         (fixed, _) => Some(time::parse(fixed)?),
     };
     if wanted.ttl > 0 && said.is_some() {
-        return Err(Failure::bad(
-            "Either ttl or not_after should be provided. Both should not be provided in the same request.",
-        ));
+        return Err(Failure::bad("ttl and not_after are mutually exclusive"));
     }
     let ttl = lifetime(cx, role, wanted, warnings);
     let by_ttl = now.saturating_add(i64::try_from(ttl).unwrap_or(i64::MAX));
     let refuse = |end: i64, why: &str| {
         Err(Failure::BadRequest(format!(
-            "not_after_bound is set to {bound}. Cannot satisfy request as that would result in notAfter of {} that is beyond {why}",
+            "with not_after_bound={bound}, notAfter cannot be {}, which is beyond {why}",
             time::text(end)
         )))
     };
@@ -306,7 +304,7 @@ fn end(
         match behavior {
             NotAfter::Err | NotAfter::AlwaysEnforceErr if end > last => {
                 return Err(Failure::BadRequest(format!(
-                    "cannot satisfy request, as TTL would result in notAfter of {} that is beyond the expiration of the CA certificate at {}",
+                    "the certificate's notAfter would be {}, beyond the expiration of its issuer at {}",
                     time::text(end),
                     time::text(last)
                 )));
@@ -334,7 +332,7 @@ fn lifetime(cx: Cx<'_>, role: &Role, wanted: &Wanted, warnings: &mut Vec<String>
     if ttl > most {
         let go = |seconds| duration::go(Duration::from_secs(seconds));
         warnings.push(format!(
-            "TTL \"{}\" is longer than permitted maxTTL \"{}\", so maxTTL is being used",
+            "The TTL \"{}\" exceeds the maximum, so \"{}\" is used.",
             go(ttl),
             go(most)
         ));

@@ -126,7 +126,7 @@ impl Tidy {
     }
 }
 
-pub(crate) const NOTHING: &str = "no tidy operations were requested. Enable at least one tidy operation to be run (tidy_cert_store / tidy_revoked_certs / tidy_invalid_certs / tidy_expired_issuers / tidy_move_legacy_ca_bundle / tidy_acme).";
+pub(crate) const NOTHING: &str = "nothing to tidy: set at least one of tidy_cert_store, tidy_revoked_certs, tidy_invalid_certs, tidy_expired_issuers, tidy_move_legacy_ca_bundle and tidy_acme";
 
 /// Result of the last tidy operation.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
@@ -413,6 +413,6 @@ pub(crate) async fn cancel(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
         cx.store.put("", &status)?;
         return Answer::of(&status);
     }
-    let why = "Tidy operation cannot be cancelled as none is currently running.";
+    let why = "No tidy is running, so there is nothing to cancel.";
     Ok(Answer::default().warn(why))
 }

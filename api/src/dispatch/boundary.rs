@@ -22,7 +22,7 @@ use crate::{
 
 /// The status is the real server's, 503. Not logged, like overload: clients keep coming.
 const LOCKED: ApiError = ApiError::Overloaded(
-    "API access to this namespace has been locked by an administrator - it must be unlocked to gain access.",
+    "an administrator has locked this namespace; its API is unavailable until it is unlocked",
 );
 
 /// What decides where a request belongs, if its path does not.

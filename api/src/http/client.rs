@@ -108,16 +108,14 @@ impl ForwardedFor {
         }
         if super::request::first(headers, FORWARDED_FOR).is_none() {
             if self.reject_not_present {
-                return refused(
-                    "missing x-forwarded-for header and configured to reject when not present",
-                );
+                return refused("this listener requires an X-Forwarded-For header");
             }
             return Ok(connected);
         }
         if !is_among(&self.authorized_addrs, connected.ip()) {
             if self.reject_not_authorized {
                 return refused(
-                    "client address not authorized for x-forwarded-for and configured to reject connection",
+                    "this listener does not accept X-Forwarded-For from the client's address",
                 );
             }
             return Ok(connected);
@@ -178,9 +176,9 @@ mod tests {
             ("", 0, true, &["1.2.3.4"][..], Ok("10.0.0.9")),
             ("10.0.0.0/8", 0, false, &["1.2.3.4"], Ok("1.2.3.4")),
             ("10.0.0.0/8", 0, false, &[], Ok("10.0.0.9")),
-            ("10.0.0.0/8", 0, true, &[], Err("missing")),
+            ("10.0.0.0/8", 0, true, &[], Err("requires")),
             ("10.0.0.8/32", 0, false, &["1.2.3.4"], Ok("10.0.0.9")),
-            ("10.0.0.8/32", 0, true, &["1.2.3.4"], Err("not authorized")),
+            ("10.0.0.8/32", 0, true, &["1.2.3.4"], Err("does not accept")),
             // What the client itself claims stands in front.
             ("10.0.0.9/32", 0, true, &["6.6.6.6, 1.2.3.4"], Ok("1.2.3.4")),
             (

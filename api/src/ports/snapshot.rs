@@ -8,7 +8,7 @@ pub enum SnapshotError {
     BadSnapshot(String),
     /// The snapshot's checksums were not sealed by this cluster's HSM key. Nothing has changed.
     #[error(
-        "could not verify hash file, possibly the snapshot is using a different autoseal key; use the snapshot-force API to bypass this check"
+        "could not verify hash file: the snapshot may be protected by another seal key; snapshot-force skips this check"
     )]
     OtherSeal,
     /// Another node leads. Nothing has changed.

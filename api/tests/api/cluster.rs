@@ -110,12 +110,11 @@ async fn autopilots_settings_are_kept_and_checked() {
     for (body, why) in [
         (
             r#"{"min_quorum":1}"#,
-            "min_quorum must be set when cleanup_dead_servers is set and it should at least be 3; \
-             cleanup_dead_servers: true, min_quorum: 0x1",
+            "cleanup_dead_servers needs a min_quorum of at least 3, not 1",
         ),
         (
             r#"{"dead_server_last_contact_threshold":"2s"}"#,
-            "dead_server_last_contact_threshold should not be set to less than 1m; received: 2",
+            "dead_server_last_contact_threshold must be at least 1m, not 2",
         ),
         (
             r#"{"last_contact_threshold":"0s"}"#,

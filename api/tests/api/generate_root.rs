@@ -197,7 +197,7 @@ async fn what_cannot_be_used_is_refused_with_a_reason() {
         (400, "root generation already in progress")
     );
     for (key, nonce, why) in [
-        ("", nonce.as_str(), "'key' must be specified"),
+        ("", nonce.as_str(), "needs a 'key'"),
         ("zz", &nonce, "valid hex or base64"),
         ("aaaa", &nonce, "has 33 bytes, not 2"),
         (&share, "x", "incorrect nonce supplied"),

@@ -338,6 +338,6 @@ async fn no_mount_gives_things_out_for_longer_than_the_system_allows() {
         .send(request("POST", "sys/mounts/kv", &token, body))
         .await;
     assert_eq!(answer.code(), 400);
-    let why = "given default lease TTL greater than system max lease TTL of 2764800";
+    let why = "the default lease TTL exceeds the server's maximum of 2764800";
     assert_eq!(answer.json()["errors"], json!([why]));
 }

@@ -170,10 +170,7 @@ async fn old_shares_are_valid_until_new_ones_have_come_back() {
     let new = shares(&caller.give("update", &nonce, &old()).await);
     assert_eq!(cluster.applied(), applied, "nothing is stored yet");
     let done = caller.give("update", &nonce, &old()[..1]).await;
-    assert!(
-        done.error().contains("verification must be performed"),
-        "{done:?}"
-    );
+    assert!(done.error().contains("waits for verification"), "{done:?}");
 
     let status = caller.done("GET", "verify", json!({})).await;
     let first = status["nonce"].as_str().unwrap().to_owned();
@@ -271,7 +268,7 @@ async fn each_share_for_its_owner() {
         ),
         (
             json!({ "secret_shares": 2, "secret_threshold": 2, "pgp_keys": [PGP_KEY] }),
-            "count mismatch",
+            "number of PGP keys",
         ),
         (
             json!({ "secret_shares": 1, "secret_threshold": 1, "pgp_keys": ["keybase:x"] }),
@@ -279,7 +276,7 @@ async fn each_share_for_its_owner() {
         ),
         (
             json!({ "secret_shares": 1, "secret_threshold": 1, "backup": true }),
-            "without providing PGP keys",
+            "needs pgp_keys",
         ),
     ] {
         let refused = caller.ask("PUT", "init", body).await;

@@ -162,6 +162,7 @@ impl Dev {
         } else {
             "Log in with\nthe root token below."
         };
+        // Testcontainers setups wait for the last line.
         Zeroizing::new(format!(
             "==> Strongroom server configuration:\n\n\
              {:>24}: {}\n\
@@ -173,10 +174,9 @@ impl Dev {
              ==> Strongroom server started! Log data will stream in below:\n\n\
              WARNING! dev mode is enabled! This mode is for evaluation and testing only:\n\
              no HSM protects the keys, and all data is lost on exit. {kept}\n\n\
-             You may need to set the following environment variables:\n\n\
+             Set these variables for the CLI:\n\n\
              {exports}\n\
-             The recovery key and root token are displayed below in case you want to\n\
-             generate another root token or log in again.\n\n\
+             The recovery key generates further root tokens.\n\n\
              Recovery Key: {}\n\
              Root Token: {}\n\n\
              Development mode should NOT be used in production installations!\n\n",

@@ -180,8 +180,7 @@ fn begin(
     }
     if password.is_empty() && pgp_key.is_empty() && cx.format == Format::Table {
         cx.complain(
-            "A one-time password has been generated for you and is shown in the OTP field.\nYou will need it to decode the \
-             resulting root token, so keep it safe.",
+            "Keep the one-time password in the OTP field: the new root token cannot be\ndecoded without it.",
         );
     }
     print(cx, &begun)

@@ -131,21 +131,12 @@ pub(crate) fn usage(method: &str) -> Option<String> {
 /// There is no such method here.
 pub(crate) fn unknown(method: &str) -> Failure {
     Failure::Local(format!(
-        "Unknown auth method: {method}. Use \"strongroom auth list\" to see the complete list of\nauth methods. Additionally, \
-         some auth methods are only available via the HTTP\nAPI."
+        "Unknown auth method: {method}. \"strongroom auth list\" shows the enabled ones.\nThis command does not support all of them; the HTTP API does."
     ))
 }
 
-const STORED: &str = "\
-Success! You are now authenticated. The token information displayed below is
-already stored in the token helper. You do NOT need to run \"strongroom login\"
-again. Future requests will automatically use this token.
-
-";
-const NOT_STORED: &str = "\
-The token was not stored in token helper. Set the STRONGROOM_TOKEN or VAULT_TOKEN
-environment variable or pass the token below with each request.
-";
+const STORED: &str = "Success! You are now authenticated. The token below is stored in the token\nhelper, and later commands use it.";
+const NOT_STORED: &str = "The token was not stored. To use it, set STRONGROOM_TOKEN or VAULT_TOKEN, or\nsend it with each request.";
 
 impl Run for Login {
     fn run(self, cx: &mut Context<'_>) -> Result<(), Failure> {
@@ -195,7 +186,7 @@ impl Run for Login {
         if keeps {
             token::store(cx.environment, &token).map_err(|error| {
                 Failure::Local(format!(
-                    "Error storing token: {error}\n\nAuthentication was successful, but the token was not persisted."
+                    "Error storing token: {error}\n\nThe login itself succeeded."
                 ))
             })?;
             warn_of_environment(cx);
@@ -257,8 +248,7 @@ fn with_second_factor(
 fn warn_of_environment(cx: &mut Context<'_>) {
     if let Some((name, _)) = cx.environment.find("TOKEN") {
         cx.complain(&format!(
-            "WARNING! The {name} environment variable is set! The value of this variable\nwill take precedence; if this \
-             is unwanted please unset {name} or update its\nvalue accordingly.\n"
+            "WARNING! The {name} environment variable is set, and takes precedence over the\nstored token. Unset it to use the new token.\n"
         ));
     }
 }

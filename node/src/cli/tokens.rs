@@ -234,7 +234,7 @@ impl Run for Renew {
             && requested.is_some_and(|requested| granted.unwrap_or(0) < requested.as_secs())
         {
             return Err(Failure::Local(
-                "Token renewal completed with capped duration, failing the command because of -fail-if-not-fulfilled".to_owned(),
+                "The token was renewed for less than the requested time, and -fail-if-not-fulfilled is set".to_owned(),
             ));
         }
         secret::print(cx, &renewed)

@@ -383,7 +383,12 @@ fn everybody_tells_the_same_of_the_cluster() {
             "-min-quorum=1",
         ],
     );
-    assert!(refused.expect(2).stderr.contains("should at least be 3"));
+    assert!(
+        refused
+            .expect(2)
+            .stderr
+            .contains("min_quorum of at least 3")
+    );
     cluster.assert_logs_clean(&[STARTING]);
 }
 

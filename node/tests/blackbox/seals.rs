@@ -225,7 +225,7 @@ fn a_sealed_node_takes_unseal_keys_again() {
         let refused = put(json!({"key": keys[1]})).expect(400);
         assert!(refused.errors()[0].contains("all must be provided again"));
         for (body, why) in [
-            (json!({}), "'key' must be specified"),
+            (json!({}), "needs a 'key'"),
             (json!({"key": "?"}), "valid hex or base64"),
             (json!({"key": "abcd"}), "33 bytes"),
             (

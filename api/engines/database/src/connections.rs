@@ -156,7 +156,7 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Connection>) -> Result<Ans
     cx.store.put(&change.name, &connection)?;
     if password_in(connection.connection_url.as_deref().unwrap_or_default()).is_some() {
         warnings.push(
-            "Password found in connection_url, use a templated url to enable root rotation and prevent read access to password information.".to_owned(),
+            "connection_url contains a password. Write {{password}} in its place, so that rotate-root works and readers of the connection cannot see it.".to_owned(),
         );
     }
     Ok(warnings.into_iter().fold(Answer::default(), Answer::warn))

@@ -205,7 +205,7 @@ pub(crate) async fn renew(cx: Cx<'_>, made: Made) -> Result<Lease, Failure> {
     let role = cx.store.get::<Role>(&made.role).await?;
     let role = role.ok_or_else(|| {
         refused(format!(
-            "error during renew: could not find role with name {:?}",
+            "the lease cannot be renewed, because its role {:?} no longer exists",
             made.role
         ))
     })?;

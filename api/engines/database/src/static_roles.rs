@@ -124,9 +124,7 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<StaticRole>) -> Result<(),
         return Err(Failure::bad("database name is a required field"));
     }
     if role.username.is_empty() {
-        return Err(Failure::bad(
-            "username is a required field to create a static account",
-        ));
+        return Err(Failure::bad("a static role needs a username"));
     }
     if old
         .as_ref()
@@ -167,7 +165,7 @@ fn check_timing(change: &Change<StaticRole>, role: &mut StaticRole) -> Result<()
     let sets_schedule = change.names("rotation_schedule") && !role.rotation_schedule.is_empty();
     if sets_period && sets_schedule {
         return Err(Failure::bad(
-            "mutually exclusive fields rotation_period and rotation_schedule were both specified; only one of them can be provided",
+            "rotation_period and rotation_schedule are mutually exclusive",
         ));
     }
     if sets_schedule {
@@ -179,11 +177,17 @@ fn check_timing(change: &Change<StaticRole>, role: &mut StaticRole) -> Result<()
             role.rotation_window = Seconds(0);
         }
     }
-    let why = match (role.rotation_schedule.is_empty(), role.rotation_period.0, role.rotation_window.0) {
-        (true, 0, _) => "one of rotation_schedule or rotation_period must be provided to create a static account".to_owned(),
+    let why = match (
+        role.rotation_schedule.is_empty(),
+        role.rotation_period.0,
+        role.rotation_window.0,
+    ) {
+        (true, 0, _) => "a static role needs rotation_period or rotation_schedule".to_owned(),
         (true, 1..SHORTEST, _) => format!("rotation_period must be {SHORTEST} seconds or more"),
         (true, _, 1..) => "rotation_window is invalid with use of rotation_period".to_owned(),
-        (false, _, 1..MIN_WINDOW) => format!("rotation_window must be {MIN_WINDOW} seconds or more"),
+        (false, _, 1..MIN_WINDOW) => {
+            format!("rotation_window must be {MIN_WINDOW} seconds or more")
+        }
         _ => return Ok(()),
     };
     Err(Failure::BadRequest(why))
@@ -201,7 +205,7 @@ pub(crate) async fn rotate(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
     set.map_err(|error| {
         explained(error, |why| {
             Failure::Refused(format!(
-                "unable to finish rotating credentials; retries will continue in the background but it is also safe to retry manually: {why}"
+                "the password rotation did not finish; it is retried automatically, and may be requested again: {why}"
             ))
         })
     })

@@ -146,7 +146,7 @@ async fn update(
     check_mount(cx, &new.mount_accessor)?;
     if !moves && has_one_for(&left, &new.mount_accessor) {
         return Err(Failure::bad(
-            "Alias cannot be updated as the entity already has an alias for the given 'mount_accessor' ",
+            "the entity already has an alias for that mount_accessor",
         ));
     }
     let other = by_alias::<Entity>(cx.store, &new.mount_accessor, &new.name).await?;
@@ -173,7 +173,7 @@ async fn update(
         .ok_or_else(|| Failure::bad("given 'canonical_id' is not associated with an entity"))?;
     if has_one_for(&target, &new.mount_accessor) {
         return Err(Failure::bad(
-            "Alias cannot be updated as the given entity already has an alias for this mount ",
+            "the target entity already has an alias for this alias's mount",
         ));
     }
     let mut changed = target.clone();

@@ -59,7 +59,7 @@ pub(crate) fn custom_metadata(metadata: &Texts) -> Result<(), Failure> {
         for (what, text, longest) in [("key", key, LONGEST_KEY), ("value", value, LONGEST_VALUE)] {
             if text.is_empty() || text.len() > longest {
                 return Err(wrong(format!(
-                    "length of {what} is {} but must be 0 < len({what}) <= {longest}",
+                    "a {what} has {} bytes; 1 to {longest} are allowed",
                     text.len()
                 )));
             }

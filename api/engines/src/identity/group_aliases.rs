@@ -72,7 +72,7 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<Option<Data<AliasM
     let other = other.and_then(|other| other.alias);
     if other.is_some_and(|other| other.id != alias.id) {
         return Err(Failure::bad(
-            "combination of mount and group alias name is already in use",
+            "this group alias name is already in use on that mount",
         ));
     }
     // Who loses it is not who gets it.

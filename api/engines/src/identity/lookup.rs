@@ -44,7 +44,7 @@ async fn find<R: Record>(store: &Transaction<'_>, query: Query) -> Result<Option
             "both 'alias_name' and 'alias_mount_accessor' needs to be set",
         )),
         _ => Err(Failure::bad(
-            "query parameter conflict; please supply distinct set of query parameters",
+            "the query parameters conflict; select by only one criterion",
         )),
     }
 }

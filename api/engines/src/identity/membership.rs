@@ -103,9 +103,7 @@ impl Changes {
     ) -> Result<(), Failure> {
         let wanted: BTreeSet<_> = ids.into_iter().collect();
         if wanted.contains(&group.id) {
-            return Err(Failure::listed(
-                "member group ID is same as the ID of the group",
-            ));
+            return Err(Failure::listed("a group cannot be its own member"));
         }
         let now = subgroups::of(store, group).await?;
         for id in wanted.symmetric_difference(&now) {

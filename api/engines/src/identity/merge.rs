@@ -40,7 +40,7 @@ pub(crate) async fn merge(cx: Cx<'_>, ask: Wanted) -> Result<Answer, Failure> {
     let keep = ask.conflicting_alias_ids_to_keep;
     if ask.from_entity_ids.len() > 1 && keep.len() > 1 {
         return Err(Failure::bad(
-            "aliases conflicts cannot be resolved with multiple from entity ids - merge one entity at a time",
+            "conflicting_alias_ids_to_keep needs exactly one ID in from_entity_ids",
         ));
     }
     let mut from = Vec::new();
@@ -79,13 +79,13 @@ fn check_aliases(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
             let mount = &alias.mount_accessor;
             if !mounts.insert(mount) {
                 return Err(Failure::BadRequest(format!(
-                    "mount accessor {mount} found in multiple fromEntities, merge should be done with one fromEntity at a time"
+                    "several source entities have an alias for the mount accessor {mount}; merge them separately"
                 )));
             }
             let theirs = to.aliases.iter().find(|own| own.mount_accessor == *mount);
             clashes.extend(theirs.map(|own| {
                 format!(
-                    "\t* mountAccessor: {mount}, toEntity ID: {}, fromEntity ID: {}, conflicting toEntity alias ID: {}, conflicting fromEntity alias ID: {}\n",
+                    "\t* mount {mount}: the entities {} and {} have the aliases {} and {}\n",
                     to.id, entity.id, own.id, alias.id
                 )
             }));
@@ -95,7 +95,7 @@ fn check_aliases(to: &Entity, from: &[Entity]) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::BadRequest(format!(
-        "{} errors occurred:\n\t* toEntity and at least one fromEntity have aliases with the same mount accessor, repeat the merge request specifying exactly one fromEntity, clashes: \n{}\n",
+        "{} errors occurred:\n\t* the entities have aliases on the same mount; merge one at a time, with conflicting_alias_ids_to_keep:\n{}\n",
         clashes.len() + 1,
         clashes.concat()
     )))
@@ -113,7 +113,7 @@ fn take(to: &mut Entity, from: &Entity, keep: &[String]) -> Result<(), Failure> 
             Some(own) if keep.contains(&alias.id) => *own = alias,
             Some(own) => {
                 return Err(Failure::BadRequest(format!(
-                    "conflicting mount accessors in following alias IDs and neither were present in conflicting_alias_ids_to_keep: {}, {}",
+                    "the aliases {} and {} have the same mount accessor; name one of them in conflicting_alias_ids_to_keep",
                     alias.id, own.id
                 )));
             }

@@ -179,6 +179,7 @@ fn check(cx: Cx<'_>, config: &Config, key: &Key) -> Result<(), Failure> {
     let cas = integer(cas).ok_or_else(|| Failure::bad("error parsing check-and-set parameter"))?;
     if u64::try_from(cas) != Ok(key.current_version) {
         return Err(Failure::bad(
+            // The console and hvac's tests match this text.
             "check-and-set parameter did not match the current version",
         ));
     }

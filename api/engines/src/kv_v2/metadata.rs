@@ -301,7 +301,7 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Changes) -> Result<Answer, Failu
     key.save(cx, &new.path)?;
     if config.cas_required && new.cas_required == Some(false) {
         return Ok(Answer::default().warn(
-            "\"cas_required\" set to false, but is mandated by backend config. This value will be ignored.",
+            "cas_required=false has no effect, because the mount's configuration requires check-and-set.",
         ));
     }
     Ok(Answer::default())
@@ -311,7 +311,7 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Changes) -> Result<Answer, Failu
 fn check(config: &Config, key: &Key, cas: Option<i64>) -> Result<(), Failure> {
     match cas {
         Some(cas) if u64::try_from(cas) != Ok(key.settings_version) => Err(Failure::bad(
-            "metadata check-and-set parameter does not match the current version",
+            "metadata check-and-set failed: metadata_cas is not the current metadata version",
         )),
         None if config.metadata_cas_required || key.settings.metadata_cas_required => Err(
             Failure::bad("metadata check-and-set parameter required for this call"),
@@ -357,12 +357,12 @@ fn check_texts(texts: &Texts) -> Result<(), Failure> {
         let (key_len, len) = (key.len(), value.len());
         if !(1..=128).contains(&key_len) {
             wrong.push(format!(
-                "length of key {key:?} is {key_len} but must be 0 < len(key) <= 128"
+                "key {key:?} has {key_len} bytes; 1 to 128 are allowed"
             ));
         }
         if !(1..=512).contains(&len) {
             wrong.push(format!(
-                "length of value for key {key:?} is {len} but must be 0 < len(value) <= 512"
+                "the value of key {key:?} has {len} bytes; 1 to 512 are allowed"
             ));
         }
         if !is_printable(key) {

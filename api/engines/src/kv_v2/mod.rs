@@ -91,9 +91,7 @@ async fn nowhere(cx: Cx<'_>, _: Any) -> Result<Answer, Failure> {
         ..Answer::default()
     };
     if let "metadata" | "data" | "delete" | "undelete" | "destroy" = cx.request.path {
-        return Ok(
-            answer.warn("Non-listing operations on the root of a K/V v2 mount are not supported.")
-        );
+        return Ok(answer.warn("The root of a KV version 2 mount can only be listed."));
     }
     let command = match cx.request.operation {
         Operation::Read => "get",
@@ -103,8 +101,8 @@ async fn nowhere(cx: Cx<'_>, _: Any) -> Result<Answer, Failure> {
         Operation::Delete => "delete",
     };
     Ok(answer.warn(format!(
-        "Invalid path for a versioned K/V secrets engine. See the API docs for the appropriate API endpoints to use. If using the \
-         Strongroom CLI, use 'strongroom kv {command}' for this operation."
+        // Ansible's community.hashi_vault and other clients match the first sentence.
+        "Invalid path for a versioned K/V secrets engine. Secrets are below data/ and metadata/; 'strongroom kv {command}' adds that prefix."
     )))
 }
 

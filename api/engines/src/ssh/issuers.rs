@@ -97,9 +97,7 @@ async fn check_name(store: &Transaction<'_>, name: &str, own_id: &str) -> Result
         return Ok(());
     }
     if name == DEFAULT {
-        return Err(Failure::bad(
-            "reserved keyword 'default' can not be used as issuer name",
-        ));
+        return Err(Failure::bad("the issuer name 'default' is reserved"));
     }
     if !is_name(name) {
         return Err(Failure::bad("issuer name contained invalid characters"));
@@ -170,7 +168,7 @@ async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
     if generates {
         if private.is_some() || public.is_some() {
             return Err(Failure::bad(
-                "public_key and private_key must not be set when generate_signing_key is set to true",
+                "generate_signing_key=true cannot be combined with public_key or private_key",
             ));
         }
         let key = Wanted::of(&ask.key_type, ask.key_bits)?.make().await?;
@@ -182,7 +180,7 @@ async fn taken(ask: &NewIssuer) -> Result<(Private, String), Failure> {
         (None, None) => return Err(Failure::bad("missing public_key")),
         _ => {
             return Err(Failure::bad(
-                "only one of public_key and private_key set; both must be set to use, or both must be blank to auto-generate",
+                "importing a key needs both public_key and private_key; omit both to generate one",
             ));
         }
     };
@@ -261,9 +259,7 @@ pub(super) async fn make(cx: Cx<'_>, ask: NewIssuer) -> Result<Answer, Failure> 
     }
     let answer = Answer::of(&issuer)?;
     Ok(if known.is_some() {
-        answer.warn(
-            "An issuer with the provided public key already exists, returning the existing issuer",
-        )
+        answer.warn("This key was imported before; the response shows its issuer.")
     } else {
         answer
     })
@@ -375,8 +371,7 @@ pub(super) async fn remove(cx: Cx<'_>, ask: Reference) -> Result<Answer, Failure
     }
     cx.store.remove::<Settings>("");
     let answer = answer.warn(format!(
-        "Deleted issuer {} (via issuer_ref {}); this was configured as the default issuer. Operations without an explicit issuer will not \
-         work until a new default is configured.",
+        "Deleted issuer {} (reference {}), which was the default. Roles that name no issuer cannot sign until you set a default at config/issuers.",
         issuer.id, ask.issuer_ref
     ));
     warn_of_roles(cx.store, answer, DEFAULT).await
@@ -449,9 +444,7 @@ pub(super) async fn settings(cx: Cx<'_>, (): ()) -> Result<Data<Settings>, Failu
 /// Changes that.
 pub(super) async fn set_default(cx: Cx<'_>, ask: Settings) -> Result<Answer, Failure> {
     if matches!(ask.default.as_str(), "" | DEFAULT) {
-        return Err(Failure::bad(
-            "invalid issuer specification; must be non-empty and can't be 'default'.",
-        ));
+        return Err(Failure::bad("default must be the name or ID of an issuer"));
     }
     let issuer = find(cx.store, &ask.default).await;
     let issuer = match issuer {
@@ -464,9 +457,7 @@ pub(super) async fn set_default(cx: Cx<'_>, ask: Settings) -> Result<Answer, Fai
     };
     let old = default_id(cx.store).await?;
     if old.as_deref() == Some(issuer.id.as_str()) {
-        return strongroom_kit::store::warning(
-            "The default issuer is already set to the specified issuer.",
-        );
+        return strongroom_kit::store::warning("That issuer is the default already.");
     }
     let settings = Settings { default: issuer.id };
     cx.store.put("", &settings)?;
@@ -474,7 +465,7 @@ pub(super) async fn set_default(cx: Cx<'_>, ask: Settings) -> Result<Answer, Fai
     Ok(match old {
         None => answer,
         Some(old) => answer.warn(format!(
-            "Previous default ({old}) has been updated with the issuer '{}'",
+            "The default issuer has changed from {old} to '{}'.",
             ask.default
         )),
     })

@@ -100,7 +100,7 @@ pub(super) async fn make(cx: Cx<'_>, ask: Wanted) -> Result<Answer, Failure> {
     let is_allowed = role.allowed_users == "*" || allowed.contains(&username);
     if username != role.default_user && !is_allowed {
         return Err(Failure::bad(if allowed.is_empty() {
-            "Username has to be either in allowed users list or has to be a default username"
+            "username is neither the role's default_user nor in its allowed_users"
         } else {
             "Username is not present is allowed users list"
         }));

@@ -210,13 +210,11 @@ impl Role {
         }
         if !self.allow_user_certificates && !self.allow_host_certificates {
             return Err(Failure::bad(
-                "Either 'allow_user_certificates' or 'allow_host_certificates' must be set to 'true'",
+                "a CA role needs allow_user_certificates=true or allow_host_certificates=true",
             ));
         }
         if self.ttl.0 != 0 && self.max_ttl.0 != 0 && self.ttl > self.max_ttl {
-            return Err(Failure::bad(
-                "\"ttl\" value must be less than \"max_ttl\" when both are specified",
-            ));
+            return Err(Failure::bad("ttl must not exceed max_ttl"));
         }
         Ok(())
     }

@@ -222,7 +222,7 @@ fn check_length(role: &Role, called: &[&str], bits: u32) -> Result<(), Unfit> {
 
 fn unfilled(template: &str) -> Failure {
     Failure::BadRequest(format!(
-        "template '{template}' could not be rendered -> no value could be found for one of the template directives"
+        "template '{template}' could not be rendered: a placeholder has no value"
     ))
 }
 
@@ -288,7 +288,7 @@ async fn principals(
             return Ok(wanted);
         }
         return Err(Failure::bad(
-            "refusing to issue unsafe, globally-valid certificate with no principals specified; set valid_principals or default_user",
+            "a certificate with no principals would be valid for everyone; set valid_principals or default_user",
         ));
     }
     if is_all {
@@ -356,8 +356,7 @@ fn critical_options(role: &Role, ask: &Sign) -> Result<Texts, Failure> {
     Ok(ask.critical_options.clone())
 }
 
-const NO_ENTITY: &str = "default_extension templating enabled with at least one extension requiring identity templating. However, this request lacked \
-     identity entity information, causing one or more extensions to be skipped from the generated certificate.";
+const NO_ENTITY: &str = "The certificate lacks the default extensions that use identity templates, because the token has no entity.";
 
 /// And a warning, if some were left out.
 async fn extensions(

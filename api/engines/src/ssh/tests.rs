@@ -128,7 +128,7 @@ async fn a_role_says_who_gets_what() {
             .extend(more.as_object().unwrap().clone());
         role
     };
-    let none = "refusing to issue unsafe, globally-valid certificate with no principals specified; set valid_principals or default_user";
+    let none = "a certificate with no principals would be valid for everyone; set valid_principals or default_user";
     let template = || {
         people(json!({"allowed_users": "{{identity.entity.name}}", "allowed_users_template": true}))
     };
@@ -336,7 +336,7 @@ fn issuers_answer_as_the_real_server() {
         (
             "config/ca",
             json!({"private_key": "x"}),
-            "only one of public_key and private_key set; both must be set to use, or both must be blank to auto-generate",
+            "importing a key needs both public_key and private_key; omit both to generate one",
         ),
         (
             "config/ca",
@@ -361,12 +361,12 @@ fn issuers_answer_as_the_real_server() {
         (
             "issuers/import/default",
             json!({"key_type": "ec"}),
-            "reserved keyword 'default' can not be used as issuer name",
+            "the issuer name 'default' is reserved",
         ),
         (
             "config/issuers",
             json!({}),
-            "invalid issuer specification; must be non-empty and can't be 'default'.",
+            "default must be the name or ID of an issuer",
         ),
         (
             "config/issuers",
@@ -377,7 +377,7 @@ fn issuers_answer_as_the_real_server() {
         (
             "roles/r",
             json!({"key_type": "ca"}),
-            "Either 'allow_user_certificates' or 'allow_host_certificates' must be set to 'true'",
+            "a CA role needs allow_user_certificates=true or allow_host_certificates=true",
         ),
         (
             "roles/r",

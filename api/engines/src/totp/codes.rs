@@ -163,7 +163,7 @@ pub(super) fn barcode(text: &str, size: u32) -> Result<Secret, Failure> {
     };
     if scale == 0 {
         return Err(Failure::BadRequest(format!(
-            "can not scale barcode to an image smaller than {modules}x{modules}"
+            "qr_size is too small: this QR code needs {modules}x{modules} pixels"
         )));
     }
     let colors = code.to_colors();

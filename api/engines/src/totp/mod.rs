@@ -242,9 +242,7 @@ async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure
     check_name(&ask.name)?;
     let nothing = Secret::default();
     if ask.generate && ask.key != nothing {
-        return Err(Failure::bad(
-            "a key should not be passed if generate is true",
-        ));
+        return Err(Failure::bad("key cannot be combined with generate=true"));
     }
     if ask.generate && ask.url != nothing {
         return Err(Failure::bad(
@@ -256,9 +254,7 @@ async fn make(cx: Cx<'_>, mut ask: NewKey) -> Result<Option<Data<Made>>, Failure
     }
     let manner = ask.manner()?;
     if ask.qr_size < 0 {
-        return Err(Failure::bad(
-            "the qr_size value must be greater than or equal to zero",
-        ));
+        return Err(Failure::bad("qr_size must not be negative"));
     }
     if ask.key_size <= 0 {
         return Err(Failure::bad("the key_size value must be greater than zero"));

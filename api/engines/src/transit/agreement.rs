@@ -59,7 +59,7 @@ pub(super) async fn derive(cx: Cx<'_>, ask: Agreement) -> Result<(), Failure> {
     };
     if !base.key.made.contains_key(&number) {
         return Err(Failure::bad(
-            "requested version of the base key is higher than the latest key version",
+            "the base key does not have the requested version yet",
         ));
     }
     base.load(cx, &ask.base_key_name, vec![number]).await?;
@@ -73,7 +73,7 @@ pub(super) async fn derive(cx: Cx<'_>, ask: Agreement) -> Result<(), Failure> {
     let secret = base.once(move |ring| ring.whole(number)?.agreed(&peer, len));
     let secret = secret.await?.ok_or_else(|| {
         Failure::BadRequest(format!(
-            "base private key type {base_type} does not match peer public key curve"
+            "the peer's public key is not on the curve of the {base_type} base key"
         ))
     })?;
     let mut key = match cx.store.get::<Key>(&ask.name).await? {

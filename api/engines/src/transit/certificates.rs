@@ -212,13 +212,11 @@ fn checked(text: &str, key: &Material<'_>) -> Result<Vec<String>, Failure> {
         let (_, certificate) = certificate.map_err(|_| refused("a certificate is malformed"))?;
         if certificates.is_empty() {
             if certificate.is_ca() {
-                return Err(refused(
-                    "certificate in the first element is not a valid leaf certificate",
-                ));
+                return Err(refused("the chain must begin with a leaf certificate"));
             }
             if certificate.public_key().raw != key.public_der()? {
                 return Err(refused(
-                    "leaf certificate public key does not match the selected key version",
+                    "the leaf certificate is not for this version of the key",
                 ));
             }
         }
@@ -227,7 +225,7 @@ fn checked(text: &str, key: &Material<'_>) -> Result<Vec<String>, Failure> {
     }
     if certificates.is_empty() {
         return Err(Failure::bad(if text.is_empty() {
-            "provided certificate chain did not contain any valid PEM encoded certificate"
+            "certificate_chain has no valid certificate in PEM format"
         } else {
             "could not decode a PEM block in the certificate chain"
         }));

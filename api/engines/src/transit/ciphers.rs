@@ -232,7 +232,7 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
     let with_context = items.iter().filter(|item| !item.context.is_empty()).count();
     if with_context != 0 && with_context != items.len() {
         return Err(Failure::bad(
-            "context should be set either in all the request blocks or in none",
+            "either every item of batch_input has a context, or none",
         ));
     }
     let mut ring = match Ring::fresh(cx, &ask.name).await? {
@@ -256,7 +256,7 @@ pub(super) async fn encrypt(cx: Cx<'_>, ask: Encrypt) -> Result<Answer, Failure>
             }
             if key.convergent && !key.derived {
                 return Err(Failure::bad(
-                    "convergent encryption requires derivation to be enabled, so context is required",
+                    "convergent encryption uses derived keys, so it needs a context",
                 ));
             }
             Box::pin(key.rotate(cx, &ask.name)).await?;

@@ -316,14 +316,12 @@ pub(super) struct Import {
 pub(super) async fn import(cx: Cx<'_>, ask: Import) -> Result<(), Failure> {
     if ask.convergent_encryption {
         return Err(Failure::bad(
-            "import cannot be used on keys with convergent encryption enabled",
+            "a key for convergent encryption cannot be imported",
         ));
     }
     keys::check_period(ask.auto_rotate_period)?;
     if ask.auto_rotate_period.0 > 0 && !ask.allow_rotation {
-        return Err(Failure::bad(
-            "allow_rotation must be set to true if auto-rotation is enabled",
-        ));
+        return Err(Failure::bad("auto_rotate_period needs allow_rotation=true"));
     }
     let kind = keys::kind_of(&ask.kind)
         .map_err(|_| Failure::BadRequest(format!("unknown key type: {}", ask.kind)))?;
@@ -332,14 +330,13 @@ pub(super) async fn import(cx: Cx<'_>, ask: Import) -> Result<(), Failure> {
     }
     if cx.store.get::<Key>(&ask.name).await?.is_some() {
         return Err(Failure::bad(
-            "the import path cannot be used with an existing key; use import-version to rotate an existing imported key",
+            "a key with this name exists; add a version to it with import_version",
         ));
     }
     let (ciphertext, public) = (ask.ciphertext.as_ref(), ask.public_key.as_deref());
     if ask.derived && ciphertext.is_none() {
         return Err(Failure::bad(
-            "error importing key: unable to import only public key for derived Ed25519 key: imported key should not be an Ed25519 key pair \
-             but is instead an HKDF key",
+            "a derived Ed25519 key cannot be imported as a public key: its versions are secrets from which key pairs are derived",
         ));
     }
     let (secret, public) = brought(cx, kind, ciphertext, public, &ask.hash_function).await?;
@@ -384,14 +381,12 @@ pub(super) struct ImportVersion {
 pub(super) async fn import_version(cx: Cx<'_>, ask: ImportVersion) -> Result<(), Failure> {
     let Some(mut key) = cx.store.get::<Key>(&ask.name).await? else {
         return Err(Failure::BadRequest(format!(
-            "no key found with name {}; to import a new key, use the import/ endpoint",
+            "key {} does not exist; import its first version with keys/NAME/import",
             ask.name
         )));
     };
     if !key.imported {
-        return Err(Failure::bad(
-            "the import_version endpoint can only be used with an imported key",
-        ));
+        return Err(Failure::bad("import_version needs a key that was imported"));
     }
     let (ciphertext, public) = (ask.ciphertext.as_ref(), ask.public_key.as_deref());
     let (secret, public) = brought(cx, key.kind, ciphertext, public, &ask.hash_function).await?;
@@ -404,7 +399,7 @@ pub(super) async fn import_version(cx: Cx<'_>, ask: ImportVersion) -> Result<(),
     let refused = if !is_half {
         "private key imported, key version cannot be updated"
     } else if ciphertext.is_none() {
-        "cannot add a public key to a key version that already has a public key set"
+        "this key version has its public key already"
     } else {
         let new = bytes(secret.reveal())?;
         let fits = Material::plain(key.kind, &new).public_der()? == *bytes(&old.public)?;

@@ -202,7 +202,7 @@ pub(super) struct NewKey {
 pub(super) fn check_period(period: Seconds) -> Result<(), Failure> {
     if period.0 != 0 && period < HOUR {
         return Err(Failure::bad(
-            "auto rotate period must be 0 to disable or at least an hour",
+            "auto_rotate_period must be at least an hour, or 0 for no rotation",
         ));
     }
     Ok(())
@@ -219,7 +219,7 @@ pub(super) fn kind_of(name: &str) -> Result<Kind, Failure> {
 /// What somebody is told who wants to derive from a key of another type.
 pub(super) fn not_derived(kind: Kind) -> Failure {
     Failure::BadRequest(format!(
-        "key derivation and convergent encryption not supported for keys of type {}",
+        "keys of type {} cannot be derived or convergent",
         kind.name()
     ))
 }
@@ -265,7 +265,7 @@ async fn create(cx: Cx<'_>, ask: NewKey) -> Result<View, Failure> {
     let size = usize::try_from(ask.key_size).unwrap_or_default();
     if kind == Kind::Hmac && !HMAC_SIZES.contains(&size) {
         return Err(Failure::bad(
-            "invalid key size for HMAC key, must be between 32 and 512 bytes",
+            "key_size of an HMAC key must be 32 to 512 bytes",
         ));
     }
     if let Some(key) = cx.store.get::<Key>(&ask.name).await? {
@@ -365,7 +365,7 @@ pub(super) async fn configure(cx: Cx<'_>, ask: Change) -> Result<Answer, Failure
     if let Some(wanted) = ask.min_decryption_version {
         let wanted = minimum(wanted, "decryption", key.latest())?;
         if wanted == 0 {
-            warning = Some("transit key numbering starts at 1; forcing minimum to 1");
+            warning = Some("min_decryption_version was set to 1, the first version of a key.");
         }
         key.min_decryption_version = wanted.max(1);
     }
@@ -375,13 +375,12 @@ pub(super) async fn configure(cx: Cx<'_>, ask: Change) -> Result<Answer, Failure
     let (encrypts, decrypts) = (key.min_encryption_version, key.min_decryption_version);
     if encrypts > 0 && encrypts < decrypts {
         return Err(Failure::BadRequest(format!(
-            "cannot set min encryption/decryption values; min encryption version of {encrypts} must be greater than or equal to min \
-             decryption version of {decrypts}"
+            "min_encryption_version ({encrypts}) must not be below min_decryption_version ({decrypts})"
         )));
     }
     if decrypts < key.min_available_version {
         return Err(Failure::bad(
-            "min decryption version should not be less then min available version",
+            "min_decryption_version must not be below min_available_version",
         ));
     }
     if let Some(period) = ask.auto_rotate_period {
@@ -511,9 +510,7 @@ pub(super) async fn set(cx: Cx<'_>, settings: Settings) -> Result<Data<Settings>
 /// Keeps the size of a cache that there is not, and shows it.
 pub(super) async fn set_cache(cx: Cx<'_>, cache: Cache) -> Result<Data<Cache>, Failure> {
     if cache.size != 0 && cache.size < 10 {
-        return Err(Failure::bad(
-            "size must be 0 or a value greater or equal to 10",
-        ));
+        return Err(Failure::bad("size must be 0, or at least 10"));
     }
     cx.store.put("", &cache)?;
     Ok(Data(cache))

@@ -265,7 +265,7 @@ impl<'k> Material<'k> {
     pub(super) fn decrypt(&self, sealed: &[u8], data: &[u8]) -> Result<Bytes, Failure> {
         if !self.is_whole() {
             return Err(Failure::bad(
-                "cannot decrypt ciphertext, key version does not have a private counterpart",
+                "this key version cannot decrypt, because only its public key was imported",
             ));
         }
         self.check_associated_data(data)?;

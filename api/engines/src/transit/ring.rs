@@ -117,8 +117,7 @@ impl Kept for Version {
     const WRAPPED: bool = true;
 }
 
-pub(super) const NO_CONTEXT: &str = "missing 'context' for key derivation; the key was created using a derived key, which means additional, \
-     per-request information must be included in order to perform operations with the key";
+pub(super) const NO_CONTEXT: &str = "missing 'context': this key is derived, so every request must give the context to derive it for";
 
 fn place(name: &str, version: u32) -> String {
     format!("{name}/{version}")

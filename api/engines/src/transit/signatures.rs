@@ -118,7 +118,7 @@ impl Ask {
             && !(self.prehashed && self.signature_algorithm == "pkcs1v15")
         {
             return Err(Failure::bad(
-                "hash_algorithm=none requires both prehashed=true and signature_algorithm=pkcs1v15",
+                "hash_algorithm=none works only with prehashed=true and signature_algorithm=pkcs1v15",
             ));
         }
         let pkcs1 = match self.signature_algorithm.as_str() {
@@ -440,7 +440,7 @@ pub(super) async fn hmac(cx: Cx<'_>, mut ask: Ask) -> Result<Answer, Failure> {
             .max(ring.key.min_encryption_version)
     {
         return Err(Failure::bad(
-            "cannot generate HMAC: version is too old (disallowed by policy)",
+            "cannot generate HMAC: the key version is below min_encryption_version",
         ));
     }
     ring.load(cx, &ask.name, vec![number]).await?;

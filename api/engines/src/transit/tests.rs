@@ -244,7 +244,7 @@ async fn a_public_key_is_completed_by_its_private_one() {
             ),
             (
                 json!({"public_key": public, "version": 1}),
-                "cannot add a public key to a key version that already has a public key set",
+                "this key version has its public key already",
             ),
         ] {
             let answer = home.run(Operation::Write, &version, body).await;
@@ -282,11 +282,11 @@ fn what_is_imported_is_checked() {
         ),
         (
             json!({"ciphertext": HELLO, "auto_rotate_period": "2h"}),
-            "allow_rotation must be set to true if auto-rotation is enabled",
+            "auto_rotate_period needs allow_rotation=true",
         ),
         (
             json!({"ciphertext": HELLO, "derived": true, "convergent_encryption": true}),
-            "import cannot be used on keys with convergent encryption enabled",
+            "a key for convergent encryption cannot be imported",
         ),
     ] {
         assert_eq!(
@@ -329,7 +329,7 @@ fn two_sides_make_the_same_key() {
     let body = json!({"base_key_name": "ecdsa-p256-a", "peer_public_key": read_public(&mount, "ecdsa-p384-a")});
     assert_eq!(
         error(&mount, Operation::Write, "derive-key/x", body),
-        "base private key type ecdsa-p256 does not match peer public key curve"
+        "the peer's public key is not on the curve of the ecdsa-p256 base key"
     );
 }
 
@@ -348,11 +348,11 @@ fn keys_have_certificates() {
     for (chain, why) in [
         (
             &recorded["authority"],
-            "failed to persist certificate chain: certificate in the first element is not a valid leaf certificate",
+            "failed to persist certificate chain: the chain must begin with a leaf certificate",
         ),
         (
             &recorded["other"],
-            "failed to persist certificate chain: leaf certificate public key does not match the selected key version",
+            "failed to persist certificate chain: the leaf certificate is not for this version of the key",
         ),
         (
             &json!("x"),
@@ -547,13 +547,13 @@ fn versions_come_and_go_and_say_so() {
             Operation::Write,
             "keys/k/config",
             json!({"min_decryption_version": 2}),
-            "min decryption version should not be less then min available version",
+            "min_decryption_version must not be below min_available_version",
         ),
         (
             Operation::Write,
             "keys/k/config",
             json!({"auto_rotate_period": "30m"}),
-            "auto rotate period must be 0 to disable or at least an hour",
+            "auto_rotate_period must be at least an hour, or 0 for no rotation",
         ),
         (
             Operation::Read,
@@ -683,7 +683,7 @@ fn the_public_key_of_ml_kem_encrypts_for_the_private_one() {
         );
         for (path, why) in [
             ("decrypt/private", "authentication failed"),
-            ("decrypt/public", "private counterpart"),
+            ("decrypt/public", "only its public key"),
             ("sign/private", "does not support signing"),
         ] {
             assert!(

@@ -39,7 +39,7 @@ pub fn openapi<'r>(rows: impl Iterator<Item = (String, &'r str, &'r Row)>) -> Va
     }
     let info = json!({
         "title": "Strongroom HTTP API",
-        "description": "HTTP API that gives you full access to Strongroom. All API routes are prefixed with `/v1/`.",
+        "description": "The HTTP API of Strongroom. Every path is below `/v1/`.",
         "version": env!("CARGO_PKG_VERSION"),
         "license": { "name": "Apache-2.0", "url": "https://www.apache.org/licenses/LICENSE-2.0" },
     });

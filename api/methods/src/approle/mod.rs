@@ -201,7 +201,7 @@ async fn save(cx: Cx<'_>, mut role: Role, mut settings: Settings) -> Result<Answ
     let bound = [&settings.secret_id_bound_cidrs, &settings.token_bound_cidrs];
     if !settings.bind_secret_id && bound.iter().all(|blocks| blocks.is_empty()) {
         return Err(Failure::bad(
-            "at least one constraint should be enabled on the role",
+            "the role needs at least one constraint: bind_secret_id or bound CIDR blocks",
         ));
     }
     let old_place = place(&role.role_id)?;
@@ -224,7 +224,7 @@ async fn save(cx: Cx<'_>, mut role: Role, mut settings: Settings) -> Result<Answ
     cx.store.put(&role.name, &Place(place))?;
     if role.settings.token_max_ttl.0 > cx.request.mount.max_lease_ttl {
         return warning(
-            "token_max_ttl is greater than the backend mount's maximum TTL value; issued tokens' max TTL value will be truncated",
+            "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
         );
     }
     Ok(Answer::default())

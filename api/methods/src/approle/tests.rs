@@ -65,7 +65,7 @@ fn roles_are_as_in_vault() {
             Write,
             "role/web",
             r#"{"token_type":"batch","token_num_uses":2}"#,
-            "'token_type' cannot be 'batch' or 'default_batch' when set to generate tokens with limited use count",
+            "'token_type' cannot be a batch type for tokens with limited use count",
         ),
         (
             Write,
@@ -77,7 +77,7 @@ fn roles_are_as_in_vault() {
             Write,
             "role/web",
             r#"{"bind_secret_id":false}"#,
-            "at least one constraint should be enabled on the role",
+            "the role needs at least one constraint: bind_secret_id or bound CIDR blocks",
         ),
         (
             Write,

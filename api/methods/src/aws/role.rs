@@ -174,7 +174,7 @@ impl Role {
         }
         require(
             bounds.iter().any(|(_, is_set, _)| *is_set),
-            "at least one bound parameter should be specified on the role",
+            "the role needs at least one bound parameter",
         )?;
         if infers {
             require(
@@ -188,7 +188,7 @@ impl Role {
         }
         require(
             !(self.allow_instance_migration && self.disallow_reauthentication),
-            "cannot specify both disallow_reauthentication=true and allow_instance_migration=true",
+            "disallow_reauthentication and allow_instance_migration are mutually exclusive",
         )?;
         require(
             self.role_tag.chars().count() <= MAX_TAG_KEY,

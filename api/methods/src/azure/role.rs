@@ -208,6 +208,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
     ];
     require(
         !bounds.iter().all(|bound| is_open(bound)),
+        // hvac's tests match this text.
         "must have at least one bound constraint when creating/updating a role",
     )?;
     cx.store.put(&change.name.to_lowercase(), &role)?;

@@ -61,7 +61,7 @@ async fn find(cx: Cx<'_>, name: &str) -> Result<Found, Failure> {
             Err(why) => problem = Some(why),
         }
     }
-    let unfit = "no chain matching all constraints could be found for this login certificate";
+    let unfit = "no chain matching all constraints of a role was found for the client certificate";
     Err(match (is_trusted, problem) {
         (false, _) => refused(),
         (true, None) => Failure::bad(unfit),
@@ -199,7 +199,7 @@ pub(super) async fn renew(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Fa
             .is_some_and(|ids| ids != key_ids(&found.client));
         if found.client.common_name != kept.common_name || has_other_key {
             return Err(Failure::bad(
-                "client identity during renewal not matching client identity used during login",
+                "the renewal's client certificate is not the one that logged in",
             ));
         }
         found.role

@@ -199,7 +199,7 @@ impl Settings {
             });
         if usage.is_some_and(|usage| !usage.client_auth && !usage.any) {
             return Err(Failure::bad(
-                "nonCA certificates should have TLS client authentication set as an extended key usage",
+                "a certificate that is not a CA needs the extended key usage clientAuth",
             ));
         }
         Ok(())

@@ -78,7 +78,8 @@ async fn log_in(mount: &TestMount<'_>, name: &str) -> Result<Grant, Failure> {
 }
 
 const UNKNOWN: &str = "invalid certificate or no client certificate supplied";
-const UNFIT: &str = "no chain matching all constraints could be found for this login certificate";
+const UNFIT: &str =
+    "no chain matching all constraints of a role was found for the client certificate";
 
 #[tokio::test]
 async fn a_client_of_the_authority_logs_in() {
@@ -337,7 +338,7 @@ async fn roles_that_cannot_be_are_refused() {
         (json!({"certificate": "x"}), "failed to parse certificate"),
         (
             json!({"certificate": server.pem()}),
-            "nonCA certificates should have TLS client authentication set as an extended key usage",
+            "a certificate that is not a CA needs the extended key usage clientAuth",
         ),
     ] {
         let error = mount.run(Write, "certs/x", role).await.unwrap_err();

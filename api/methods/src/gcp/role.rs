@@ -155,6 +155,7 @@ impl Role {
             require(self.r#type == "iam", "role type must be iam or gce")?;
             require(
                 !self.bound_service_accounts.is_empty(),
+                // hvac's tests match this text.
                 "IAM role type must have at least one service account",
             )?;
             require(
@@ -293,6 +294,7 @@ impl Edit {
     fn apply(&self, list: &mut Vec<String>) -> Result<(), Failure> {
         require(
             !self.add.is_empty() || !self.remove.is_empty(),
+            // hvac's tests match this text.
             "must provide at least one value to add or remove",
         )?;
         list.extend_from_slice(&self.add);

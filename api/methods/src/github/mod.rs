@@ -99,7 +99,7 @@ async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> 
             .await;
         let unknown = |cause: Failure| {
             let why = format!(
-                "unable to fetch the organization_id, you must manually set it in the config: {cause}"
+                "looking up the organization failed, so set organization_id yourself: {cause}"
             );
             if matches!(cause, Failure::Away(_)) {
                 Failure::Away(why)

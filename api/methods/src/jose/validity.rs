@@ -76,9 +76,7 @@ pub(crate) fn check(claims: &Value, expected: Expected<'_>, now: u64) -> Result<
     let Some((not_before, expires, issued)) = dates(claims, expected.leeways)? else {
         return match expected.may_be_undated {
             true => Ok(()),
-            false => Err(
-                "no issued at (iat), not before (nbf), or expiration time (exp) claims in token",
-            ),
+            false => Err("the token has none of the claims iat, nbf and exp"),
         };
     };
     let skew = or_usual(expected.leeways.clock_skew, SKEW);
@@ -90,7 +88,7 @@ pub(crate) fn check(claims: &Value, expected: Expected<'_>, now: u64) -> Result<
         return Err("invalid expiration time (exp) claim: token is expired");
     }
     if now.saturating_add(skew) < issued {
-        return Err("invalid issued at (iat) claim: token issued in the future");
+        return Err("the token's iat claim says that it was issued in the future");
     }
     Ok(())
 }
@@ -170,7 +168,7 @@ mod tests {
                 usual,
                 "issued in the future",
             ),
-            (json!({}), usual, "no issued at"),
+            (json!({}), usual, "none of the claims"),
             (json!({"exp": "2000"}), usual, "expected a number"),
             (json!({"exp": 1e300}), none, "expected a number"),
         ] {

@@ -75,7 +75,8 @@ pub(super) fn check(claims: &Value, role: &Settings) -> Result<(), String> {
     let globs = role.bound_claims_type == "glob";
     for (name, bound) in &role.bound_claims {
         let is = find(claims, name).ok_or_else(|| format!("claim {name:?} is missing"))?;
-        let no_list = |what| format!("{what} claim {name:?} is not a string, bool, int or list");
+        let no_list =
+            |what| format!("{what} claim {name:?} must be a string, boolean, integer or list");
         let is = listed(is).ok_or_else(|| no_list("received"))?;
         let bound = listed(bound).ok_or_else(|| no_list("bound"))?;
         let fits = |bound: &Value| {
@@ -149,7 +150,7 @@ fn groups(claims: &Value, name: &str) -> Result<Vec<String>, String> {
     let texts = found.iter().map(|group| group.as_str().map(str::to_owned));
     let texts: Option<Vec<_>> = texts.collect();
     let mut texts =
-        texts.ok_or_else(|| "a value in groups claim could not be parsed as string".to_owned())?;
+        texts.ok_or_else(|| "the groups claim has a value that is not a string".to_owned())?;
     texts.retain(|group| !group.is_empty());
     Ok(texts)
 }

@@ -215,7 +215,7 @@ impl Settings {
             !self.jwks_pairs.is_empty(),
         ];
         let why = if sources.into_iter().filter(|is_there| *is_there).count() != 1 {
-            "exactly one of 'jwt_validation_pubkeys', 'jwks_url', 'jwks_pairs' or 'oidc_discovery_url' must be set"
+            "set exactly one of jwks_url, jwks_pairs, jwt_validation_pubkeys and oidc_discovery_url"
         } else if self.oidc_client_id.is_empty() != self.oidc_client_secret.reveal().is_empty() {
             "both 'oidc_client_id' and 'oidc_client_secret' must be set for OIDC"
         } else if !self.oidc_client_id.is_empty() && self.oidc_discovery_url.is_empty() {
@@ -255,7 +255,7 @@ impl Settings {
         match self.oidc_response_mode.as_str() {
             "" | "query" if self.wants_id_token() => {
                 return refuse(
-                    "query response_mode may not be used with an id_token response_type".to_owned(),
+                    "the response type id_token needs oidc_response_mode=form_post".to_owned(),
                 );
             }
             "" | "query" | "form_post" => {}

@@ -69,7 +69,7 @@ pub(super) async fn login(
     let claims = verified(cx, &settings, &role, jwt.reveal()).await?;
     if role.bound_audiences.is_empty() && !validity::audiences(&claims).is_empty() {
         return Err(Failure::bad(
-            "audience claim found in JWT but no audiences bound to the role",
+            "the JWT has an audience claim, so the role needs bound_audiences",
         ));
     }
     grant(

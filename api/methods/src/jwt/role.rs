@@ -203,12 +203,10 @@ impl Settings {
             && self.callback_mode != "device"
         {
             Err(Failure::bad(
-                "'allowed_redirect_uris' must be set if 'role_type' is 'oidc' or unspecified.",
+                "a role of type oidc, which is the default, needs allowed_redirect_uris",
             ))
         } else if !is_for_people && !is_bound {
-            Err(Failure::bad(
-                "must have at least one bound constraint when creating/updating a role",
-            ))
+            Err(Failure::bad("the role needs at least one bound constraint"))
         } else {
             Ok(())
         }
@@ -250,16 +248,15 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     if role.token_period.0 > longest {
         let go = |seconds| duration::go(Duration::from_secs(seconds));
         return Err(Failure::BadRequest(format!(
-            "'period' of '{:?}' is greater than the backend's maximum lease TTL of '{:?}'",
+            "the token period ({:?}) exceeds the mount's maximum TTL ({:?})",
             go(role.token_period.0),
             go(longest)
         )));
     }
     let mut answer = Answer::default();
     if role.token_max_ttl.0 > longest {
-        answer = answer.warn(
-            "token max ttl is greater than the system or backend mount's maximum TTL value; issued tokens' max TTL value will be truncated",
-        );
+        answer = answer
+            .warn("token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead");
     }
     if role.verbose_oidc_logging {
         answer =

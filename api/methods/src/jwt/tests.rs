@@ -63,7 +63,8 @@ fn with(changes: Value) -> Value {
 #[tokio::test]
 async fn settings_that_cannot_be_are_refused() {
     let (mount, pem) = (mount(), Signer::new("a").pem());
-    let one = "exactly one of 'jwt_validation_pubkeys', 'jwks_url', 'jwks_pairs' or 'oidc_discovery_url' must be set";
+    let one =
+        "set exactly one of jwks_url, jwks_pairs, jwt_validation_pubkeys and oidc_discovery_url";
     let key = |more: Value| {
         let mut all = json!({"jwt_validation_pubkeys": &pem});
         all.as_object_mut()
@@ -100,7 +101,7 @@ async fn settings_that_cannot_be_are_refused() {
         ),
         (
             key(json!({"oidc_response_types": "id_token"})),
-            "query response_mode may not be used with an id_token response_type",
+            "the response type id_token needs oidc_response_mode=form_post",
         ),
         (
             key(json!({"oidc_response_mode": "x"})),
@@ -171,11 +172,11 @@ async fn roles_that_cannot_be_are_refused() {
         (json!({}), "a user claim must be defined on the role"),
         (
             json!({"user_claim": "sub"}),
-            "'allowed_redirect_uris' must be set if 'role_type' is 'oidc' or unspecified.",
+            "a role of type oidc, which is the default, needs allowed_redirect_uris",
         ),
         (
             json!({"user_claim": "sub", "role_type": "jwt"}),
-            "must have at least one bound constraint when creating/updating a role",
+            "the role needs at least one bound constraint",
         ),
         (json!({"role_type": "x"}), "invalid 'role_type': x"),
         (
@@ -212,11 +213,11 @@ async fn roles_that_cannot_be_are_refused() {
         ),
         (
             bound(json!({"token_period": "999999h"})),
-            "'period' of '\"999999h0m0s\"' is greater than the backend's maximum lease TTL of '\"768h0m0s\"'",
+            "the token period (\"999999h0m0s\") exceeds the mount's maximum TTL (\"768h0m0s\")",
         ),
         (
             bound(json!({"token_max_ttl": "999999h"})),
-            "token max ttl is greater than the system or backend mount's maximum TTL value; issued tokens' max TTL value will be truncated",
+            "token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead",
         ),
     ] {
         assert_eq!(say(&mount, "role/x", role.clone()).await, want, "{role}");
@@ -329,7 +330,7 @@ async fn a_role_without_audience_is_for_tokens_without_one() {
     let mount = with_key(&signer).await;
     let role = json!({"role_type": "jwt", "user_claim": "sub", "bound_subject": "bob"});
     say(&mount, "role/bob", role).await;
-    let why = "audience claim found in JWT but no audiences bound to the role";
+    let why = "the JWT has an audience claim, so the role needs bound_audiences";
     assert_eq!(refused(&mount, "bob", &signer.sign(&claims())).await, why);
     let token = signer.sign(&with(json!({"aud": []})));
     assert!(log_in(&mount, "bob", &token).await.is_ok());
@@ -389,7 +390,7 @@ async fn claims_say_who_it_is_and_whether_the_role_is_for_them() {
         (user(json!(["z"]), json!("g1")), differs("/user/x")),
         (
             user(json!({"a": 1}), json!("g1")),
-            claims("received claim \"/user/x\" is not a string, bool, int or list"),
+            claims("received claim \"/user/x\" must be a string, boolean, integer or list"),
         ),
         (
             user(json!("p"), json!(null)),
@@ -401,7 +402,7 @@ async fn claims_say_who_it_is_and_whether_the_role_is_for_them() {
         ),
         (
             user(json!("p"), json!([1])),
-            "a value in groups claim could not be parsed as string".to_owned(),
+            "the groups claim has a value that is not a string".to_owned(),
         ),
         (
             json!({"user": {}}),

@@ -126,7 +126,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     if role.token_period.0 > longest {
         let go = |seconds| duration::go(Duration::from_secs(seconds));
         return Err(Failure::BadRequest(format!(
-            "token period of '{:?}' is greater than the backend's maximum lease TTL of '{:?}'",
+            "the token period ({:?}) exceeds the mount's maximum TTL ({:?})",
             go(role.token_period.0),
             go(longest)
         )));
@@ -140,9 +140,8 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
     )?;
     let mut answer = Answer::default();
     if role.token_max_ttl.0 > longest {
-        answer = answer.warn(
-            "max_ttl is greater than the system or backend mount's maximum TTL value; issued tokens' max TTL value will be truncated",
-        );
+        answer = answer
+            .warn("token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead");
     }
     cx.store.put(&change.name.to_lowercase(), &Role(role))?;
     Ok(answer)

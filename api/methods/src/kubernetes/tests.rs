@@ -188,7 +188,7 @@ async fn settings_that_cannot_be_are_refused() {
         ),
         (
             names(json!({"token_period": "99999h"})),
-            "token period of '\"99999h0m0s\"' is greater than the backend's maximum lease TTL of '\"768h0m0s\"'",
+            "the token period (\"99999h0m0s\") exceeds the mount's maximum TTL (\"768h0m0s\")",
         ),
         (names(json!({})), ""),
     ] {

@@ -280,7 +280,7 @@ impl Settings {
         require(TLS_VERSIONS.contains(&max), "invalid 'tls_max_version'")?;
         require(
             min <= max,
-            "'tls_max_version' must be greater than or equal to 'tls_min_version'",
+            "tls_max_version must not be below tls_min_version",
         )?;
         require(
             self.dereference().is_some(),

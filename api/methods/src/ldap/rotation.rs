@@ -56,7 +56,8 @@ pub(super) async fn rotate(cx: Cx<'_>, (): ()) -> Result<(), Failure> {
     static ROTATING: Mutex<()> = Mutex::const_new(());
     let _turn = ROTATING.lock().await;
     let settings = Settings::of(cx).await?;
-    let no_root = || Failure::bad("auth is not using authenticated search, no root to rotate");
+    let no_root =
+        || Failure::bad("there is no password to rotate, because binddn and bindpass are not set");
     let (dn, current) = settings.service_account().ok_or_else(no_root)?;
     let failed = |error| Failure::Away(format!("failed to rotate bindpass: {error}"));
     let urls = settings.rotation_urls().map_err(Failure::bad)?;

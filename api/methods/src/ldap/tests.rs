@@ -335,7 +335,7 @@ async fn a_rotation_loses_no_password() {
             .await
             .unwrap_err()
             .to_string()
-            .contains("no root to rotate")
+            .contains("no password to rotate")
     );
     mount
         .data(

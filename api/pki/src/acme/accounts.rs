@@ -132,7 +132,7 @@ async fn make_or_find(cx: Cx<'_>, jws: &Jws) -> Outcome {
         Some(binding) => Some(bind(cx, directory, binding, &key).await?),
         None if directory.settings.eab_policy == "not-required" => None,
         None => {
-            let why = "the request must include a value for the 'externalAccountBinding' field";
+            let why = "this directory requires an externalAccountBinding";
             return Err(Problem::new(Kind::ExternalAccountRequired, why).into());
         }
     };

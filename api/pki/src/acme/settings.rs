@@ -113,7 +113,7 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         "not-required" | "new-account-required" | "always-required"
     ) {
         return Err(Failure::listed(
-            "invalid eab policy name provided, valid values are 'not-required', 'new-account-required', 'always-required'",
+            "eab_policy must be not-required, new-account-required or always-required",
         ));
     }
     let policy = settings.default_directory_policy.as_str();
@@ -161,7 +161,7 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         let cluster = cx.store.get::<Cluster>("").await?.unwrap_or_default();
         if cluster.path.is_empty() {
             return Err(Failure::listed(
-                "ACME feature requires local cluster 'path' field configuration to be set",
+                "ACME needs the mount's URL: set path at config/cluster",
             ));
         }
         keep_nonce_key(cx).await?;

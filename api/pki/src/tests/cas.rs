@@ -146,7 +146,7 @@ fn an_intermediate_takes_its_common_name_and_key_usage_from_the_csr() {
         ),
         ("root/generate/internal", json!({ "key_type": "ec" })),
     ] {
-        assert_has(&warnings(&mount, path, body), &["without a Subject"]);
+        assert_has(&warnings(&mount, path, body), &["empty subject"]);
     }
 }
 
@@ -260,7 +260,7 @@ fn name_constraints_are_written_and_enforced_below_them() {
                     "issue/r",
                     json!({ "common_name": "a.test", field: name }),
                 ),
-                &["not authorized to sign"],
+                &["name constraints of the CA chain forbid"],
             );
         }
     }
@@ -279,7 +279,7 @@ fn name_constraints_are_written_and_enforced_below_them() {
                 path,
                 json!({ "csr": files.csr(arguments), "ttl": "1h" }),
             ),
-            &["not authorized to sign"],
+            &["name constraints of the CA chain forbid"],
         );
     }
     for (field, value) in [
@@ -336,7 +336,7 @@ fn a_cross_signature_with_constraints_leaves_the_other_path_open() {
     );
     assert_has(
         &refusal(&mount, &path, json!({ "common_name": "z.test" })),
-        &["not authorized to sign"],
+        &["name constraints of the CA chain forbid"],
     );
 }
 
@@ -387,7 +387,7 @@ fn a_revoked_issuer_never_issues_again() {
     write(&mount, &format!("{path}/revoke"), json!({}));
     assert_has(
         &refusal(&mount, &path, json!({ "issuer_name": "old" })),
-        &["was revoked"],
+        &["a revoked issuer"],
     );
     assert!(
         mount

@@ -201,7 +201,7 @@ impl Owner<'_> {
         };
         if known.entry.num_uses == 1 {
             return Err(ApiError::bad(
-                "Secret cannot be returned; token had one use left, so leased credentials were immediately revoked.",
+                "this request was the token's last use, so the leased credentials were revoked with the token and are not returned",
             ));
         }
         match &known.stored_key {

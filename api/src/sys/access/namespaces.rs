@@ -213,9 +213,7 @@ pub(crate) fn checked_child(
 ) -> Result<Namespace, Failure> {
     let refused = |why: String| Err(Failure::BadRequest(why));
     if RESERVED.contains(&name) {
-        return refused(format!(
-            "\"{name}/\" is a reserved path and cannot be used as a namespace name"
-        ));
+        return refused(format!("the namespace name \"{name}/\" is reserved"));
     }
     if !namespaces::is_name(name) {
         return refused(format!(

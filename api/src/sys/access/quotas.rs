@@ -69,9 +69,7 @@ fn scope(mounts: &MountTable, path: &str, role: &str) -> Result<Scope, Failure> 
     let refused = |why: String| Err(Failure::BadRequest(why));
     let path = path.trim_matches('/');
     let no_auth = |path: &str| {
-        format!(
-            "Mount path {path:?} is not a valid auth method and therefore unsuitable for use with role-based quotas"
-        )
+        format!("a quota with a role needs the path of an auth method, which {path:?} is not")
     };
     let folder = [path, "/"].concat();
     let namespace = mounts.namespace_of(&folder).clone();
@@ -96,7 +94,7 @@ fn scope(mounts: &MountTable, path: &str, role: &str) -> Result<Scope, Failure> 
         }
         if !tells {
             return refused(format!(
-                "Mount path {:?} does not support use with role-based quotas",
+                "the auth method at {:?} has no roles that a quota could name",
                 mount.path
             ));
         }
@@ -120,7 +118,7 @@ fn add<T>(
     let mut others = all.iter();
     if let Some((other, _)) = others.find(|(_, other)| scope(other) == scope(&quota)) {
         return Err(Failure::BadRequest(format!(
-            "quota rule with similar properties exists under the name {other:?}"
+            "the quota {other:?} already covers the same requests"
         )));
     }
     if all.len() >= MAX_QUOTAS {
@@ -174,7 +172,7 @@ impl NewRate {
     fn check_grouping(&self) -> Result<(), Failure> {
         Err(Failure::BadRequest(match self.group_by.as_str() {
             "" | "ip" if self.secondary_rate == 0.0 => return Ok(()),
-            "" | "ip" => "secondary rate is only valid when using entity-based grouping".to_owned(),
+            "" | "ip" => "secondary_rate needs a group_by that groups by entity".to_owned(),
             mode @ ("none" | "entity_then_ip" | "entity_then_none") => {
                 format!("grouping mode {mode:?} is not supported; requests are grouped by \"ip\"")
             }

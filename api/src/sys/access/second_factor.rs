@@ -24,8 +24,8 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
 }
 
 /// What a login's answer says instead of a token.
-pub(crate) const WARNING: &str = "A login request was issued that is subject to MFA validation. Please make sure to validate the login by sending another \
-     request to mfa/validate endpoint.";
+pub(crate) const WARNING: &str =
+    "This login is subject to MFA validation. Complete it with a request to sys/mfa/validate.";
 
 #[derive(Serialize)]
 struct Requirement<'a> {

@@ -65,9 +65,9 @@ async fn enable(cx: Cx<'_, impl Sync>, wanted: Wanted) -> Result<(), Failure> {
     let origins = &wanted.allowed_origins;
     let is_for_all = origins.iter().any(|origin| origin == "*");
     let why = if origins.is_empty() {
-        "at least one origin or the wildcard must be provided"
+        "allowed_origins needs at least one origin, or '*'"
     } else if is_for_all && origins.len() > 1 {
-        "to allow all origins the '*' must be the only value for allowed_origins"
+        "'*' cannot be combined with other values in allowed_origins"
     } else if is_for_all && wanted.allow_credentials {
         "allow_credentials cannot be combined with the wildcard origin '*'"
     } else if !wanted.allowed_headers.iter().all(|name| is_header(name)) {
@@ -174,7 +174,7 @@ async fn set_header(cx: Cx<'_, impl Sync>, wanted: Header) -> Result<Answer, Fai
     cx.store.put("", &web)?;
     let answer = Answer::default();
     Ok(if name == "content-security-policy" {
-        answer.warn("overriding default Content-Security-Policy which is secure by default, proceed with caution")
+        answer.warn("This replaces the default Content-Security-Policy, and may weaken the console's protection.")
     } else {
         answer
     })

@@ -226,7 +226,7 @@ fn changed(
     )?;
     if config.dead_server_last_contact_threshold < LEAST_DEAD {
         return Err(format!(
-            "dead_server_last_contact_threshold should not be set to less than 1m; received: {}",
+            "dead_server_last_contact_threshold must be at least 1m, not {}",
             config.dead_server_last_contact_threshold
         ));
     }
@@ -235,8 +235,7 @@ fn changed(
     }
     if config.cleanup_dead_servers && config.min_quorum < LEAST_QUORUM {
         return Err(format!(
-            "min_quorum must be set when cleanup_dead_servers is set and it should at least be 3; \
-             cleanup_dead_servers: true, min_quorum: {:#x}",
+            "cleanup_dead_servers needs a min_quorum of at least 3, not {}",
             config.min_quorum
         ));
     }

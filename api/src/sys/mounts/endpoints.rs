@@ -270,7 +270,7 @@ async fn ui_one(cx: At<'_>, AtPath { path }: AtPath) -> Result<Data<Located>, Fa
     let Some((mount, _)) = found else {
         let path = path.trim_end_matches('/');
         return Err(Failure::DeniedBecause(format!(
-            "preflight capability check returned 403, please ensure client's policies grant access to path \"{path}/\""
+            "preflight capability check returned 403: there is no mount at \"{path}/\", or the token's policies grant no access to it"
         )));
     };
     Ok(Data(Located {
@@ -331,7 +331,7 @@ async fn add(cx: At<'_>, mount: Mount) -> Result<Answer, Failure> {
     let longest = mount.system.longest;
     if mount.config.max_lease_ttl == 0 && mount.config.default_lease_ttl > longest {
         return Err(Failure::BadRequest(format!(
-            "given default lease TTL greater than system max lease TTL of {longest}"
+            "the default lease TTL exceeds the server's maximum of {longest}"
         )));
     }
     let mut plain = mount.clone();

@@ -415,7 +415,7 @@ async fn tidy(cx: At<'_>, (): ()) -> Result<Answer, Failure> {
         status: Some(202),
         ..Answer::default()
     }
-    .warn("Tidy operation successfully started. Any information from the operation will be printed to Strongroom's server logs."))
+    .warn("Tidy has started. The server log has its results."))
 }
 
 #[derive(Default, Deserialize, JsonSchema)]

@@ -265,7 +265,7 @@ fn configure(config: &mut MountConfig, fields: &Fields) -> Result<(), ApiError> 
         }
     }
     if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
-        return refused("given default lease TTL greater than given max lease TTL");
+        return refused("default_lease_ttl must not exceed max_lease_ttl");
     }
     if let Some(flag) = flag(fields, "force_no_cache")? {
         config.force_no_cache = flag;
@@ -299,7 +299,7 @@ pub(super) fn tune(mount: &mut Mount, fields: &Fields) -> Result<(), ApiError> {
     }
     if config.max_lease_ttl != 0 && config.default_lease_ttl > config.max_lease_ttl {
         return refused(format!(
-            "backend max lease TTL of {} would be less than backend default lease TTL of {}",
+            "the mount's max lease TTL ({}) would be below its default lease TTL ({})",
             config.max_lease_ttl, config.default_lease_ttl
         ));
     }
@@ -595,7 +595,7 @@ mod tests {
             ),
             (
                 r#"{"type":"kv","config":{"max_lease_ttl":"1h","default_lease_ttl":"2h"}}"#,
-                "given default lease TTL greater than given max lease TTL",
+                "default_lease_ttl must not exceed max_lease_ttl",
             ),
             (
                 r#"{"type":"kv","config":{"listing_visibility":"zz"}}"#,
@@ -648,7 +648,7 @@ mod tests {
         for (body, want) in [
             (
                 r#"{"default_lease_ttl":"2h"}"#,
-                "backend max lease TTL of 3600 would be less than backend default lease TTL of 7200",
+                "the mount's max lease TTL (3600) would be below its default lease TTL (7200)",
             ),
             (r#"{"max_lease_ttl":"zz"}"#, "time: invalid duration \"zz\""),
             (

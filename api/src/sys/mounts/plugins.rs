@@ -56,9 +56,7 @@ async fn reload(cx: At<'_>, request: ReloadRequest) -> Result<Answer, Failure> {
     } = request;
     match (plugin.is_empty(), mounts.is_empty()) {
         (true, true) => Err(Failure::bad("plugin or mounts must be provided")),
-        (false, false) => Err(Failure::bad(
-            "plugin and mounts cannot be set at the same time",
-        )),
+        (false, false) => Err(Failure::bad("plugin and mounts are mutually exclusive")),
         (false, true) => response(&scope, is_mounted(cx, &plugin, None).await?),
         (true, false) => {
             let (table, namespace) = (cx.engine.mounts().await?, &cx.engine.namespace);

@@ -58,7 +58,7 @@ struct Started {
 async fn remount(cx: At<'_>, Move { from, to }: Move) -> Result<Answer, Failure> {
     let refused = |why: String| Err(Failure::BadRequest(why));
     if from.is_empty() || to.is_empty() {
-        return refused("both 'from' and 'to' path must be specified as a string".to_owned());
+        return refused("'from' and 'to' are both required".to_owned());
     }
     let slash = |path: &str| format!("{}/", path.trim_matches('/'));
     let (source, target) = (slash(&from), slash(&to));
@@ -127,7 +127,7 @@ async fn remount(cx: At<'_>, Move { from, to }: Move) -> Result<Answer, Failure>
         envelope: Envelope::AlsoAtTop,
         ..Answer::of(&Started { migration_id })?
     }
-    .warn("Mount move has been queued. Progress will be reported in Strongroom's server log, tagged with the returned migration_id"))
+    .warn("Read the status of the move at sys/remount/status, with the returned migration_id."))
 }
 
 /// Whether the change of mounts with this id was made.

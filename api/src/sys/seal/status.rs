@@ -180,9 +180,7 @@ async fn unseal(cx: At<'_>, given: Unseal) -> Result<Plain<SealStatus>, Failure>
     let node = &cx.engine.node;
     let text = given.key.reveal();
     if text.is_empty() && !given.reset {
-        return Err(Failure::bad(
-            "'key' must be specified in request body as JSON, or 'reset' set to true",
-        ));
+        return Err(Failure::bad("the request needs a 'key', or reset=true"));
     }
     let step = if given.reset {
         UnsealStep::Reset
@@ -336,7 +334,7 @@ impl InitRequest {
                 Err("threshold must be at least two, so that no single person can bypass the seal")
             }
             (_, _, 1..) if u32::try_from(owners) != Ok(shares) => {
-                Err("count mismatch between number of provided PGP keys and number of shares")
+                Err("the number of PGP keys must equal the number of shares")
             }
             _ => sharing(shares, threshold).map(Some),
         };
@@ -403,7 +401,7 @@ fn check_init(wanted: &InitRequest, seal_type: &str, by_hand: bool) -> Result<()
     }
     let owners = owners.as_ref().map_or(0, Vec::len);
     if owners != 0 && u32::try_from(owners) != Ok(shares) {
-        let why = "count mismatch between number of provided PGP keys and number of shares";
+        let why = "the number of PGP keys must equal the number of shares";
         return Err(bad(why));
     }
     Ok(())
@@ -701,7 +699,7 @@ mod tests {
             ),
             (
                 r#"{"recovery_shares":2,"recovery_threshold":2,"recovery_pgp_keys":["k"]}"#,
-                "count mismatch between number of provided PGP keys and number of shares",
+                "the number of PGP keys must equal the number of shares",
             ),
         ] {
             let got = check_init(&serde_json::from_str(json).unwrap(), "pkcs11", false);

@@ -311,9 +311,9 @@ impl Creation<'_> {
 
     fn check_root(&self, entry: &TokenEntry) -> Result<(), Failure> {
         let refusal = if self.is_in_child_namespace {
-            "root tokens may not be created from a parent namespace"
+            "a token of a parent namespace cannot create root tokens here"
         } else if !self.parent.known.entry.is_root() {
-            "root tokens may not be created without parent token being root"
+            "only a root token can create root tokens"
         } else if entry.is_batch {
             "batch tokens cannot be root tokens"
         } else {
@@ -387,7 +387,7 @@ impl Creation<'_> {
             "" => Ok(None),
             // Token IDs are global: a namespace could discover or take those of another.
             _ if !self.cx.engine.namespace.is_root() => Err(Failure::bad(
-                "token IDs can only be manually specified in the root namespace",
+                "a token's id can be chosen only in the root namespace",
             )),
             id if id.contains('.') => Err(Failure::bad(
                 "custom token ID cannot have the 's.' prefix or contain a '.'",

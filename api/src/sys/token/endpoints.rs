@@ -452,5 +452,5 @@ async fn tidy(cx: Cx<'_, Sys>, (): ()) -> Result<Answer, Failure> {
         status: Some(202),
         ..Answer::default()
     }
-    .warn("Tidy operation successfully started. Any information from the operation will be printed to Strongroom's server logs."))
+    .warn("Tidy has started. The server log has its results."))
 }

@@ -122,7 +122,7 @@ impl TokenRole {
                 format!("[{}]", words.join(" "))
             };
             return Err(Failure::BadRequest(format!(
-                "token policies ({}) must be subset of the role's allowed policies ({}) or glob policies ({})",
+                "token policies ({}) must be subset of what the role allows by name ({}) or by glob ({})",
                 words(&granted),
                 words(&allowed),
                 words(&globs)
@@ -173,7 +173,8 @@ impl TokenRole {
         match self.token_type.as_str() {
             "batch" | "default-batch" if self.token_period.0 > 0 || self.token_num_uses > 0 => {
                 problems.push(
-                    "'token_type' cannot be 'batch' or 'default-batch' when role is set to generate periodic tokens or tokens with limited use count".to_owned(),
+                    "'token_type' cannot be a batch type in a role with a period or a use limit"
+                        .to_owned(),
                 );
             }
             "service" | "default-service" | "default-batch" => {}
@@ -188,7 +189,7 @@ impl TokenRole {
                 ];
                 for (_, kind) in conflicts.iter().filter(|(applies, _)| *applies) {
                     problems.push(format!(
-                        "'token_type' cannot be 'batch' when role is set to generate {kind}"
+                        "'token_type' cannot be 'batch' in a role for {kind}"
                     ));
                 }
             }

@@ -33,8 +33,8 @@ async fn pages_of_other_sites_may_ask_if_somebody_says_so() {
     #[rustfmt::skip]
     check(&nodes[0], &token, &[
         ("GET", "sys/config/cors", none(), 200, json!({ "enabled": false, "data": { "enabled": false } })),
-        ("PUT", "sys/config/cors", json!({}), 400, json!("1 error occurred:\n\t* at least one origin or the wildcard must be provided\n\n")),
-        ("PUT", "sys/config/cors", json!({ "allowed_origins": "*,https://a" }), 400, json!("1 error occurred:\n\t* to allow all origins the '*' must be the only value for allowed_origins\n\n")),
+        ("PUT", "sys/config/cors", json!({}), 400, json!("1 error occurred:\n\t* allowed_origins needs at least one origin, or '*'\n\n")),
+        ("PUT", "sys/config/cors", json!({ "allowed_origins": "*,https://a" }), 400, json!("1 error occurred:\n\t* '*' cannot be combined with other values in allowed_origins\n\n")),
         ("PUT", "sys/config/cors", json!({ "allowed_origins": "https://a.example", "allowed_headers": "X-Custom", "allow_credentials": true }), 204, none()),
         ("GET", "sys/config/cors", none(), 200, json!({ "enabled": true, "data": { "allowed_origins": ["https://a.example"], "allow_credentials": true } })),
     ]).await;

@@ -113,7 +113,7 @@ async fn they_are_made_changed_and_found_by_header_and_by_path() {
         ("DELETE sys/namespaces/no", NONE, 200, NONE),
         ("DELETE sys/namespaces/a", NONE, 400, json!("containing child namespaces")),
         ("DELETE sys/namespaces/a/b", NONE, 400, json!("cannot contain /")),
-        ("POST sys/namespaces/auth", NONE, 400, json!("reserved path")),
+        ("POST sys/namespaces/auth", NONE, 400, json!("is reserved")),
         ("POST sys/namespaces/+", NONE, 400, json!("cannot be used")),
         ("POST sys/namespaces/kv", NONE, 400, json!("conflicts with existing mount: kv/")),
         ("POST sys/namespaces/own", json!({ "seal": "seal \"shamir\" {}" }), 400, json!("per-namespace seals")),
@@ -379,9 +379,9 @@ async fn a_parents_token_reaches_as_far_as_its_policies_say() {
     lab.set("a/auth/token/roles/up", json!({ "allowed_policies": "root" })).await;
     for token in [&lab.root, &a] {
         check(&lab, token, &[
-            ("POST a/auth/token/create", root.clone(), 400, json!("root tokens may not")),
-            ("POST a/auth/token/create/up", NONE, 400, json!("root tokens may not")),
-            ("POST a/auth/token/create", json!({ "id": "mine" }), 400, json!("only be manually specified")),
+            ("POST a/auth/token/create", root.clone(), 400, json!("create root tokens")),
+            ("POST a/auth/token/create/up", NONE, 400, json!("create root tokens")),
+            ("POST a/auth/token/create", json!({ "id": "mine" }), 400, json!("chosen only in the root namespace")),
         ]).await;
     }
     let below = token_in(&ask(&lab, "POST a/b/auth/token/create", &a, &NONE).await.json());
@@ -515,7 +515,7 @@ async fn a_locked_one_cannot_unlock_itself_without_the_key() {
     let a = admin(&lab, "a").await;
     let key = lab.set("sys/namespaces/api-lock/lock/a", NONE).await["data"].take();
     check(&lab, &a, &[
-        ("GET a/kv/a", NONE, 503, json!("locked by an administrator")),
+        ("GET a/kv/a", NONE, 503, json!("an administrator has locked")),
         ("POST a/b/kv/a", json!({ "v": 2 }), 503, NONE),
         ("POST auth/token/renew-self", NONE, 503, NONE),
         ("POST a/sys/namespaces/api-lock/unlock", NONE, 400, json!("incorrect unlock key")),

@@ -56,7 +56,7 @@ async fn reloading_a_built_in_plugin_succeeds() {
         ("PUT", backend, json!({ "plugin": "pki" }), 200, nothing()),
         ("PUT", backend, json!({ "mounts": ["approle"] }), 400, json!("cannot fetch mount entry on \"approle/\"")),
         ("PUT", backend, json!({}), 400, json!("plugin or mounts must be provided")),
-        ("PUT", backend, json!({ "plugin": "kv", "mounts": "kv" }), 400, json!("plugin and mounts cannot be set at the same time")),
+        ("PUT", backend, json!({ "plugin": "kv", "mounts": "kv" }), 400, json!("plugin and mounts are mutually exclusive")),
         ("PUT", backend, json!({ "plugin": "kv", "scope": "x" }), 400, json!("reload scope must be omitted or 'global'")),
         ("PUT", "sys/plugins/reload/secret/kv", json!({}), 200, reloaded()),
         ("PUT", "sys/plugins/reload/auth/approle", json!({}), 200, reloaded()),

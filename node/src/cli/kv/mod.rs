@@ -352,7 +352,7 @@ impl Run for Patch {
         let place = self.named.locate(&mut api)?;
         if !place.versioned {
             return Err(Failure::Remote(
-                "K/V engine mount must be version 2 for patch support".to_owned(),
+                "kv patch needs a KV version 2 mount".to_owned(),
             ));
         }
         let path = place.path("data");
@@ -376,8 +376,7 @@ impl Run for Patch {
         let answer = read_and_write(&mut api, &path, changes, cas)?;
         if self.method.is_none() {
             cx.complain(&format!(
-                "Data was written to {path} but we recommend that you add the \"patch\" capability to your ACL policy in order to \
-                 use HTTP PATCH in the future."
+                "Data was written to {path} by a read and a write. With the \"patch\" capability in the token's policy, one PATCH request would do."
             ));
         }
         show_written(cx, &path, &answer)

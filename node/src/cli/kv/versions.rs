@@ -115,7 +115,7 @@ impl Run for Rollback {
         let place = self.named.locate(&mut api)?;
         if !place.versioned {
             return Err(Failure::Remote(
-                "K/V engine mount must be version 2 for rollback support".to_owned(),
+                "kv rollback needs a KV version 2 mount".to_owned(),
             ));
         }
         let path = place.path("data");
@@ -125,7 +125,7 @@ impl Run for Rollback {
             let destroyed = old.pointer("/data/metadata/destroyed") == Some(&Value::Bool(true));
             let how = if destroyed { "destroyed" } else { "deleted" };
             return Err(Failure::Remote(format!(
-                "Cannot roll back to a version that has been {how}"
+                "That version was {how}, so it cannot be restored by a rollback"
             )));
         };
         let cas = newest

@@ -78,14 +78,14 @@ fn process(gauges: &mut Gauges) {
             "process.cpu_seconds_total",
             &[],
             seconds,
-            "Total user and system CPU time spent in seconds.",
+            "CPU seconds that the process has used, in user and kernel mode",
         );
     }
     gauges.add(
         "process.start_time_seconds",
         &[],
         float(started_ms() / 1000),
-        "Start time of the process since unix epoch in seconds.",
+        "When the process started, in seconds since the Unix epoch",
     );
 }
 

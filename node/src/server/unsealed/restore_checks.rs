@@ -191,7 +191,7 @@ fn mention_other_seal(
         return refusal;
     }
     bad(format!(
-        "could not verify hash file, possibly the snapshot is using a different autoseal key; {refusal}"
+        "could not verify hash file: the snapshot may be protected by another seal key; {refusal}"
     ))
 }
 

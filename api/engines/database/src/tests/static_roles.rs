@@ -35,7 +35,7 @@ async fn a_schedule_replaces_the_period_and_its_window_is_kept() {
         .unwrap();
     let role = json!({ "db_name": "db", "username": "app" });
     for (more, error) in [
-        (json!({}), "one of rotation_schedule or rotation_period"),
+        (json!({}), "needs rotation_period or rotation_schedule"),
         (
             json!({ "rotation_period": 60, "rotation_schedule": "0 3 * * *" }),
             "mutually exclusive",
@@ -109,7 +109,7 @@ async fn a_schedule_replaces_the_period_and_its_window_is_kept() {
     database.sql("ACL DELUSER app");
     assert_fails(
         mount.run(Write, "rotate-role/s", "{}").await,
-        "retries will continue",
+        "retried automatically",
     );
     database.sql("ACL SETUSER app on");
     assert!(rotates_at(&mut mount, 54 * HOUR + 60).await);

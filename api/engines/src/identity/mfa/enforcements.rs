@@ -189,7 +189,7 @@ async fn check(cx: Cx<'_>, new: &Enforcement) -> Result<(), Failure> {
     ];
     if lists.iter().all(|list| list.is_empty()) {
         return refused(
-            "One of auth_method_accessors, auth_method_types, identity_group_ids, identity_entity_ids must be specified",
+            "an enforcement needs auth_method_accessors, auth_method_types, identity_group_ids or identity_entity_ids",
         );
     }
     let mounts = cx.request.mounts;

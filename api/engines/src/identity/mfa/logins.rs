@@ -106,7 +106,7 @@ pub async fn check(
                 codes.or_else(|| shown.get(&method.name).filter(|_| !method.name.is_empty()));
             let outcome = match codes {
                 None => Err(format!(
-                    "failed to find MFA credentials associated with an MFA method ID {}, method name {}",
+                    "the request has no passcode for the MFA method with ID {} and name {}",
                     method.id, method.name
                 )),
                 Some(codes) => check_one(store, method, entity_id, codes, now).await?,
@@ -169,7 +169,7 @@ async fn check_one(
     if uses.failed >= method.max_validation_attempts {
         let left = uses.failed_at.saturating_add(wait).saturating_sub(now);
         return Ok(Err(format!(
-            "maximum TOTP validation attempts {} exceeded the allowed attempts {}. Please try again in {left} seconds",
+            "too many TOTP validation attempts ({}, with a limit of {}); try again in {left} seconds",
             uses.failed, method.max_validation_attempts
         )));
     }

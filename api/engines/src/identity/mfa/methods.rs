@@ -222,7 +222,7 @@ impl Wanted {
         }
         fips::check_hmac_key(usize::try_from(self.key_size).unwrap_or_default())?;
         if !(0..=2048).contains(&self.qr_size) {
-            return refused("qr_size must be greater than or equal to zero, and 2048 at most");
+            return refused("qr_size must be between 0 and 2048");
         }
         let attempts = u32::try_from(self.max_validation_attempts).unwrap_or_default();
         if attempts == 0 {
@@ -290,7 +290,7 @@ pub(crate) async fn remove(cx: Cx<'_>, ask: Named) -> Result<(), Failure> {
     }
     if let Some(user) = enforcements::user_of(cx.store, &ask.method_id).await? {
         return Err(Failure::BadRequest(format!(
-            "methodID is still used by an enforcement configuration with ID: {user}"
+            "the MFA method is still used by the login enforcement {user}"
         )));
     }
     for entity_id in cx.store.names::<AppKey>(&ask.method_id).await? {

@@ -201,7 +201,7 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
         key.ok_or_else(|| Failure::BadRequest(format!("key {:?} does not exist", client.key)))?;
     if client.id_token_ttl > key.verification_ttl {
         return Err(Failure::bad(
-            "a client's id_token_ttl cannot be greater than the verification_ttl of the key it references",
+            "id_token_ttl exceeds the verification_ttl of the client's key",
         ));
     }
     if client.key == DEFAULT {

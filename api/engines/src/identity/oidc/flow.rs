@@ -402,7 +402,7 @@ async fn exchange(cx: Cx<'_>, ask: &Exchange) -> Result<Tokens, Stop> {
         return Err(refused("authorization code was not issued by the provider").into());
     }
     if code.redirect_uri != ask.redirect_uri {
-        let why = "redirect_uri does not match the redirect_uri used in the authorization request";
+        let why = "redirect_uri differs from that of the authorization request";
         return Err(refused(why).into());
     }
     check_verifier(&code, ask.code_verifier.reveal())?;

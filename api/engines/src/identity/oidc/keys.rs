@@ -187,7 +187,7 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
         .any(|(_, role)| role.ttl > key.verification_ttl)
     {
         return Err(Failure::BadRequest(format!(
-            "unable to update key {:?} because it is currently referenced by one or more roles with a token ttl greater than {} seconds",
+            "key {:?} has a role whose ttl exceeds a verification_ttl of {} seconds",
             ask.name, key.verification_ttl.0
         )));
     }
@@ -198,7 +198,7 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
         && clients.any(|(_, client)| client.id_token_ttl > key.verification_ttl)
     {
         return Err(Failure::BadRequest(format!(
-            "unable to update key {:?} because it is currently referenced by one or more clients with an id_token_ttl greater than {} seconds",
+            "key {:?} has a client whose id_token_ttl exceeds a verification_ttl of {} seconds",
             ask.name, key.verification_ttl.0
         )));
     }
@@ -284,7 +284,7 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
     if !roles.is_empty() {
         let roles: Vec<_> = roles.into_iter().map(|(name, _)| name).collect();
         return Err(Failure::BadRequest(format!(
-            "unable to delete key {name:?} because it is currently referenced by these roles: {}",
+            "key {name:?} cannot be deleted while these roles use it: {}",
             roles.join(", ")
         )));
     }
@@ -293,7 +293,7 @@ pub(crate) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failur
     let clients: Vec<_> = clients.map(|(name, _)| name).collect();
     if !clients.is_empty() {
         return Err(Failure::BadRequest(format!(
-            "unable to delete key {name:?} because it is currently referenced by these clients: {}",
+            "key {name:?} cannot be deleted while these clients use it: {}",
             clients.join(", ")
         )));
     }

@@ -116,7 +116,7 @@ async fn show_config(cx: Cx<'_>, (): ()) -> Result<Answer, Failure> {
     let answer = Answer::of(&config)?;
     if config.issuer.is_empty() {
         return Ok(answer.warn(
-            "\"issuer\" is empty. The issuer claim in generated tokens will not be network reachable.",
+            "Without \"issuer\", the issuer claim of tokens is not a URL that verifiers can reach.",
         ));
     }
     Ok(answer)
@@ -142,7 +142,7 @@ fn check_issuer(issuer: &str) -> Result<(), Failure> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
     if !host.is_some_and(|host| !host.is_empty() && host.bytes().all(is_allowed)) {
         return Err(Failure::bad(
-            "invalid issuer, which must include only a scheme, host, and optional port (e.g. https://example.com:8200)",
+            "invalid issuer: expected scheme://host or scheme://host:port, without a path",
         ));
     }
     Ok(())
@@ -239,7 +239,7 @@ async fn token(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Token>, Failure> 
     };
     if !key.is_for(&role.client_id) {
         return Err(Failure::BadRequest(format!(
-            "the key {:?} does not list the client ID of the role {name:?} as an allowed client ID",
+            "allowed_client_ids of the key {:?} lacks the client ID of the role {name:?}",
             role.key
         )));
     }

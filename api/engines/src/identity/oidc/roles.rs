@@ -89,7 +89,7 @@ pub(crate) async fn change(cx: Cx<'_>, ask: Wanted) -> Result<(), Failure> {
     let mut key = key.ok_or_else(|| Failure::bad("cannot find key"))?;
     if role.ttl > key.verification_ttl {
         return Err(Failure::bad(
-            "a role's token ttl cannot be longer than the verification_ttl of the key it references",
+            "ttl exceeds the verification_ttl of the role's key",
         ));
     }
     if role.key == DEFAULT {

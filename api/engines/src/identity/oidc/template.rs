@@ -65,11 +65,8 @@ fn render(template: &str, who: &Standing, now: u64) -> Result<Map<String, Value>
         let (place, rest) = part.split_once("}}").ok_or_else(|| {
             Failure::bad("error parsing template: unbalanced templating characters")
         })?;
-        let value = value(place.trim(), who, now).ok_or_else(|| {
-            Failure::bad(
-                "error parsing template: no value could be found for one of the template directives",
-            )
-        })?;
+        let value = value(place.trim(), who, now)
+            .ok_or_else(|| Failure::bad("error parsing template: a placeholder has no value"))?;
         json.push_str(&value.to_string());
         json.push_str(rest);
     }
@@ -152,7 +149,7 @@ mod tests {
             }],
             policies: Vec::new(),
         };
-        let none = || Err("no value could be found for one of the template directives");
+        let none = || Err("a placeholder has no value");
         for (template, want) in [
             ("", Ok(json!({}))),
             (r#"{"a":1}"#, Ok(json!({ "a": 1 }))),

@@ -64,7 +64,7 @@ async fn a_token_says_who_somebody_is_until_it_is_over() {
     write(&mount, "oidc/config", issuer).await;
 
     let refused = get(&mount, "oidc/token/r").await;
-    assert!(refused.as_str().unwrap().contains("allowed client ID"));
+    assert!(refused.as_str().unwrap().contains("allowed_client_ids"));
     write(&mount, "oidc/key/k", json!({ "allowed_client_ids": "me" })).await;
     let refused = get(&mount, "oidc/token/r").await;
     assert_eq!(refused, "no entity associated with the request's token");
@@ -252,7 +252,7 @@ async fn a_key_stays_verifiable_for_its_clients_id_tokens() {
     .await;
     let refused = write(&mount, "oidc/key/k", json!({ "verification_ttl": 899 })).await;
     assert!(
-        refused.to_string().contains("clients with an id_token_ttl"),
+        refused.to_string().contains("client whose id_token_ttl"),
         "{refused}"
     );
     let accepted = write(&mount, "oidc/key/k", json!({ "verification_ttl": 900 })).await;

@@ -81,7 +81,7 @@ impl KnownInstance {
         }
         require(
             started >= started_before,
-            "instance meta-data is older than the one used for previous login",
+            "the identity document is older than that of this instance's last login",
         )
     }
 }

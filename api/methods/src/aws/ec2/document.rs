@@ -61,9 +61,7 @@ pub(super) async fn verified(cx: Cx<'_>, login: &Login) -> Result<Document, Fail
         }
         (message, "", "") => {
             let message = pkcs7::parse(&base64_field("pkcs7", message)?).ok_or_else(|| {
-                Failure::bad(
-                    "failed to parse the BER encoded PKCS#7 signature, or it does not match its content",
-                )
+                Failure::bad("the PKCS#7 signature is malformed, or does not match its content")
             })?;
             let has_signed = |key: &Verifier| {
                 key.serial_number == message.serial_number

@@ -124,7 +124,7 @@ impl RoleTag {
             let is_allowed = |name: &String| name == "default" || token.policies.contains(name);
             require(
                 self.policies.iter().all(is_allowed),
-                "policies on the role tag must be subset of policies on the role",
+                "the role tag has a policy that the role lacks",
             )?;
             token.policies.retain(|name| self.policies.contains(name));
         }

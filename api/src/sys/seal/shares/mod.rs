@@ -173,9 +173,7 @@ impl Share {
 pub(super) fn decode(text: &str, needed: usize) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let text = encoding::trimmed(text);
     if text.is_empty() {
-        return Err(Failure::bad(
-            "'key' must be specified in request body as JSON",
-        ));
+        return Err(Failure::bad("the request needs a 'key'"));
     }
     let decoded = hex::decode(text)
         .map(Zeroizing::new)

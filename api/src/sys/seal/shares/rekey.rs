@@ -285,12 +285,12 @@ impl Begin {
         let bad = |why| Failure::BadRequest(format!("invalid recovery configuration: {why}"));
         let sharing = sharing(self.secret_shares, self.secret_threshold).map_err(bad)?;
         if !self.pgp_keys.is_empty() && self.pgp_keys.len() != usize::from(sharing.shares) {
-            let why = "count mismatch between number of provided PGP keys and number of shares";
+            let why = "the number of PGP keys must equal the number of shares";
             return Err(bad(why));
         }
         if self.backup && self.pgp_keys.is_empty() {
             return Err(Failure::bad(
-                "cannot request a backup of the new keys without providing PGP keys for encryption",
+                "a backup of the new shares needs pgp_keys to encrypt them",
             ));
         }
         Ok(Rekey {
@@ -314,7 +314,7 @@ impl Begin {
         }
         if self.require_verification {
             return Err(Failure::bad(
-                "requiring verification not supported when rotating the barrier key with recovery keys",
+                "require_verification is not supported here, because the barrier key of an auto-unsealed cluster has no shares",
             ));
         }
         Ok(Rekey {
@@ -341,7 +341,7 @@ async fn add(cx: At<'_>, given: Share) -> Result<Answer, Failure> {
     let attempt = state.open(&given.nonce, what)?;
     if let Some(new) = &attempt.wanted.unverified {
         return Err(Failure::BadRequest(format!(
-            "{what} already finished; verification must be performed; nonce for the verification operation is \"{}\"",
+            "{what} already finished, and waits for verification with the nonce \"{}\"",
             new.collected.nonce
         )));
     }
