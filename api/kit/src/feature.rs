@@ -49,6 +49,8 @@ pub enum Feature {
     ReplicationGuards,
     /// A stored copy of a response has the seal wrap of the mount that produced it.
     SealWrappedResponses,
+    /// Merging entities, and tuning an auth method at any path, require `sudo`, unless the server's configuration says otherwise.
+    StrictSudo,
 }
 
 impl Feature {
@@ -68,7 +70,10 @@ impl Feature {
             | Self::SubgroupRows
             | Self::ContinuousBackup
             | Self::Replication => 2,
-            Self::BackupRetention | Self::ReplicationGuards | Self::SealWrappedResponses => 3,
+            Self::BackupRetention
+            | Self::ReplicationGuards
+            | Self::SealWrappedResponses
+            | Self::StrictSudo => 3,
         }
     }
 
@@ -88,6 +93,7 @@ impl Feature {
             Self::BackupRetention => "recording the ownership of backups",
             Self::ReplicationGuards => "this DR safeguard",
             Self::SealWrappedResponses => "seal-wrapping stored responses",
+            Self::StrictSudo => "strict sudo",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

@@ -25,6 +25,7 @@ pub mod ber;
 pub mod crypto;
 pub mod duration;
 pub mod encoding;
+pub mod equivalent;
 pub mod failure;
 pub mod feature;
 pub mod fields;

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::{
     Answer, Ask, Cx, Failure, Feature, Lease, Operation, Renewed, Reply, Request, Rights,
     TokenSettings, Transaction,
+    equivalent::{Added, Equivalents},
     fields::{Fields, Sent},
     page::{self, paged_shape},
     pem,
@@ -152,6 +153,7 @@ pub struct Endpoint<E = ()> {
     exists: Option<Call<E, bool>>,
     since: Option<Feature>,
     stores_pem: bool,
+    equivalents: Option<Equivalents>,
 }
 
 macro_rules! operations {
@@ -184,7 +186,7 @@ macro_rules! operations {
                 ask: $shape::<A::Fields>,
                 answer: shape::<R::Body>,
             };
-            Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None, since: None, stores_pem: false }
+            Endpoint { row, call: call(handler, |reply: R, unknown| Ok(reply.answer()?.warn_of(&unknown))), exists: None, since: None, stores_pem: false, equivalents: None }
         }
     )*};
 }
@@ -225,6 +227,24 @@ impl<E: Sync + 'static> Endpoint<E> {
     #[must_use]
     pub fn sudo(self) -> Self {
         self.who(Who::Sudo)
+    }
+
+    /// Declares that Vault lacks this endpoint, and which of Vault's `operations` have its effect: see [`equivalent`](crate::equivalent).
+    ///
+    /// `shared` is the start of the pattern that a rule for Vault's paths can have too: `issue` for `issuers`, because of `issue/{role}`.
+    /// A rule names the endpoint if it spells out the next character.
+    ///
+    /// In the path of an operation, `{name}` is a path parameter, or as the last segment a field. A final `+` is every entry of the
+    /// folder. `?name` at the end is a flag that the request to Vault would set.
+    #[must_use]
+    pub fn guarded_like(
+        mut self,
+        shared: &'static str,
+        operations: &[(Operation, &'static str)],
+    ) -> Self {
+        let operations = operations.to_vec();
+        self.equivalents = Some(Equivalents { shared, operations });
+        self
     }
 
     /// Instead of anywhere. A write on the leader counts as one [with effects](Endpoint::with_effects), unless it is declared
@@ -634,6 +654,29 @@ impl<E: Sync + 'static> Endpoints<E> {
     /// What there is to know about an endpoint.
     pub fn row(&self, operation: Operation, path: &str) -> Result<&Row, Failure> {
         Ok(&self.find(operation, path)?.0.row)
+    }
+
+    /// The rows that declare [equivalents in Vault](Endpoint::guarded_like).
+    pub fn equivalents(&self) -> impl Iterator<Item = (&Row, &Equivalents)> {
+        let all = self.all.iter();
+        all.filter_map(|endpoint| Some((&endpoint.row, endpoint.equivalents.as_ref()?)))
+    }
+
+    /// Vault's equivalents of a request, if its row declares any. `fields` is `None` if there is only a question about the path.
+    pub fn added(
+        &self,
+        operation: Operation,
+        path: &str,
+        fields: Option<&Fields>,
+    ) -> Option<Added> {
+        let (endpoint, _) = self.find(operation, path).ok()?;
+        let equivalents = endpoint.equivalents.as_ref()?;
+        Some(
+            equivalents.resolve(&endpoint.row, path, fields, |operation, path| {
+                self.row(operation, path)
+                    .is_ok_and(|row| row.who == Who::Sudo)
+            }),
+        )
     }
 
     fn find<'t, 'p>(

@@ -127,6 +127,7 @@ const TIDY_CROSS_CLUSTER: &[Unsupported] = &[
 
 #[rustfmt::skip]
 fn issuing_rows() -> impl IntoIterator<Item = Endpoint> {
+    use strongroom_kit::Operation::List;
     [
         list  ("roles",                                      role::list,              "Lists roles"),
         read  ("roles/{name}",                               role::show,              "Reads a role"),
@@ -144,7 +145,8 @@ fn issuing_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("revoke",                                     revocation::by_serial,   "Revokes a certificate").runs(Where::Leader),
         write ("revoke-with-key",                            revocation::with_key,    "Revokes a certificate, given its private key as proof of possession").runs(Where::Leader),
         list  ("certs",                                      certs::list,             "Lists the serial numbers of stored certificates"),
-        list  ("certs/detailed",                             certs::detailed,         "Lists stored certificates with their names, key types and validity periods"),
+        list  ("certs/detailed",                             certs::detailed,         "Lists stored certificates with their names, key types and validity periods")
+            .guarded_like("certs/", &[(List, "certs")]),
         list  ("certs/revoked",                              certs::revoked,          "Lists the serial numbers of revoked certificates"),
     ]
 }
@@ -222,6 +224,7 @@ fn public_rows() -> impl IntoIterator<Item = Endpoint> {
 
 #[rustfmt::skip]
 fn config_rows() -> impl IntoIterator<Item = Endpoint> {
+    use strongroom_kit::Operation::Read;
     [
         read  ("config/issuers",                             config::issuers,         "Reads the default issuer configuration"),
         write ("config/issuers",                             config::set_issuers,     "Sets the default issuer"),
@@ -237,9 +240,11 @@ fn config_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("config/auto-tidy",                           auto_tidy::write,        "Updates the automatic tidy configuration").gives::<Auto>()
             .also(&[("tidy_revocation_list", "tidy_revoked_certs")]).unsupported(TIDY_ENTERPRISE),
         read  ("crl/rotate",                                 revocation::rotate,      "Rebuilds the CRLs of all issuers"),
-        write ("crl/rotate",                                 revocation::rotate,      "Rebuilds the CRLs of all issuers"),
+        write ("crl/rotate",                                 revocation::rotate,      "Rebuilds the CRLs of all issuers")
+            .guarded_like("crl/", &[(Read, "crl/rotate")]),
         read  ("crl/rotate-delta",                           revocation::rotate_delta, "Has no effect, because delta CRLs are always current; exists for compatibility with Vault"),
-        write ("crl/rotate-delta",                           revocation::rotate_delta, "Has no effect, because delta CRLs are always current; exists for compatibility with Vault"),
+        write ("crl/rotate-delta",                           revocation::rotate_delta, "Has no effect, because delta CRLs are always current; exists for compatibility with Vault")
+            .guarded_like("crl/", &[(Read, "crl/rotate-delta")]),
         write ("tidy",                                       tidy::tidy,              "Deletes expired certificates, revocation entries, issuers and ACME data").runs(Where::Leader)
             .unsupported(TIDY_ENTERPRISE).unsupported(TIDY_CROSS_CLUSTER),
         write ("tidy-cancel",                                tidy::cancel,            "Cancels a tidy operation that continues in the background"),

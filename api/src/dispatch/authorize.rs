@@ -1,6 +1,6 @@
 //! Stage 3, authorize: the namespace boundary, the policies, `sudo`, and `create` or `update`.
 
-use strongroom_kit::{Operation, Request, Rights, Transaction, Who};
+use strongroom_kit::{Feature, Operation, Request, Rights, Transaction, Who};
 
 use super::{
     Mode, Replay,
@@ -61,13 +61,7 @@ pub(super) async fn authorize<'a>(
 ) -> Result<Decision<'a>, ApiError> {
     let (routed, api) = (authenticated.routed, authenticated.routed.api);
     let caller = authenticated.caller().unwrap_or_default();
-    let allowed = caller.and_then(|caller| {
-        let (standing, namespace) = (&caller.standing, routed.namespace);
-        let path = standing.path(namespace, &api.path)?;
-        standing
-            .acl
-            .allows(&path, api.operation, &api.fields, api.wrap_ttl)
-    });
+    let allowed = caller.and_then(|caller| granted(routed, caller));
     let allowed = allowed.map(|granted| secondary::rights(routed, granted));
     let rights = allowed.unwrap_or_default();
     let exists = match (routed.target, caller) {
@@ -116,6 +110,47 @@ pub(super) async fn authorize<'a>(
             error,
         }),
     })
+}
+
+/// The caller's capabilities on the path, if its policies allow the operation with these parameters.
+fn granted(routed: &Routed<'_>, caller: &Caller) -> Option<Rights> {
+    let (api, acl) = (routed.api, &caller.standing.acl);
+    let path = caller.standing.path(routed.namespace, &api.path)?;
+    let rights = acl.allows(&path, api.operation, &api.fields, api.wrap_ttl)?;
+    let Some(target) = routed.target.filter(|_| !acl.is_root()) else {
+        return Some(rights);
+    };
+    let added = target
+        .table
+        .added(api.operation, target.inside, Some(&api.fields));
+    if let Some(added) = added
+        && !acl.allows_equivalents(&path, api.operation, &added, (&api.fields, api.wrap_ttl))
+    {
+        return None;
+    }
+    with_sudo_setting(routed, target, rights)
+}
+
+/// Applies `strict_sudo` to the requests that version 0.2.0 allowed without `sudo`. `None`: the request is denied.
+fn with_sudo_setting(routed: &Routed<'_>, target: Target<'_>, rights: Rights) -> Option<Rights> {
+    let is_strict = || {
+        let by_default = routed.core.storage().feature_level() >= Feature::StrictSudo.level();
+        routed.node.strict_sudo().unwrap_or(by_default)
+    };
+    // Its row requires `sudo`.
+    let merges = target.inside == "entity/merge" && target.table.name() == "identity";
+    if merges && !is_strict() {
+        return Some(rights.and(Rights::SUDO));
+    }
+    // Its row does not, because it also tunes secrets engines.
+    let tunes_auth_method = matches!(target.table, Table::System(_))
+        && routed.api.operation == Operation::Write
+        && target.inside.starts_with("mounts/auth/")
+        && target.inside.ends_with("/tune");
+    if tunes_auth_method && !rights.has(Rights::SUDO) && is_strict() {
+        return None;
+    }
+    Some(rights)
 }
 
 fn target<'a>(routed: &Routed<'a>) -> Result<Target<'a>, ApiError> {

@@ -67,6 +67,10 @@ pub trait Node: Send + Sync + 'static {
     fn schedule_timeline(&self) -> Option<String> {
         None
     }
+    /// The setting `strict_sudo`; `None` leaves it to the feature level.
+    fn strict_sudo(&self) -> Option<bool> {
+        None
+    }
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.
     fn storage_damage(&self) -> Option<String> {
         None

@@ -1,6 +1,6 @@
 //! All tables of endpoints together: what documentation is made of, and what tests go through.
 
-use strongroom_kit::{Endpoints, Row};
+use strongroom_kit::{Endpoints, Row, equivalent::Equivalents};
 
 use crate::{state::engines, sys};
 
@@ -50,4 +50,19 @@ pub fn parts() -> Vec<Part> {
         parts.push(Part::of(format!("{kind}/"), enabled, table));
     }
     parts
+}
+
+/// The equivalents in Vault that a row of [`parts`] declares.
+#[must_use]
+pub fn equivalents(row: &Row) -> Option<&'static Equivalents> {
+    let methods = strongroom_methods::kinds();
+    let others = methods
+        .filter_map(strongroom_methods::table)
+        .chain(strongroom_engines::table("identity", None))
+        .chain(engines::kinds().into_iter().map(|(_, table)| table));
+    sys::TABLE
+        .equivalents()
+        .chain(sys::token::TABLE.equivalents())
+        .chain(others.flat_map(Endpoints::equivalents))
+        .find_map(|(own, equivalents)| std::ptr::eq(own, row).then_some(equivalents))
 }

@@ -1,6 +1,6 @@
 //! Maps a mount to the table of endpoints that serves it.
 
-use strongroom_kit::{Endpoints, Operation, Row};
+use strongroom_kit::{Endpoints, Fields, Operation, Row, equivalent::Added};
 
 use super::Sys;
 use crate::{message::error::ApiError, state::mounts::Mount};
@@ -31,6 +31,19 @@ impl Table {
         match self {
             Self::System(table) => table.row(operation, path),
             Self::Engine(table) => table.row(operation, path),
+        }
+    }
+
+    /// See [`Endpoints::added`].
+    pub(crate) fn added(
+        self,
+        operation: Operation,
+        path: &str,
+        fields: Option<&Fields>,
+    ) -> Option<Added> {
+        match self {
+            Self::System(table) => table.added(operation, path, fields),
+            Self::Engine(table) => table.added(operation, path, fields),
         }
     }
 

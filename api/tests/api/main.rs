@@ -9,6 +9,7 @@
     reason = "a test may stop at the first surprise"
 )]
 
+mod added_endpoints;
 mod audit;
 mod backup;
 mod bulk;

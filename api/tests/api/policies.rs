@@ -1,6 +1,7 @@
 //! Policies and handlers must read a request the same way.
 
 use serde_json::{Value, json};
+use strongroom_api::ports::Node as _;
 
 use crate::support::lab::{Lab, token_in};
 
@@ -100,4 +101,58 @@ async fn a_listing_is_explained_as_it_is_decided() {
     let question = json!({ "paths": ["kv"], "operation": "list", "token": token });
     let explained = lab.set("sys/capabilities/explain", question).await;
     assert_eq!(explained["data"]["paths"]["kv"]["allowed"], true);
+}
+
+#[tokio::test]
+async fn merging_entities_requires_sudo_from_feature_level_3() {
+    let lab = Lab::new(1).await;
+    let core = lab.nodes[0].core().unwrap();
+    for (level, capabilities, status) in [
+        (2, r#""update""#, 204),
+        (2, r#""read""#, 403),
+        (3, r#""update""#, 403),
+        (3, r#""update", "sudo""#, 204),
+    ] {
+        core.storage().raise_feature_level(level);
+        let policy = format!(r#"path "identity/entity/*" {{ capabilities = [{capabilities}] }}"#);
+        let token = token_with(&lab, "", &policy).await;
+        let from = lab.set("identity/entity", json!({})).await;
+        let to = lab.set("identity/entity", json!({})).await;
+        let ids =
+            json!({ "from_entity_ids": [from["data"]["id"]], "to_entity_id": to["data"]["id"] });
+        let response = lab.ask(0, "POST identity/entity/merge", &token, ids).await;
+        assert_eq!(response.code(), status, "level {level}: {capabilities}");
+    }
+}
+
+#[tokio::test]
+async fn tuning_an_auth_method_as_a_mount_requires_sudo_from_feature_level_3() {
+    let lab = Lab::new(1).await;
+    lab.set("sys/auth/corp/a", json!({ "type": "approle" }))
+        .await;
+    let core = lab.nodes[0].core().unwrap();
+    for (level, sudo, request, is_allowed) in [
+        (2, "", "POST sys/mounts/auth/corp/a/tune", true),
+        (3, "", "POST sys/mounts/auth/corp/a/tune", false),
+        (3, "", "GET sys/mounts/auth/corp/a/tune", true),
+        (3, "", "POST sys/mounts/kv/tune", true),
+        (3, r#", "sudo""#, "POST sys/mounts/auth/corp/a/tune", true),
+    ] {
+        core.storage().raise_feature_level(level);
+        let policy =
+            format!(r#"path "sys/mounts/*" {{ capabilities = ["read", "update"{sudo}] }}"#);
+        let token = token_with(&lab, "", &policy).await;
+        let body = json!({ "description": "tuned" });
+        let response = lab.ask(0, request, &token, body).await;
+        assert_eq!(
+            response.status.is_success(),
+            is_allowed,
+            "level {level}: {request}"
+        );
+        assert_eq!(
+            response.code() == 403,
+            !is_allowed,
+            "level {level}: {request}"
+        );
+    }
 }

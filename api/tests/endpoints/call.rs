@@ -68,6 +68,16 @@ pub(crate) fn fill(pattern: &str, value: impl Fn(&str) -> String) -> String {
     parts.collect::<String>().trim_end_matches('/').to_owned()
 }
 
+pub(crate) fn method(operation: Operation) -> &'static str {
+    match operation {
+        Operation::Read => "GET",
+        Operation::List => "LIST",
+        Operation::Write => "POST",
+        Operation::Patch => "PATCH",
+        Operation::Delete => "DELETE",
+    }
+}
+
 /// Whether the server may connect to what the field names.
 fn is_address(name: &str) -> bool {
     let ends = ["url", "uri", "endpoint", "addr", "_host"];
@@ -76,13 +86,7 @@ fn is_address(name: &str) -> bool {
 
 impl Endpoint {
     pub(crate) fn method(&self) -> &'static str {
-        match self.row.operation {
-            Operation::Read => "GET",
-            Operation::List => "LIST",
-            Operation::Write => "POST",
-            Operation::Patch => "PATCH",
-            Operation::Delete => "DELETE",
-        }
+        method(self.row.operation)
     }
 
     /// A request that is meant to succeed, with the root token unless the fixture names another.

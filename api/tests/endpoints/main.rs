@@ -2,6 +2,7 @@
 //!
 //! | Module | Shows |
 //! |---|---|
+//! | `added` | an endpoint that Vault lacks is guarded like its equivalents in Vault, or gives no power |
 //! | `audited` | a request leaves a request and a response record, unless docs/operations/audit.md exempts its path |
 //! | `fields` | every request field of Vault and OpenBao is implemented, or declared as unsupported |
 //! | `pages` | every list takes `limit` and `after` |
@@ -21,6 +22,7 @@
     reason = "a test may stop at the first surprise"
 )]
 
+mod added;
 mod audited;
 mod call;
 mod fields;

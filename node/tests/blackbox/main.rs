@@ -61,6 +61,7 @@ mod snapshot;
 mod snapshots;
 mod starting;
 mod strangers;
+mod strict_sudo;
 mod tutorial;
 mod upgrade;
 mod values;

@@ -87,7 +87,7 @@ fn entity_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("entity/name/{*name}",    entities::change,       "Creates or updates an entity by name").changes_rights().unsupported(&[SCIM]).gives::<entities::Made>(),
         delete("entity/name/{*name}",    entities::remove_named, "Deletes an entity and its aliases by name").changes_rights().with_effects(),
         write ("entity/batch-delete",    entities::remove_many,  "Deletes several entities by ID").changes_rights().with_effects(),
-        write ("entity/merge",           merge::merge,           "Merges entities into another entity").changes_rights().gives::<()>(),
+        write ("entity/merge",           merge::merge,           "Merges entities into another entity").sudo().changes_rights().gives::<()>(),
         write ("lookup/entity",          lookup::entity,         "Looks up an entity by ID, name or alias"),
     ]
 }

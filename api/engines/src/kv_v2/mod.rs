@@ -48,6 +48,7 @@ const NO_SCAN: &str = "listings are not recursive; list each folder";
 
 #[rustfmt::skip]
 pub(crate) fn endpoints() -> Endpoints {
+    use strongroom_kit::Operation::{List, Read};
     Endpoints::new("kv", "Stores versioned key/value secrets (KV version 2)", [
         read  ("config",                    config::show,       "Reads the configuration that applies to all secrets in the mount"),
         write ("config",                    config::change,     "Updates the configuration that applies to all secrets in the mount"),
@@ -64,7 +65,8 @@ pub(crate) fn endpoints() -> Endpoints {
         write ("metadata/{*path}",          metadata::change,   "Creates or updates the metadata of a secret; `custom_metadata` is replaced").creates_unless(exists).unsupported(LIST_FIELDS),
         patch ("metadata/{*path}",          metadata::change,   "Updates the metadata of an existing secret; `custom_metadata` is merged").unsupported(LIST_FIELDS),
         delete("metadata/{*path}",          metadata::remove,   "Permanently deletes a secret with its metadata and all versions"),
-        list  ("detailed-metadata/{*path}", metadata::detailed, "Lists the secrets under a path with their metadata").unsupported(&[Unsupported::ignored("scan", NO_SCAN)]),
+        list  ("detailed-metadata/{*path}", metadata::detailed, "Lists the secrets under a path with their metadata").unsupported(&[Unsupported::ignored("scan", NO_SCAN)])
+            .guarded_like("de", &[(List, "metadata/{path}"), (Read, "metadata/{path}/+")]),
         read  ("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),
         list  ("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),
         write ("{*path}",                   nowhere,            "Returns 404 with a warning that the path is not valid for KV version 2").unlisted(),

@@ -38,18 +38,27 @@ pub(super) fn endpoints() -> Endpoints {
 
 #[rustfmt::skip]
 fn issuer_rows() -> impl IntoIterator<Item = Endpoint> {
+    use strongroom_kit::Operation::{Delete, Read, Write};
     [
         read  ("config/ca",                    issuers::show_default,    "Reads the default issuer and its public key").unsupported(READ_SNAPSHOT),
         write ("config/ca",                    issuers::make_default,    "Generates or imports the CA key of a mount that has no default issuer").unsupported(RECOVER_SNAPSHOT),
         delete("config/ca",                    issuers::remove_all,      "Permanently deletes all issuers and their keys"),
-        read  ("config/issuers",               issuers::settings,        "Reads the ID of the default issuer"),
-        write ("config/issuers",               issuers::set_default,     "Sets the default issuer"),
-        list  ("issuers",                      issuers::names,           "Lists issuers"),
-        write ("issuers/import",               issuers::make,            "Creates an issuer by generating or importing a CA key"),
-        write ("issuers/import/{issuer_name}", issuers::make,            "Creates a named issuer by generating or importing a CA key"),
-        read  ("issuer/{issuer_ref}",          issuers::show,            "Reads an issuer and its public key"),
-        write ("issuer/{issuer_ref}",          issuers::rename,          "Renames an issuer"),
-        delete("issuer/{issuer_ref}",          issuers::remove,          "Permanently deletes an issuer and its key"),
+        read  ("config/issuers",               issuers::settings,        "Reads the ID of the default issuer")
+            .guarded_like("config/", &[(Read, "config/ca")]),
+        write ("config/issuers",               issuers::set_default,     "Sets the default issuer")
+            .guarded_like("config/", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        list  ("issuers",                      issuers::names,           "Lists issuers")
+            .guarded_like("issue", &[(Read, "config/ca")]),
+        write ("issuers/import",               issuers::make,            "Creates an issuer by generating or importing a CA key")
+            .guarded_like("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        write ("issuers/import/{issuer_name}", issuers::make,            "Creates a named issuer by generating or importing a CA key")
+            .guarded_like("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        read  ("issuer/{issuer_ref}",          issuers::show,            "Reads an issuer and its public key")
+            .guarded_like("issue", &[(Read, "config/ca")]),
+        write ("issuer/{issuer_ref}",          issuers::rename,          "Renames an issuer")
+            .guarded_like("issue", &[(Delete, "config/ca"), (Write, "config/ca")]),
+        delete("issuer/{issuer_ref}",          issuers::remove,          "Permanently deletes an issuer and its key")
+            .guarded_like("issue", &[(Delete, "config/ca")]),
         read  ("issuer/{issuer_ref}/public_key", issuers::public_key,    "Returns an issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").for_anybody(),
         read  ("public_key",                   issuers::public_key,      "Returns the default issuer's public key as plain text, for `TrustedUserCAKeys` or `known_hosts`").for_anybody(),
     ]

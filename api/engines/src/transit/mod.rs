@@ -93,6 +93,7 @@ const VERIFY: &[Unsupported] = &[
 
 #[rustfmt::skip]
 fn key_rows() -> impl IntoIterator<Item = Endpoint> {
+    use strongroom_kit::Operation::{Delete, Write};
     [
         list  ("keys",                             names::<Key>,               "Lists keys"),
         read  ("keys/{name}",                      keys::show,                 "Reads the settings, versions and public keys of a key"),
@@ -101,8 +102,10 @@ fn key_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("keys/{name}/config",               keys::configure,            "Updates the settings of a key"),
         write ("keys/{name}/rotate",               keys::rotate,               "Rotates a key by generating a new version").unsupported(&[EXTERNAL_KEY]).rotates_key(),
         write ("keys/{name}/trim",                 keys::trim,                 "Permanently deletes old versions of a key"),
-        delete("keys/{name}/soft-delete",          keys::soft_delete,          "Soft-deletes a key, which disables it until it is restored"),
-        write ("keys/{name}/soft-delete-restore",  keys::restore_soft_deleted, "Restores a soft-deleted key"),
+        delete("keys/{name}/soft-delete",          keys::soft_delete,          "Soft-deletes a key, which disables it until it is restored")
+            .guarded_like("keys/{name}/s", &[(Delete, "keys/{name}"), (Write, "keys/{name}/config?deletion_allowed")]),
+        write ("keys/{name}/soft-delete-restore",  keys::restore_soft_deleted, "Restores a soft-deleted key")
+            .guarded_like("keys/{name}/s", &[(Write, "keys/{name}/config")]),
         read  ("config/keys",                      show_or_default::<Settings>, "Reads whether encryption creates missing keys"),
         write ("config/keys",                      keys::set,                  "Sets whether encryption creates missing keys"),
         read  ("export/{type}/{name}",             export::show,               "Exports the key material, public keys or certificates of a key"),
@@ -115,7 +118,8 @@ fn key_rows() -> impl IntoIterator<Item = Endpoint> {
         write ("keys/{name}/import_version",       import::import_version,     "Imports a new version of an imported key").rotates_key(),
         read  ("byok-export/{destination}/{source}",           import::byok_export, "Exports a key, wrapped for import into another server"),
         read  ("byok-export/{destination}/{source}/{version}", import::byok_export, "Exports one version of a key, wrapped for import into another server"),
-        write ("derive-key/{name}",                agreement::derive,          "Derives a symmetric key by ECDH from an ECDSA key and a peer's public key"),
+        write ("derive-key/{name}",                agreement::derive,          "Derives a symmetric key by ECDH from an ECDSA key and a peer's public key")
+            .guarded_like("de", &[(Write, "keys/{name}/import"), (Write, "keys/{name}/import_version"), (Write, "sign/{base_key_name}")]),
         write ("keys/{name}/csr",                  certificates::csr,          "Generates a CSR for a key").only_reads(),
         write ("keys/{name}/set-certificate",      certificates::set,          "Stores the certificate chain of a key version"),
         read  ("cache-config",                     show_or_default::<Cache>,   "Reads the key cache size, which has no effect; exists for compatibility with Vault"),

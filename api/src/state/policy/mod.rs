@@ -7,7 +7,7 @@
 //!   `+` or `*` comes latest; then one without `*` at its end; then fewer `+`; then the longer one.
 //! - Rules with the very same path count together: their capabilities add up, and `deny` wins over all others.
 //! - What no rule matches is denied.
-//! - Listings, and other spellings of a path, have further steps: see docs/concepts/policies.md.
+//! - Listings, other spellings of a path, and endpoints that Vault lacks have further steps: see docs/concepts/policies.md.
 //!
 //! Invariants
 //! - Nothing that a policy says is passed over in silence: what would not be enforced is refused when the policy is written.
@@ -18,6 +18,7 @@
 
 mod acl;
 mod conditions;
+mod equivalents;
 mod explain;
 mod index;
 mod pattern;

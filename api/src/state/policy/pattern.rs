@@ -2,6 +2,8 @@
 
 use std::cmp::Reverse;
 
+use strongroom_kit::equivalent::UNNAMED;
+
 use super::Subject;
 
 /// A path as it was written. What acts as a wildcard is settled before anything is put in for `{{…}}`.
@@ -218,6 +220,15 @@ impl Pattern {
 
     pub(super) fn matches(&self, path: &str) -> bool {
         self.matches_by(path, |rest, literal| rest.strip_prefix(literal))
+    }
+
+    /// The path of an entry of `folder` that it matches, if there is one. Where it has a `*`, no longer pattern matches that entry.
+    pub(super) fn entry_in(&self, folder: &str) -> Option<String> {
+        let Reverse((_, text)) = &self.text;
+        let name = text.rsplit('/').next().filter(|name| !name.is_empty())?;
+        let mut path = format!("{folder}{name}");
+        path.extend(self.glob.then_some(UNNAMED));
+        self.matches(&path).then_some(path)
     }
 
     /// Whether it matches a path that begins with its head: `rest` is what follows that.

@@ -46,6 +46,12 @@ impl<'p> RequestPath<'p> {
         Self { text, local }
     }
 
+    /// Another path in the same namespace.
+    pub(super) fn sibling<'s>(&self, text: &'s str) -> RequestPath<'s> {
+        let namespace = self.text.strip_suffix(self.local);
+        RequestPath::in_namespace(namespace.unwrap_or_default(), text)
+    }
+
     pub(super) fn text(&self) -> &'p str {
         self.text
     }

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    AtTop, Data, Endpoint, Failure, Operation, Secret, Unsupported, fields::Texts, read, write,
+    AtTop, Data, Endpoint, Failure, Operation, Secret, Unsupported, equivalent::Added,
+    fields::Texts, read, write,
 };
 
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
         rights::Standing,
         token,
     },
-    sys::{At, Sys},
+    sys::{At, Sys, Table},
 };
 
 /// Most paths in one question.
@@ -24,12 +25,14 @@ const MAX_PATHS: usize = 1000;
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::{Read, Write};
     vec![
         write("capabilities",             of_token,    "Returns a token's capabilities on the given paths").only_reads(),
         write("capabilities-accessor",    of_accessor, "Returns the capabilities on the given paths of the token with an accessor").only_reads(),
         write("capabilities-self",        own,         "Returns the calling token's capabilities on the given paths").only_reads()
             .unsupported(&[Unsupported::ignored("namespace", "paths are relative to the namespace of the request")]),
-        write("capabilities/explain",     explain,     "Explains which policy rules allow or deny an operation on the given paths").only_reads(),
+        write("capabilities/explain",     explain,     "Explains which policy rules allow or deny an operation on the given paths").only_reads()
+            .guarded_like("capabilities", &[(Write, "capabilities"), (Write, "capabilities-accessor"), (Read, "policies/acl/+")]),
         read ("internal/ui/resultant-acl", resultant,  "Returns the combined ACL rules of the calling token"),
     ]
 }
@@ -98,6 +101,13 @@ fn in_policies<T>(
     standing.path(mounts.namespace_of(&full), &full).map(ask)
 }
 
+/// Vault's equivalents of `operation` on a path of the request's namespace, if Vault lacks that endpoint.
+fn added(cx: At<'_>, mounts: &MountTable, path: &str, operation: Operation) -> Option<Added> {
+    let full = cx.engine.namespace.full(path.trim_start_matches('/'));
+    let (mount, inside) = mounts.route(&full)?;
+    Table::of(mount)?.added(operation, inside, None)
+}
+
 async fn shown(
     cx: At<'_>,
     standing: &Standing,
@@ -105,8 +115,9 @@ async fn shown(
 ) -> Result<AtTop<BTreeMap<String, Vec<&'static str>>>, Failure> {
     let mounts = cx.engine.mounts().await?;
     let at = |path: &str| {
-        let names = in_policies(cx, &mounts, standing, path, |path| {
-            standing.acl.capabilities(path)
+        let names = in_policies(cx, &mounts, standing, path, |own| {
+            let added = |operation| added(cx, &mounts, path, operation);
+            standing.acl.effective_capabilities(&own, added)
         });
         names.unwrap_or_else(|| vec!["deny"])
     };
@@ -178,23 +189,25 @@ async fn explain(cx: At<'_>, asked: AskedWhy) -> Result<Data<Explained>, Failure
             ));
         }
     };
+    let mounts = cx.engine.mounts().await?;
     if !asked.policies.is_empty() {
         let acl = on_trial(&asked.policies)?;
         let explain = |path: &String| {
-            (
-                path.clone(),
-                acl.explain(&as_requested(path, operation), operation),
-            )
+            let asked = as_requested(path, operation);
+            let added = |operation| added(cx, &mounts, &asked, operation);
+            let found = acl.explain_effective(&RequestPath::from(&asked), operation, added);
+            (path.clone(), found)
         };
         return Ok(Data(Explained {
             paths: paths.iter().map(explain).collect(),
         }));
     }
-    let (standing, mounts) = (whose(cx, &asked).await?, cx.engine.mounts().await?);
+    let standing = whose(cx, &asked).await?;
     let explain = |path: &String| {
         let asked = as_requested(path, operation);
         let found = in_policies(cx, &mounts, &standing, &asked, |path| {
-            standing.acl.explain(path, operation)
+            let added = |operation| added(cx, &mounts, &asked, operation);
+            standing.acl.explain_effective(&path, operation, added)
         });
         let out_of_reach = || Acl::default().explain(path, operation);
         (path.clone(), found.unwrap_or_else(out_of_reach))

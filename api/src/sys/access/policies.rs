@@ -18,13 +18,16 @@ use crate::{
 /// Paths are relative to `sys/`.
 #[rustfmt::skip]
 pub(crate) fn endpoints<E: Sync + 'static>() -> Vec<Endpoint<E>> {
+    use strongroom_kit::Operation::List;
     vec![
-        list  ("policies/acl/{*name}",              all,                       "Lists the ACL policies, or those under a name prefix that ends at a slash"),
+        list  ("policies/acl/{*name}",              all,                       "Lists the ACL policies, or those under a name prefix that ends at a slash")
+            .guarded_like("policies/acl/", &[(List, "policies/acl")]),
         read  ("policies/acl/{*name}",              show,                      "Reads an ACL policy"),
         write ("policies/acl/{*name}",              change,                    "Creates or updates an ACL policy").changes_rights().unsupported(UNSUPPORTED),
         delete("policies/acl/{*name}",              delete_policy,             "Deletes an ACL policy, which immediately affects all tokens that have it").changes_rights(),
         read  ("policy",                            all_old,                   "Lists the ACL policies (legacy form of `policies/acl`)"),
-        list  ("policy/{*name}",                    all_old,                   "Lists the ACL policies (legacy form of `policies/acl`)"),
+        list  ("policy/{*name}",                    all_old,                   "Lists the ACL policies (legacy form of `policies/acl`)")
+            .guarded_like("policy/", &[(List, "policy")]),
         read  ("policy/{*name}",                    show_old,                  "Reads an ACL policy (legacy form of `policies/acl`)"),
         write ("policy/{*name}",                    change,                    "Creates or updates an ACL policy (legacy form of `policies/acl`)").also(&[("rules", "policy")]).changes_rights().unsupported(UNSUPPORTED),
         delete("policy/{*name}",                    delete_policy,             "Deletes an ACL policy (legacy form of `policies/acl`)").changes_rights(),

@@ -228,14 +228,22 @@ fn encode(record: &impl Serialize) -> Result<Vec<u8>, StorageError> {
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::{Delete, List, Read, Write};
     vec![
-        reading("storage/raft/backup/config",          read,            "Reads the continuous backup configuration").sudo(),
-        writing("storage/raft/backup/config",          write,           "Starts continuous backup, or replaces its configuration").runs(Where::Leader).sudo(),
-        removal("storage/raft/backup/config",          delete,          "Stops continuous backup and keeps its files").runs(Where::Leader).sudo(),
-        reading("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs(Where::Leader),
-        listing("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo(),
-        reading("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo(),
-        removal("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs(Where::Leader).sudo(),
+        reading("storage/raft/backup/config",          read,            "Reads the continuous backup configuration").sudo()
+            .guarded_like("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
+        writing("storage/raft/backup/config",          write,           "Starts continuous backup, or replaces its configuration").runs(Where::Leader).sudo()
+            .guarded_like("storage/raft/b", &[(Write, "storage/raft/snapshot-auto/config/+"), (Read, "storage/raft/snapshot")]),
+        removal("storage/raft/backup/config",          delete,          "Stops continuous backup and keeps its files").runs(Where::Leader).sudo()
+            .guarded_like("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
+        reading("storage/raft/backup/status",          read_status,     "Returns the age, the restorable range and the last error of continuous backup").runs(Where::Leader)
+            .guarded_like("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/status/+")]),
+        listing("storage/raft/backup/location",        list_locations,  "Lists the current and former locations of continuous backup").sudo()
+            .guarded_like("storage/raft/b", &[(List, "storage/raft/snapshot-auto/config")]),
+        reading("storage/raft/backup/location/{name}", read_location,   "Reads a location of continuous backup").sudo()
+            .guarded_like("storage/raft/b", &[(Read, "storage/raft/snapshot-auto/config/+")]),
+        removal("storage/raft/backup/location/{name}", delete_location, "Forgets a former location of continuous backup and its credentials").runs(Where::Leader).sudo()
+            .guarded_like("storage/raft/b", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
     ]
 }
 

@@ -28,6 +28,7 @@ const LEAST_CONTACT: u64 = 1;
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::Write;
     use Where::Leader;
     vec![
         write("step-down",                            step_down,            "Transfers leadership to another node").runs(Leader).sudo().once(),
@@ -35,8 +36,10 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         // It gives out a Raft id that is never used twice: the joiner starts over with a new challenge.
         write("storage/raft/bootstrap/answer",        join_answer,          "Verifies a joining node's answer to its challenge, and adds the node to the cluster (used between nodes)").for_anybody().runs(Leader).once(),
         write("storage/raft/remove-peer",             remove_peer,          "Removes a node from the cluster").runs(Leader),
-        write("storage/raft/promote",                 promote,              "Promotes a non-voter to a voter").runs(Leader),
-        write("storage/raft/demote",                  demote,               "Demotes a voter to a non-voter").runs(Leader),
+        write("storage/raft/promote",                 promote,              "Promotes a non-voter to a voter").runs(Leader)
+            .guarded_like("storage/raft/", &[(Write, "storage/raft/remove-peer")]),
+        write("storage/raft/demote",                  demote,               "Demotes a voter to a non-voter").runs(Leader)
+            .guarded_like("storage/raft/", &[(Write, "storage/raft/remove-peer")]),
         read ("storage/raft/autopilot/configuration", autopilot_config,     "Reads the autopilot configuration"),
         write("storage/raft/autopilot/configuration", set_autopilot_config, "Updates the autopilot configuration; omitted fields keep their values").runs(Leader),
         read ("storage/raft/autopilot/state",         autopilot_state,      "Returns the health of the cluster and of each node, as seen by autopilot").runs(Leader),

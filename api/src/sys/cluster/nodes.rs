@@ -26,11 +26,16 @@ const TRIAL: Duration = Duration::from_secs(15);
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::Read;
     vec![
-        read("nodes", all, "Returns the health report of every node"),
-        read("nodes/{name}", one, "Returns the health report of one node"),
-        read("nodes/{name}/unseal-trial", unseal_trial, "Tests whether a node could auto-unseal if it were restarted"),
-        read("nodes/{name}/restart-check", restart_check, "Checks whether it is safe to restart or drain a node, and returns an error with the reasons if it is not"),
+        read("nodes", all, "Returns the health report of every node")
+            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
+        read("nodes/{name}", one, "Returns the health report of one node")
+            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
+        read("nodes/{name}/unseal-trial", unseal_trial, "Tests whether a node could auto-unseal if it were restarted")
+            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
+        read("nodes/{name}/restart-check", restart_check, "Checks whether it is safe to restart or drain a node, and returns an error with the reasons if it is not")
+            .guarded_like("n", &[(Read, "storage/raft/autopilot/state")]),
     ]
 }
 

@@ -15,11 +15,13 @@ const VERIFY: &str = "storage/raft/snapshot-verify";
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::Write;
     vec![
         read (SAVE,   save,    "Downloads an encrypted snapshot of all data").with_effects(),
         write(SAVE,   restore, "Restores a snapshot, which replaces all data").with_effects(),
         write(FORCE,  restore, "Restores a snapshot without verifying its sealed checksums, and without confirmation from unreachable nodes").with_effects(),
-        write(VERIFY, restore, "Runs the checks of a restore without changing anything; with `?force=true`, runs those of a forced restore").with_effects(),
+        write(VERIFY, restore, "Runs the checks of a restore without changing anything; with `?force=true`, runs those of a forced restore").with_effects()
+            .guarded_like("storage/raft/snapshot-", &[(Write, "storage/raft/snapshot")]),
     ]
 }
 

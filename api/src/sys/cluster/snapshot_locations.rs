@@ -97,10 +97,14 @@ pub async fn deleted_at(core: &Core, id: &str) -> Result<Option<u64>, StorageErr
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::{Delete, List, Read};
     vec![
-        listing("storage/raft/snapshot-auto/location",        list,   "Lists the bucket locations of current and former snapshot schedules").sudo(),
-        reading("storage/raft/snapshot-auto/location/{name}", read,   "Reads a bucket location of scheduled snapshots").sudo(),
-        removal("storage/raft/snapshot-auto/location/{name}", delete, "Forgets a former schedule's bucket location and its credentials").runs(Where::Leader).sudo(),
+        listing("storage/raft/snapshot-auto/location",        list,   "Lists the bucket locations of current and former snapshot schedules").sudo()
+            .guarded_like("storage/raft/snapshot-auto/", &[(List, "storage/raft/snapshot-auto/config")]),
+        reading("storage/raft/snapshot-auto/location/{name}", read,   "Reads a bucket location of scheduled snapshots").sudo()
+            .guarded_like("storage/raft/snapshot-auto/", &[(Read, "storage/raft/snapshot-auto/config/+")]),
+        removal("storage/raft/snapshot-auto/location/{name}", delete, "Forgets a former schedule's bucket location and its credentials").runs(Where::Leader).sudo()
+            .guarded_like("storage/raft/snapshot-auto/", &[(Delete, "storage/raft/snapshot-auto/config/+")]),
     ]
 }
 

@@ -29,13 +29,15 @@ const UNSUPPORTED: &[Unsupported] = &[
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::Write;
     vec![
         list  ("managed-keys/pkcs11",                  names::<Record>, "Lists the PKCS#11 managed keys"),
         read  ("managed-keys/pkcs11/{name}",           show,            "Reads a managed key's configuration, without the PIN").gives::<Shown>(),
         write ("managed-keys/pkcs11/{name}",           register,        "Registers an HSM key as a managed key, optionally generating it, or updates its configuration").sudo().runs(Where::Leader).unsupported(UNSUPPORTED),
         delete("managed-keys/pkcs11/{name}",           remove,          "Deletes a managed key's configuration; the key remains in the HSM").sudo(),
         write ("managed-keys/pkcs11/{name}/test/sign", test_sign,       "Tests a managed key by signing random data and verifying the signature").only_reads(),
-        write ("managed-keys/pkcs11/{name}/test/encrypt", test_encrypt, "Tests an AES managed key by encrypting and decrypting random data").only_reads(),
+        write ("managed-keys/pkcs11/{name}/test/encrypt", test_encrypt, "Tests an AES managed key by encrypting and decrypting random data").only_reads()
+            .guarded_like("managed-keys/pkcs11/{name}/test/", &[(Write, "managed-keys/pkcs11/{name}/test/sign")]),
     ]
 }
 

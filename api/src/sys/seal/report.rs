@@ -17,8 +17,10 @@ const MAX_TIME: Duration = Duration::from_secs(2);
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::Read;
     vec![
-        read("sealwrap/report", report, "Reports the layer, mechanism and key that protect the cluster's keys and each mount's values").sudo(),
+        read("sealwrap/report", report, "Reports the layer, mechanism and key that protect the cluster's keys and each mount's values").sudo()
+            .guarded_like("seal", &[(Read, "sealwrap/rewrap"), (Read, "mounts"), (Read, "auth")]),
     ]
 }
 

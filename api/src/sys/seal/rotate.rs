@@ -20,17 +20,24 @@ use crate::{
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::{Read, Write};
     use strongroom_kit::Where::Leader;
     vec![
         write("rotate",                rotate,        "Rotates the barrier encryption key; data encrypted with older keys remains readable").runs(Leader).sudo(),
-        write("rotate/keyring",        rotate,        "Rotates the barrier encryption key (alias of `rotate`)").runs(Leader).sudo(),
+        write("rotate/keyring",        rotate,        "Rotates the barrier encryption key (alias of `rotate`)").runs(Leader).sudo()
+            .guarded_like("rotate/", &[(Write, "rotate")]),
         read ("rotate/config",         config,        "Reads the automatic rotation settings of the barrier key"),
         write("rotate/config",         change_config, "Updates the automatic rotation settings of the barrier key"),
-        read ("rotate/keyring/config", config,        "Reads the automatic rotation settings of the barrier key (alias of `rotate/config`)"),
-        write("rotate/keyring/config", change_config, "Updates the automatic rotation settings of the barrier key (alias of `rotate/config`)"),
-        write("rotate/seal",           rotate_seal,   "Rotates the seal key in the HSM; older keys remain in use for decryption").runs(Leader).sudo(),
-        delete("rotate/seal",          cancel_seal,   "Cancels a seal key change whose new key is not active yet").runs(Leader).sudo(),
-        write("rotate/cluster-ca",     rotate_ca,     "Rotates the CA that authenticates nodes to each other").runs(Leader).sudo(),
+        read ("rotate/keyring/config", config,        "Reads the automatic rotation settings of the barrier key (alias of `rotate/config`)")
+            .guarded_like("rotate/", &[(Read, "rotate/config")]),
+        write("rotate/keyring/config", change_config, "Updates the automatic rotation settings of the barrier key (alias of `rotate/config`)")
+            .guarded_like("rotate/", &[(Write, "rotate/config")]),
+        write("rotate/seal",           rotate_seal,   "Rotates the seal key in the HSM; older keys remain in use for decryption").runs(Leader).sudo()
+            .guarded_like("rotate/", &[(Write, "rotate")]),
+        delete("rotate/seal",          cancel_seal,   "Cancels a seal key change whose new key is not active yet").runs(Leader).sudo()
+            .guarded_like("rotate/", &[(Write, "rotate")]),
+        write("rotate/cluster-ca",     rotate_ca,     "Rotates the CA that authenticates nodes to each other").runs(Leader).sudo()
+            .guarded_like("rotate/c", &[(Write, "rotate")]),
         read ("sealwrap/rewrap",       rewrapping,    "Returns the progress of the rewrap and the status of the seal and barrier keys").runs(Leader).sudo(),
         write("sealwrap/rewrap",       begin,         "Starts a rewrap, which re-encrypts all values that are protected by older keys").runs(Leader).sudo(),
     ]

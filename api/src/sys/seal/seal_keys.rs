@@ -14,9 +14,12 @@ const MANUAL_SNAPSHOTS: &str = "The server does not know about snapshots that we
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::{Read, Write};
     vec![
-        read("sealwrap/keys", list, "Lists the physical seal keys, and whether each may be destroyed").sudo(),
-        write("sealwrap/discard", discard, "Permanently deletes one stored value that the last rewrap could not read").runs(Where::Leader).sudo(),
+        read("sealwrap/keys", list, "Lists the physical seal keys, and whether each may be destroyed").sudo()
+            .guarded_like("seal", &[(Read, "sealwrap/rewrap")]),
+        write("sealwrap/discard", discard, "Permanently deletes one stored value that the last rewrap could not read").runs(Where::Leader).sudo()
+            .guarded_like("sealwrap/", &[(Write, "sealwrap/rewrap")]),
     ]
 }
 

@@ -10,9 +10,11 @@ use crate::{
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::Write;
     vec![
         read ("sealwrap/config", show,   "Reads the cluster's default seal wrap mode"),
-        write("sealwrap/config", change, "Sets the cluster's default seal wrap mode; the mounts that follow it are converted in the background").runs(Where::Leader).sudo(),
+        write("sealwrap/config", change, "Sets the cluster's default seal wrap mode; the mounts that follow it are converted in the background").runs(Where::Leader).sudo()
+            .guarded_like("sealwrap/", &[(Write, "sealwrap/rewrap")]),
     ]
 }
 

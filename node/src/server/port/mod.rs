@@ -265,6 +265,10 @@ impl Node for NodePort {
         Some(crate::server::unsealed::auto::timeline(&running))
     }
 
+    fn strict_sudo(&self) -> Option<bool> {
+        self.0.config.strict_sudo
+    }
+
     fn storage_damage(&self) -> Option<String> {
         Some(self.0.running()?.raft.damage()?.to_string())
     }

@@ -42,12 +42,17 @@ pub(super) const PATHS: &[&str] = &[
 // A share that was found to be wrong would be the first of the next set: not to be carried out again.
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
+    use strongroom_kit::Operation::{Delete, Read, Write};
     use Where::Leader;
     let all = vec![
-        read  ("generate-root-token/attempt", shown,      "Returns the progress of the current root token generation"),
-        write ("generate-root-token/attempt", begin,      "Starts a root token generation").once(),
-        delete("generate-root-token/attempt", cancel,     "Cancels the current root token generation"),
-        write ("generate-root-token/update",  add,        "Submits a recovery or unseal key share; the last required share returns the encoded root token").once(),
+        read  ("generate-root-token/attempt", shown,      "Returns the progress of the current root token generation")
+            .guarded_like("generate-root", &[(Read, "generate-root/attempt")]),
+        write ("generate-root-token/attempt", begin,      "Starts a root token generation").once()
+            .guarded_like("generate-root", &[(Write, "generate-root/attempt")]),
+        delete("generate-root-token/attempt", cancel,     "Cancels the current root token generation")
+            .guarded_like("generate-root", &[(Delete, "generate-root/attempt")]),
+        write ("generate-root-token/update",  add,        "Submits a recovery or unseal key share; the last required share returns the encoded root token").once()
+            .guarded_like("generate-root", &[(Write, "generate-root/update")]),
         read  ("generate-root/attempt",       shown_old,  "Returns the progress of the current root token generation"),
         write ("generate-root/attempt",       begin_old,  "Starts a root token generation").once(),
         delete("generate-root/attempt",       cancel,     "Cancels the current root token generation"),

@@ -43,6 +43,8 @@ const ATTEMPTS: usize = 8;
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
     use Where::Leader;
+    use strongroom_kit::Operation::{self, Delete, Read, Write};
+    let guarded = |(endpoint, equivalent): (Endpoint<Sys>, (Operation, &'static str))| endpoint.guarded_like("rotate/", &[equivalent]);
     let of = |[init, update, verify]: [&'static str; 3]| {
         let all = [
             read  (init,   shown,         "Returns the progress of the current rekey").gives::<Shown>(),
@@ -61,15 +63,21 @@ pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
         delete(path, forget_backup, "Deletes the backup of the PGP-encrypted key shares"),
     ];
     let mut all = Vec::new();
-    all.extend(of(["rotate/recovery/init",    "rotate/recovery/update",    "rotate/recovery/verify"]));
-    all.extend(of(["rotate/root/init",        "rotate/root/update",        "rotate/root/verify"]));
-    all.extend(of(["rekey-recovery-key/init", "rekey-recovery-key/update", "rekey-recovery-key/verify"]));
-    all.extend(of(["rekey/init",              "rekey/update",              "rekey/verify"]));
-    all.extend(backup("rotate/recovery/backup"));
-    all.extend(backup("rotate/root/backup"));
-    all.extend(backup("rekey/recovery-key-backup"));
-    all.extend(backup("rekey/backup"));
-    all.push(write("rotate/root", rotate_root_key, "Rotates the root key, without requiring key shares").runs(Leader).sudo());
+    // OpenBao's paths, and Vault's.
+    for (added, vaults @ [init, update, verify]) in [
+        (["rotate/recovery/init", "rotate/recovery/update", "rotate/recovery/verify"], ["rekey-recovery-key/init", "rekey-recovery-key/update", "rekey-recovery-key/verify"]),
+        (["rotate/root/init",     "rotate/root/update",     "rotate/root/verify"],     ["rekey/init",              "rekey/update",              "rekey/verify"]),
+    ] {
+        let equivalents = [(Read, init), (Write, init), (Delete, init), (Write, update), (Read, verify), (Write, verify), (Delete, verify)];
+        all.extend(of(added).into_iter().zip(equivalents).map(guarded));
+        all.extend(of(vaults));
+    }
+    for (added, vaults) in [("rotate/recovery/backup", "rekey/recovery-key-backup"), ("rotate/root/backup", "rekey/backup")] {
+        all.extend(backup(added).into_iter().zip([(Read, vaults), (Delete, vaults)]).map(guarded));
+        all.extend(backup(vaults));
+    }
+    all.push(write("rotate/root", rotate_root_key, "Rotates the root key, without requiring key shares").runs(Leader).sudo()
+        .guarded_like("rotate/", &[(Write, "rotate"), (Write, "rekey/init")]));
     all
 }
 
