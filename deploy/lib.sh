@@ -176,6 +176,20 @@ ensure_promtool() {
   rm -rf "$work"
 }
 
+# nginx, unpacked for the same reason.
+ensure_nginx() {
+  local work libraries
+  command -v nginx >/dev/null && return
+  work=$(mktemp -d)
+  ensure_package_lists
+  (cd "$work" && apt-get download -q nginx >&2 && dpkg-deb -x nginx_*.deb .) || die 'the Debian package nginx could not be fetched'
+  mapfile -t libraries < <(dpkg-deb -f "$work"/nginx_*.deb Depends | grep -oE '\blib[^ ,]+')
+  ensure_packages "${libraries[@]}"
+  mkdir -p "$STRONGROOM_TOOLS/bin"
+  mv "$work/usr/sbin/nginx" "$STRONGROOM_TOOLS/bin/"
+  rm -rf "$work"
+}
+
 # OpenSSH's server, unpacked for the same reason.
 ensure_sshd() {
   local work libraries

@@ -36,6 +36,7 @@ pub mod logs;
 pub mod machine;
 pub mod nemesis;
 pub mod network;
+pub mod nginx;
 pub mod openloop;
 pub mod operator;
 pub mod process;

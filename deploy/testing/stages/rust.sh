@@ -30,6 +30,7 @@ run_build() { deploy/cargo build --locked --workspace --all-targets; }
 
 prepare_tests() {
   ensure_packages "${RUN_PACKAGES[@]}" gnupg openssh-client postgresql mariadb-server redis-server
+  ensure_nginx
   need_venv
   need_compiler
   need_nextest

@@ -1,4 +1,4 @@
-//! Clients behind HAProxy while the leader dies, and while it leaves in order.
+//! Clients behind a load balancer while the leader dies, and while it leaves in order.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use strongroom_jepsen_tests::{
     Client, Cluster,
     haproxy::Haproxy,
     nemesis::{Fault, Nemesis},
+    nginx::Nginx,
     verdict,
     workload::Load,
 };
@@ -72,4 +73,31 @@ fn behind_haproxy() {
         verdict::assert_linearizable(&history.ops);
     }
     assert!(haproxy.runs());
+}
+
+#[test]
+fn behind_nginx() {
+    let mut cluster = Cluster::initialized(3, BINARY);
+    cluster.mount_kv("kv", false);
+    let nginx = Nginx::start(&cluster);
+    let load = Load::start(
+        vec![nginx.client(); 4],
+        (0..10).map(|n| format!("kv/register-{n}")).collect(),
+        Duration::from_millis(10),
+    );
+    load.wait_writes(30);
+    let leader = cluster.leader();
+    assert!(cluster.terminate(leader).success());
+    load.wait_writes(30);
+    cluster.start_node(leader);
+    cluster.wait_all();
+    load.wait_writes(30);
+    let mut finished = load.stop();
+    finished.look_at_everything(&[nginx.client(), cluster.client(leader)]);
+    let history = finished.history;
+    let lost = (history.counts.failed, history.counts.unknown);
+    assert_eq!(lost, (0, 0), "{:?}", history.complaints);
+    verdict::assert_linearizable(&history.ops);
+    // nginx's idle connections did not hold up the shutdown.
+    assert!(!cluster.log_text(leader).contains("shutdown timeout"));
 }
