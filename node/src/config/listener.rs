@@ -11,7 +11,7 @@ use ipnet::IpNet;
 use strongroom_api::{ForwardedFor, SharesSuffice};
 
 use super::{
-    ClientAuth, Listener, ListenerTls, Proxies, TlsVersion, UnixListener,
+    ClientAuth, HttpTimeouts, Listener, ListenerTls, Proxies, TlsVersion, UnixListener,
     addresses::{bind_address, expanded},
     known, pem,
     report::{Origin, Report},
@@ -37,24 +37,26 @@ settings! {
     TLS_MIN_VERSION: TlsVersion = Setting::new("tls_min_version", TlsVersion::Tls12);
     /// Maximum TLS version: `tls12` or `tls13`
     TLS_MAX_VERSION: TlsVersion = Setting::new("tls_max_version", TlsVersion::Tls13);
-    /// PEM file with the CA certificates to verify client certificates with
+    /// PEM file with the CA certificates for `tls_require_and_verify_client_cert` or `tls_verify_client_cert_if_given`. It has no effect without one of them
     TLS_CLIENT_CA_FILE = Setting::described("tls_client_ca_file", "none");
     /// Reject connections without a valid client certificate
     TLS_REQUIRE_AND_VERIFY_CLIENT_CERT: bool = Setting::new("tls_require_and_verify_client_cert", false);
+    /// Reject connections with an invalid client certificate, but accept those without one
+    TLS_VERIFY_CLIENT_CERT_IF_GIVEN: bool = Setting::new("tls_verify_client_cert_if_given", false);
     /// Do not request client certificates. By default they are requested but optional, for the [cert auth method](../auth/cert.md)
     TLS_DISABLE_CLIENT_CERTS: bool = Setting::new("tls_disable_client_certs", false);
     /// Maximum size of a request body, in bytes; a negative value removes the limit
     MAX_REQUEST_SIZE: usize = Setting::new("max_request_size", 32 << 20);
     /// Request timeout, including any wait for a leader
     MAX_REQUEST_DURATION: Duration = Setting::new("max_request_duration", Duration::from_secs(90));
-    /// Timeout for reading the request headers
+    /// Timeout for reading a request's headers, from their first byte. A new connection must begin to send within the same time
     HTTP_READ_HEADER_TIMEOUT: Duration = Setting::new("http_read_header_timeout", Duration::from_secs(10));
-    /// Ignored with a warning; use `max_request_duration` and `http_read_header_timeout`
+    /// Timeout for reading a request's body, from the end of its headers. Snapshots are exempt
     HTTP_READ_TIMEOUT = Setting::described("http_read_timeout", "none");
-    /// Ignored with a warning; use `max_request_duration`
+    /// Time from a request's headers after which it is aborted without a response. Snapshots and `sys/monitor` are exempt. Prefer `max_request_duration`, which returns an error
     HTTP_WRITE_TIMEOUT = Setting::described("http_write_timeout", "none");
-    /// Ignored with a warning
-    HTTP_IDLE_TIMEOUT = Setting::described("http_idle_timeout", "none");
+    /// Time after which a connection without requests is closed. Keep it above the [load balancer's](../operations/load-balancing.md#idle-connections)
+    HTTP_IDLE_TIMEOUT: Duration = Setting::new("http_idle_timeout", Duration::from_secs(300));
     /// Require a valid token, in addition to the key shares, to [generate a root token](../operations/recovery-keys.md)
     DISABLE_UNAUTHED_GENERATE_ROOT_ENDPOINTS =
         Setting::described("disable_unauthed_generate_root_endpoints", "`false` on a loopback address, else `true`");
@@ -160,6 +162,7 @@ fn check_unix(top: &Section, block: Labelled, report: &mut Report) -> UnixListen
         TLS_CERT_FILE.key,
         TLS_KEY_FILE.key,
         TLS_CLIENT_CA_FILE.key,
+        TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key,
         TLS_MIN_VERSION.key,
         TLS_MAX_VERSION.key,
     ] {
@@ -214,24 +217,15 @@ fn http(
 ) -> Listener {
     let max_request_size = request_size(&mut section, report);
     let json_limits = super::json_limits::take(&mut section, report);
-    let mut time = |setting: Setting<Duration>| {
-        section
-            .take_duration(setting, report)
-            .map(|found| found.value)
-            .filter(|duration| !duration.is_zero())
-            .unwrap_or(setting.default)
+    let max_request_duration =
+        timeout(&mut section, MAX_REQUEST_DURATION, report).unwrap_or(MAX_REQUEST_DURATION.default);
+    let timeouts = HttpTimeouts {
+        read_header: timeout(&mut section, HTTP_READ_HEADER_TIMEOUT, report)
+            .unwrap_or(HTTP_READ_HEADER_TIMEOUT.default),
+        idle: timeout(&mut section, HTTP_IDLE_TIMEOUT, report).unwrap_or(HTTP_IDLE_TIMEOUT.default),
+        read: timeout(&mut section, HTTP_READ_TIMEOUT, report),
+        write: timeout(&mut section, HTTP_WRITE_TIMEOUT, report),
     };
-    let max_request_duration = time(MAX_REQUEST_DURATION);
-    let http_read_header_timeout = time(HTTP_READ_HEADER_TIMEOUT);
-    for setting in [HTTP_READ_TIMEOUT, HTTP_WRITE_TIMEOUT, HTTP_IDLE_TIMEOUT] {
-        if let Some(found) = section.take_duration(setting, report) {
-            let what = "has no effect: set max_request_duration and http_read_header_timeout";
-            report.warn(
-                &found.at,
-                format!("{}: {} {what}", section.title, setting.key),
-            );
-        }
-    }
     let forwarded_for = forwarded_for(&mut section, report);
     let proxies = proxies(&mut section, report);
     let metrics = super::telemetry::listener(&mut section, report);
@@ -255,7 +249,7 @@ fn http(
         max_request_size,
         json_limits,
         max_request_duration,
-        http_read_header_timeout,
+        timeouts,
         metrics,
         hides_replication_status: hides_replication_status.unwrap_or_default(),
         shares_suffice: SharesSuffice {
@@ -265,6 +259,16 @@ fn http(
         forwarded_for,
         proxies,
     }
+}
+
+/// As in Vault, zero is the same as no value.
+fn timeout(
+    section: &mut Section,
+    setting: Setting<impl Copy>,
+    report: &mut Report,
+) -> Option<Duration> {
+    let found = section.take_duration(setting, report)?;
+    (!found.value.is_zero()).then_some(found.value)
 }
 
 /// A setting that may be absent, or there and wrong (and reported).
@@ -553,16 +557,22 @@ fn version(
 
 fn client_auth(section: &mut Section, tls_disabled: bool, report: &mut Report) -> ClientAuth {
     let required = section.take_flag(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT, report);
+    let if_given = section.take_bool(TLS_VERIFY_CLIENT_CERT_IF_GIVEN, report);
     let off = section.take_flag(TLS_DISABLE_CLIENT_CERTS, report);
     let ca = file(section, TLS_CLIENT_CA_FILE, report);
     if tls_disabled {
         return ClientAuth::Off;
     }
-    if required && off {
+    let verifying = if required {
+        Some(TLS_REQUIRE_AND_VERIFY_CLIENT_CERT.key)
+    } else {
+        (if_given == Some(true)).then_some(TLS_VERIFY_CLIENT_CERT_IF_GIVEN.key)
+    };
+    if off && let Some(key) = verifying {
         report.problem(
             &section.at,
             format!(
-                "{}: tls_require_and_verify_client_cert and tls_disable_client_certs are mutually exclusive",
+                "{}: {key} and tls_disable_client_certs are mutually exclusive",
                 section.title
             ),
         );
@@ -573,20 +583,22 @@ fn client_auth(section: &mut Section, tls_disabled: bool, report: &mut Report) -
     {
         report.problem(&ca.at, format!("{}: {problem}", section.title));
     }
-    match ca {
-        Some(ca) if required => ClientAuth::Required { ca_file: ca.value },
-        None if required => {
-            report.problem(
-                &section.at,
-                format!(
-                    "{}: tls_require_and_verify_client_cert needs tls_client_ca_file",
-                    section.title
-                ),
-            );
+    match (ca, verifying) {
+        (Some(ca), Some(_)) if required => ClientAuth::Required { ca_file: ca.value },
+        (Some(ca), Some(_)) => ClientAuth::Optional { ca_file: ca.value },
+        (None, Some(key)) => {
+            let what = format!("{}: {key} needs tls_client_ca_file", section.title);
+            report.problem(&section.at, what);
             ClientAuth::Off
         }
-        Some(ca) if !off => ClientAuth::Optional { ca_file: ca.value },
-        None if !off => ClientAuth::Asked,
-        Some(_) | None => ClientAuth::Off,
+        (_, None) if off => ClientAuth::Off,
+        (Some(ca), None) if if_given.is_none() => {
+            // Version 0.2.0 verified certificates here, which may have kept some roles of the cert auth method off this listener.
+            let what = "tls_client_ca_file alone has no effect; to reject certificates of other CAs, set \
+                        tls_verify_client_cert_if_given or tls_require_and_verify_client_cert";
+            report.warn(&ca.at, format!("{}: {what}", section.title));
+            ClientAuth::Asked
+        }
+        (_, None) => ClientAuth::Asked,
     }
 }

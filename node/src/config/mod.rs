@@ -189,8 +189,8 @@ pub(crate) struct Listener {
     pub(crate) json_limits: strongroom_api::JsonLimits,
     /// Longest a request may take.
     pub(crate) max_request_duration: Duration,
-    /// For the request's headers.
-    pub(crate) http_read_header_timeout: Duration,
+    /// The `http_*_timeout` settings.
+    pub(crate) timeouts: HttpTimeouts,
     /// Who may read `sys/metrics` here.
     pub(crate) metrics: MetricsAccess,
     /// `disable_replication_status_endpoints`.
@@ -201,6 +201,19 @@ pub(crate) struct Listener {
     pub(crate) forwarded_for: ForwardedFor,
     /// Whose PROXY protocol is believed; `None`: nobody speaks it here.
     pub(crate) proxies: Option<Proxies>,
+}
+
+/// How long a listener waits for a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct HttpTimeouts {
+    /// For a request's headers.
+    pub(crate) read_header: Duration,
+    /// For the next request, or for the client to read more of a response.
+    pub(crate) idle: Duration,
+    /// From a request's headers to the end of its body.
+    pub(crate) read: Option<Duration>,
+    /// From a request's headers to its response.
+    pub(crate) write: Option<Duration>,
 }
 
 /// Load balancers that say at the start of a connection for whom they make it.

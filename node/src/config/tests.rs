@@ -373,7 +373,13 @@ pid_file = "/run/x.pid"
     }
     assert_eq!(first.max_request_size, None);
     assert_eq!(first.max_request_duration, Duration::from_secs(120));
-    assert_eq!(first.http_read_header_timeout, Duration::from_secs(10));
+    let timeouts = HttpTimeouts {
+        read_header: Duration::from_secs(10),
+        idle: Duration::from_secs(300),
+        read: Some(Duration::from_secs(45)),
+        write: None,
+    };
+    assert_eq!(first.timeouts, timeouts);
     assert!(second.tls.is_none());
     assert_eq!(config.cluster_listeners().len(), 2);
     assert_eq!(config.cluster_addr, "https://vault.example:8201");
@@ -404,8 +410,7 @@ pid_file = "/run/x.pid"
     let LeaseLimits { default, longest } = config.lease_limits;
     assert_eq!((default, longest), (3600, 7200));
     let odd: Vec<_> = warnings.iter().map(|w| w.what.as_str()).collect();
-    let is_odd = |what: &&str| what.contains("http_read_timeout has no effect");
-    assert!(odd.iter().any(is_odd), "{odd:?}");
+    assert!(!odd.iter().any(|what| what.contains("http_")), "{odd:?}");
 }
 
 #[test]

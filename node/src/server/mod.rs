@@ -147,7 +147,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         let settings = listener_settings(&shared.config, listener, &shared.limits);
         clients.spawn(listen::serve(
             socket,
-            listener.http_read_header_timeout,
+            listener.timeouts,
             listener.proxies.clone(),
             tls,
             Service::for_clients(node, settings),
@@ -165,7 +165,7 @@ async fn serve(config: Arc<Config>, development: Option<Development<'_>>) -> Res
         let settings = listener_settings(&shared.config, &listener.http, &shared.limits);
         clients.spawn(listen::serve(
             socket,
-            listener.http.http_read_header_timeout,
+            listener.http.timeouts,
             listener.http.proxies.clone(),
             None,
             Service::for_clients(node, settings),

@@ -15,6 +15,7 @@ mod autopilot;
 mod bad_input;
 mod cloud_seals;
 mod configuration;
+mod connections;
 mod continuous_backup;
 mod crash;
 mod cut_off;

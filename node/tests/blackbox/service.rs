@@ -116,10 +116,12 @@ fn version_1_and_self_signed_certificates() {
     openssl("x509 -req -in v1.csr -CA ca.pem -CAkey ca.key -set_serial 1 -out v1.pem");
     let ca = r#"tls_client_ca_file = "ca.pem""#;
     let required = format!("{ca} tls_require_and_verify_client_cert = true");
+    let if_given = format!("{ca} tls_verify_client_cert_if_given = true");
     // Whether it admits: no certificate, version 1, the CA's own, another self-signed one.
     let cases = [
         ("", [true, true, true, true]),
-        (ca, [true, true, true, false]),
+        (ca, [true, true, true, true]),
+        (&if_given, [true, true, true, false]),
         (&required, [false, true, true, false]),
     ]
     .map(|(settings, admits)| (machine::free_port(), settings, admits));
@@ -143,5 +145,7 @@ fn version_1_and_self_signed_certificates() {
         });
         assert_eq!(admitted, admits, "{settings}");
     }
+    let log = fs::read_to_string(dir.join("stderr")).unwrap();
+    assert!(log.contains("tls_client_ca_file alone has no effect"));
     assert!(server.terminate(TIMEOUT).success());
 }

@@ -6,51 +6,42 @@
 //! - Certificates are read again on demand; a pair that does not load leaves the old one in use.
 
 use std::{
-    convert::Infallible,
     io,
     io::IoSlice,
     net::IpAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
-use hyper::{
-    rt::{Sleep, Timer},
-    service::service_fn,
-};
-use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
-    server::{
-        conn::auto,
-        graceful::{GracefulShutdown, Watcher},
-    },
-};
+use rustix::process::{Resource, getrlimit};
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
     version::{TLS12, TLS13},
 };
-use strongroom_api::{
-    Certificates, Connection, Service,
-    alarm::{Alarm, Alarms},
-    places::Places,
-};
+use strongroom_api::{Certificates, Connection, Service, places::Places};
 use strongroom_kit::tls::ClientVerifier;
 use strongroom_raft::ReadAhead;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
+    sync::watch,
+    time::Instant,
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    config::{ClientAuth, ListenerTls, Proxies, TlsVersion, pem},
-    server::net::proxy,
+    config::{ClientAuth, HttpTimeouts, ListenerTls, Proxies, TlsVersion, pem},
+    server::net::{
+        activity::Protocol,
+        connection::{self, Accepted, Http},
+        proxy,
+    },
 };
 
 /// Open connections per listener. See [`Places`] for who gets them.
@@ -140,12 +131,10 @@ impl Accept for TcpListener {
     }
 }
 
-/// Serves `service` on `listener` until `stop`, then lets open requests end (the caller bounds the wait).
-///
-/// A client has `head_timeout` to send a request's head.
+/// Serves `service` on `listener` until `stop`, then closes idle connections and lets open requests end (the caller bounds the wait).
 pub(crate) async fn serve(
     listener: impl Accept,
-    head_timeout: Duration,
+    timeouts: HttpTimeouts,
     proxies: Option<Proxies>,
     tls: Option<Arc<ServerConfig>>,
     service: Service,
@@ -154,7 +143,12 @@ pub(crate) async fn serve(
     let acceptor = tls.map(TlsAcceptor::from);
     let proxies = Arc::new(proxies);
     let places = Places::new(MAX_CONNECTIONS, "connections");
-    let graceful = GracefulShutdown::new();
+    let http = Arc::new(Http {
+        service,
+        timeouts,
+        connections: watch::Sender::new(()),
+        crowded_above,
+    });
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => break,
@@ -163,25 +157,24 @@ pub(crate) async fn serve(
         let Some((stream, from)) = accepted else {
             continue;
         };
-        let (acceptor, service, watcher) = (acceptor.clone(), service.clone(), graceful.watcher());
-        let stop = stop.clone();
+        let (at, shutdown) = (Instant::now(), http.connections.subscribe());
+        let (acceptor, http, stop) = (acceptor.clone(), Arc::clone(&http), stop.clone());
         let (places, proxies) = (places.clone(), Arc::clone(&proxies));
         tokio::spawn(async move {
             let Some((stream, client)) = identify(stream, from, &proxies, &places).await else {
                 return;
             };
-            let serving = Box::pin(async {
+            let mut accepted = Accepted {
+                client: client.clone(),
+                at,
+                shutdown,
+            };
+            let serving = Box::pin(async move {
                 match handshake(stream, acceptor).await {
-                    Some(Either::Plain(stream)) => {
-                        if let Some(stream) = first_bytes(stream, head_timeout, &stop).await {
-                            connection(stream, head_timeout, service, &client, watcher).await;
-                        }
-                    }
+                    Some(Either::Plain(stream)) => speak(stream, accepted, http, &stop).await,
                     Some(Either::Tls(stream)) => {
-                        let client = client.clone().showing(shown(&stream));
-                        if let Some(stream) = first_bytes(*stream, head_timeout, &stop).await {
-                            connection(stream, head_timeout, service, &client, watcher).await;
-                        }
+                        accepted.client = accepted.client.showing(shown(&stream));
+                        speak(*stream, accepted, http, &stop).await;
                     }
                     None => {}
                 }
@@ -192,7 +185,32 @@ pub(crate) async fn serve(
         });
     }
     drop(listener);
-    graceful.shutdown().await;
+    http.connections.send_replace(());
+    http.connections.closed().await;
+}
+
+/// Half of the connections that a listener can have. A connection that has shown a valid token is never evicted, so beyond this number
+/// idle ones must not keep their slots and descriptors for `http_idle_timeout`.
+fn crowded_above() -> usize {
+    let descriptors = getrlimit(Resource::Nofile).current;
+    let descriptors = descriptors.and_then(|limit| usize::try_from(limit).ok());
+    MAX_CONNECTIONS.min(descriptors.unwrap_or(usize::MAX)) / 2
+}
+
+/// Serves the version of HTTP that the client begins with.
+async fn speak<S>(stream: S, accepted: Accepted, http: Arc<Http>, stop: &CancellationToken)
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let Some(stream) = first_bytes(stream, http.timeouts.read_header, stop).await else {
+        return;
+    };
+    let protocol = if stream.head == PREFACE {
+        Protocol::Http2
+    } else {
+        Protocol::Http1
+    };
+    Box::pin(connection::serve(stream, protocol, accepted, http)).await;
 }
 
 /// Who connects, and a place for it; `None`: it is closed.
@@ -226,7 +244,7 @@ async fn identify<S: AsyncRead + Unpin>(
 /// What an HTTP/2 client sends first. Source: RFC 9113, section 3.4.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// The stream once it is clear which version of HTTP is spoken on it; hyper's own time-out starts only then, so a client that
+/// The stream once it is clear which version of HTTP is spoken on it; the connection's timeouts start only then, so a client that
 /// says nothing, or stops within the preface, would hold its place for ever. A silent one is also let go at `stop`.
 async fn first_bytes<S>(
     mut stream: S,
@@ -328,71 +346,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Begun<S> {
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
-
-/// Serves HTTP/1.1 or HTTP/2 on one connection until it ends.
-async fn connection<S>(
-    stream: S,
-    head_timeout: Duration,
-    service: Service,
-    client: &Connection,
-    watcher: Watcher,
-) where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let mut http = auto::Builder::new(TokioExecutor::new());
-    http.http1()
-        .timer(HeadTimer::default())
-        .header_read_timeout(head_timeout);
-    http.http2()
-        .timer(TokioTimer::new())
-        .keep_alive_interval(Some(Duration::from_secs(60)))
-        .max_concurrent_streams(256);
-    let own = Arc::new((service, client.clone()));
-    let service = service_fn(move |request| {
-        let own = Arc::clone(&own);
-        async move {
-            let (service, client) = &*own;
-            let answer = service.answer(request, client).await;
-            // Requests become ready in groups, after a read index or a commit. All of a group are answered before any is sent: each
-            // stage finds its code in the processor's caches, and a peer on this machine is woken less often.
-            tokio::task::yield_now().await;
-            Ok::<_, Infallible>(answer)
-        }
-    });
-    let serving = http
-        .serve_connection(TokioIo::new(stream), service)
-        .into_owned();
-    if let Err(error) = watcher.watch(serving).await {
-        tracing::debug!(%error, "a client connection closed");
-    }
-}
-
-/// Times the heads of a connection's requests: hyper sets a timer for every one.
-#[derive(Default)]
-struct HeadTimer(Alarms);
-
-/// hyper's name for what ends a wait.
-struct HeadSleep(Alarm);
-
-impl Timer for HeadTimer {
-    fn sleep(&self, duration: Duration) -> Pin<Box<dyn Sleep>> {
-        self.sleep_until(Instant::now() + duration)
-    }
-
-    fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-        Box::pin(HeadSleep(self.0.at(deadline)))
-    }
-}
-
-impl Future for HeadSleep {
-    type Output = ();
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        Pin::new(&mut self.0).poll(context)
-    }
-}
-
-impl Sleep for HeadSleep {}
 
 /// The certificates that a client has shown.
 fn shown<S>(stream: &tokio_rustls::server::TlsStream<S>) -> Certificates {

@@ -1,0 +1,123 @@
+//! A client's byte stream, shared between hyper and the request that watches for the client's departure.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
+};
+
+use tokio::io::{AsyncBufRead as _, AsyncRead, AsyncWrite, BufReader, ReadBuf};
+
+use super::activity::Activity;
+
+/// Reports its reads and writes to an [`Activity`]. Clones are the same stream.
+pub(super) struct ClientStream<S> {
+    /// The buffer holds the one byte that [`ClientStream::poll_end`] may read ahead.
+    stream: Arc<Mutex<BufReader<S>>>,
+    activity: Arc<Activity>,
+}
+
+/// How a client has stopped sending.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    /// It has closed the connection, or only its sending side: TCP does not tell them apart.
+    Eof,
+    /// The connection is broken.
+    Reset,
+}
+
+impl<S> Clone for ClientStream<S> {
+    fn clone(&self) -> Self {
+        Self {
+            stream: Arc::clone(&self.stream),
+            activity: Arc::clone(&self.activity),
+        }
+    }
+}
+
+impl<S> ClientStream<S> {
+    fn lock(&self) -> MutexGuard<'_, BufReader<S>> {
+        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn note_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.activity.on_write();
+        }
+        written
+    }
+}
+
+impl<S: AsyncRead + Unpin> ClientStream<S> {
+    pub(super) fn new(stream: S, activity: Arc<Activity>) -> Self {
+        Self {
+            stream: Arc::new(Mutex::new(BufReader::with_capacity(1, stream))),
+            activity,
+        }
+    }
+
+    /// Ready once everything that the client will send has been read. Only for the task that reads the stream, whose waker it replaces.
+    pub(super) fn poll_end(&self, context: &mut Context<'_>) -> Poll<End> {
+        let mut stream = self.lock();
+        match Pin::new(&mut *stream).poll_fill_buf(context) {
+            Poll::Ready(Ok([])) => Poll::Ready(End::Eof),
+            // TLS without `close_notify`.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Poll::Ready(End::Eof)
+            }
+            Poll::Ready(Err(_)) => Poll::Ready(End::Reset),
+            Poll::Ready(Ok(_)) | Poll::Pending => Poll::Pending,
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut *self.lock()).poll_read(context, into);
+        if read.is_ready() {
+            self.activity.on_read();
+        }
+        read
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut *self.lock()).poll_write(context, bytes);
+        self.note_write(written)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut *self.lock()).poll_write_vectored(context, bytes);
+        self.note_write(written)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.lock().is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut *self.lock()).poll_flush(context);
+        if flushed.is_ready() {
+            self.activity.on_flush();
+        }
+        flushed
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.lock()).poll_shutdown(context)
+    }
+}
