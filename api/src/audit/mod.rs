@@ -6,6 +6,7 @@
 //! Invariants
 //! - If devices are enabled, nothing is changed and no answer leaves before one of them has the record, on the node that answers.
 //! - A device that blocks or fails does not keep the others from their records.
+//! - A device that has failed counts as working again only when it has taken a record.
 //! - Every line of a device on a node holds the hash of the one before it.
 //! - A secret is written as its HMAC under a salt that each device has of its own, the same on all nodes.
 
@@ -55,6 +56,8 @@ pub use self::{
 
 /// How long a request waits for a device to take its record.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// How long [`Audit::retest`] waits for a device.
+const RETEST_WAIT: Duration = Duration::from_secs(1);
 /// A longer record, bytes, is not kept in memory while its request is carried out.
 const MAX_KEPT: usize = 16 << 10;
 /// Bytes of response data whose hashing would hold up other requests.
@@ -266,6 +269,35 @@ impl Audit {
         !self.devices.load().all.is_empty()
     }
 
+    /// Whether every device that takes any request has failed: those without a filter, or all if each has one.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        let devices = self.devices.load();
+        let all = &devices.all;
+        let has_unfiltered = all.iter().any(|device| !device.is_filtered());
+        let counts = |device: &&Arc<Running>| !has_unfiltered || !device.is_filtered();
+        !all.is_empty() && all.iter().filter(counts).all(|device| device.is_failing())
+    }
+
+    /// Writes `record` to the failing devices, whatever their filters, and waits briefly for the outcome.
+    pub(crate) async fn retest(&self, record: &Record<'_>) {
+        let devices = self.devices.load_full();
+        let mut tickets = Vec::new();
+        for device in &devices.all {
+            // The records of a device that blocks are test enough.
+            if let Some((_, writer)) = &device.work
+                && writer.is_failing()
+                && writer.is_idle()
+                && let Some(writing) = device.writing(&devices.headers)
+            {
+                let text = writing.record(record, None, None);
+                tickets.extend(writer.write(&text.bytes).await);
+            }
+        }
+        // The writers keep the outcome, also a late one.
+        let _ = timeout(RETEST_WAIT, one_of(&tickets)).await;
+    }
+
     /// Whether devices are enabled, and all of them write over the network.
     pub(crate) fn is_only_remote(&self) -> bool {
         let devices = self.devices.load();
@@ -307,11 +339,19 @@ impl Audit {
             return;
         }
         let former: Vec<_> = former.drain(..).filter_map(|it| it.upgrade()).collect();
+        let is_failing = self.is_failing();
         let running = table.devices.iter().map(|(path, stored)| {
             let same = |running: &&Arc<Running>| running.path == *path && running.stored == *stored;
             match now.all.iter().chain(&former).find(same) {
                 Some(running) => Arc::clone(running),
-                None => Arc::new(Running::start(path, stored, self.patience)),
+                None => {
+                    let running = Running::start(path, stored, self.patience);
+                    if is_failing && let Some((_, writer)) = &running.work {
+                        // It may have the same fault.
+                        writer.mark_failing();
+                    }
+                    Arc::new(running)
+                }
             }
         });
         let devices = Devices {
@@ -491,6 +531,16 @@ impl Running {
             hasher: hash::Hasher::new(stored.salt.reveal()),
             callers: Callers::default(),
         }
+    }
+
+    fn is_filtered(&self) -> bool {
+        let work = self.work.as_ref();
+        work.is_some_and(|(settings, _)| settings.filter.is_some())
+    }
+
+    fn is_failing(&self) -> bool {
+        let work = self.work.as_ref();
+        work.is_none_or(|(_, writer)| writer.is_failing())
     }
 
     fn writing<'d>(&'d self, headers: &'d BTreeMap<String, Header>) -> Option<Writing<'d>> {

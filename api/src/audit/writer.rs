@@ -10,7 +10,10 @@
 use std::{
     collections::VecDeque,
     io, mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     thread::{self, Thread},
     time::{Duration, Instant},
 };
@@ -44,6 +47,8 @@ struct Shared {
     queue: Mutex<Queue>,
     /// Told when a batch has left the queue.
     room: Notify,
+    /// See [`Writer::is_failing`].
+    is_failing: AtomicBool,
 }
 
 #[derive(Default)]
@@ -112,6 +117,21 @@ impl Writer {
         })
     }
 
+    /// Whether it took no record of its last batch in time, or could not be reopened since. Only a written record ends that.
+    pub(super) fn is_failing(&self) -> bool {
+        self.shared.is_failing.load(Ordering::Relaxed)
+    }
+
+    /// Has it count as failing until it has taken a record.
+    pub(super) fn mark_failing(&self) {
+        self.shared.is_failing.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether no record is queued or being written.
+    pub(super) fn is_idle(&self) -> bool {
+        self.shared.queue().held == 0
+    }
+
     /// Puts a record into the queue; `None`: there is no room.
     pub(super) async fn write(&self, record: &[u8]) -> Option<Ticket> {
         let ticket = match self.try_write(record) {
@@ -132,8 +152,7 @@ impl Writer {
             if let Some(last) = queue.waiting.back().filter(|last| last.reopens) {
                 Arc::clone(&last.written)
             } else {
-                let mut batch = self.batch(Buffer::default());
-                batch.reopens = true;
+                let batch = self.batch(Buffer::default(), true);
                 let done = Arc::clone(&batch.written);
                 queue.waiting.push_back(batch);
                 done
@@ -174,7 +193,7 @@ impl Writer {
             !last.reopens && last.text.len() < BATCH && last.began.elapsed() < self.patience / SHORT
         };
         if !queue.waiting.back().is_some_and(takes_more) {
-            let batch = self.batch(mem::take(&mut queue.spare));
+            let batch = self.batch(mem::take(&mut queue.spare), false);
             queue.waiting.push_back(batch);
         }
         let batch = queue.waiting.back_mut()?;
@@ -186,17 +205,18 @@ impl Writer {
     }
 
     /// An empty batch, with its task. To be queued under the lock that is held now: the thread is woken once.
-    fn batch(&self, text: Buffer) -> Batch {
+    fn batch(&self, text: Buffer, reopens: bool) -> Batch {
         let (done, outcome) = oneshot::channel();
         let batch = Batch {
             began: Instant::now(),
             text,
             lengths: Vec::with_capacity(64),
-            reopens: false,
+            reopens,
             done,
             written: Arc::default(),
         };
         let (thread, written) = (self.thread.clone(), Arc::clone(&batch.written));
+        let shared = Arc::clone(&self.shared);
         let until = batch.began + self.patience;
         tokio::spawn(async move {
             // Other requests that are ready add their records first.
@@ -206,6 +226,9 @@ impl Writer {
                 Ok(Ok(count)) => count,
                 Ok(Err(_)) | Err(_) => 0,
             };
+            if !reopens {
+                shared.is_failing.store(count == 0, Ordering::Relaxed);
+            }
             // Nobody else sets it.
             let _ = written.set(count);
         });
@@ -240,7 +263,11 @@ impl Work {
         while let Some(batch) = self.take() {
             let written = if batch.reopens {
                 let result = self.sink.reopen();
-                self.tell(result);
+                // That a file opens does not show that it takes records.
+                if result.is_err() {
+                    self.shared.is_failing.store(true, Ordering::Relaxed);
+                    self.tell(result);
+                }
                 0
             } else {
                 self.write(&batch)

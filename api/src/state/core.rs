@@ -115,6 +115,24 @@ impl Core {
         &self.audit
     }
 
+    /// Finds out whether this node can audit again, without a client's request: applies changes to the list of devices, and writes a test
+    /// record to those that fail. [`Audit::is_failing`] has the result.
+    pub async fn retest_audit(&self, time_ms: u64) {
+        match self.mounts.current(&self.storage).await {
+            Ok(mounts) => self.audit.follow(mounts.audit.0, &mounts.audit.1),
+            Err(error) => tracing::debug!(%error, "reading the list of audit devices failed"),
+        }
+        let id = RequestId::random().to_string();
+        let record = Record {
+            time_ms,
+            id: &id,
+            operation: "update",
+            path: "sys/audit/test",
+            ..Record::default()
+        };
+        self.audit.retest(&record).await;
+    }
+
     /// Has this node's audit devices write down, as a request to `path`, what happened at `time_ms` while the node was sealed.
     ///
     /// # Errors

@@ -11,6 +11,7 @@
 )]
 
 mod at_rest;
+mod audit_health;
 mod autopilot;
 mod bad_input;
 mod cloud_seals;

@@ -414,6 +414,8 @@ struct Codes {
     /// The status code for the leader.
     #[schemars(extend("default" = "200"))]
     activecode: String,
+    /// The status code for a node on which no audit device works. Defaults to `sealedcode`.
+    auditunhealthycode: String,
     /// The status code for a node whose storage is damaged. Defaults to `sealedcode`.
     damagedcode: String,
     /// The status code for every healthy node of a DR secondary.
@@ -464,6 +466,7 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     let uninitialized = code(&wanted.uninitcode, 501)?;
     let sealed = code(&wanted.sealedcode, 503)?;
     let damaged = code(&wanted.damagedcode, sealed)?;
+    let audit_unhealthy = code(&wanted.auditunhealthycode, sealed)?;
     let standby_code = code(&wanted.standbycode, 429)?;
     let active = code(&wanted.activecode, 200)?;
     let removed = code(&wanted.removedcode, 530)?;
@@ -489,6 +492,8 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     let is_cut_off = status.initialized && !status.sealed && !node.has_leader();
     let awaits_promotion = !status.sealed && !is_cut_off && node.awaits_promotion().await;
     let is_damaged = node.storage_damage().is_some();
+    let is_audit_failing =
+        !status.sealed && node.core().is_some_and(|core| core.audit().is_failing());
     let code = match (status.initialized, status.sealed) {
         (false, _) => uninitialized,
         (true, _) if status.removed_from_cluster => removed,
@@ -503,6 +508,8 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
         (true, false) => match could_not_unseal {
             Some(code) => code,
             None if dr_mode == Some(DrMode::Secondary) => dr_secondary,
+            // Not on a DR secondary: it gets no clients anyway, and its operators must reach it to learn what blocks a promotion.
+            None if is_audit_failing => audit_unhealthy,
             None if standby && !standby_ok => standby_code,
             None => active,
         },
@@ -543,6 +550,9 @@ async fn health(cx: At<'_>, wanted: Codes) -> Result<Answer, Failure> {
     }
     if has_failed_proof {
         body.insert("seal_proof_failed".to_owned(), true.into());
+    }
+    if is_audit_failing {
+        body.insert("audit_failing".to_owned(), true.into());
     }
     if awaits_promotion {
         body.insert("awaiting_promotion".to_owned(), true.into());

@@ -39,9 +39,9 @@ use crate::{
         rotation::{cluster_ca, key_report::BriefSurveys, seal_key},
         shared::{Running, Shared},
         unsealed::{
-            auto, autopilot, backup, feature_level, log_hold::LogHold, measure, readiness,
-            readiness::Readiness, restore, retained::Retained, save, seal_failover, serving, sweep,
-            unseal_trial,
+            audit_failover, auto, autopilot, backup, feature_level, log_hold::LogHold, measure,
+            readiness, readiness::Readiness, restore, retained::Retained, save, seal_failover,
+            serving, sweep, unseal_trial,
         },
     },
 };
@@ -172,6 +172,8 @@ pub(crate) async fn start(
     running.spawn_critical("continuous backup", stop, backups);
     let replicate = replication::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("DR replication", stop, replicate);
+    let audit = audit_failover::run(Arc::clone(&running));
+    running.spawn_critical("audit failover", stop, audit);
     let trials = unseal_trial::run(Arc::clone(shared), Arc::clone(&running));
     running.spawn_critical("unseal checks", stop, trials);
     let failover = seal_failover::run(Arc::clone(shared), Arc::clone(&running));

@@ -1,5 +1,6 @@
 //! What a node does while its keys are open.
 
+pub(crate) mod audit_failover;
 pub(crate) mod auto;
 mod auto_bucket;
 mod auto_files;
