@@ -14,7 +14,7 @@ pub trait Api: Send + Sync + 'static {
     async fn ask(&self, asked: Asked<'_>) -> Said;
     /// As [`Api::ask`], for an answer that is a file.
     async fn download(&self, asked: Asked<'_>) -> Result<Response, Said>;
-    /// A key that all nodes of the cluster make of `salt`, for cookies and nothing else; `None` while this node is sealed.
+    /// A key that all nodes of the cluster make of `salt`, for cookies and the state of forms only; `None` while this node is sealed.
     fn cookie_key(&self, salt: &[u8; 16]) -> Option<Zeroizing<[u8; 32]>>;
     /// The cluster's clock, milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;

@@ -1,5 +1,6 @@
 //! What every page gets from a browser's request: its parameters, its namespace and its user.
 
+pub(crate) mod baseline;
 pub(crate) mod existence;
 pub(crate) mod form;
 pub(crate) mod frame;

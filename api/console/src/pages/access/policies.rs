@@ -9,12 +9,12 @@ use serde_json::{Map, json};
 
 use super::explain::{self, Whose};
 use crate::{
-    client::api::Said,
     layout::{
         page::{self, Area, Mood},
         text::{encoded, with_query},
     },
     request::{
+        baseline::{self, Baseline, Edit, Refusal},
         existence::{self, Existence},
         form::Form,
         outcome::Outcome,
@@ -65,6 +65,24 @@ fn address(name: &str) -> String {
     format!("/ui/access/policies/{}", encoded(name))
 }
 
+/// The contents of the editor.
+struct Draft<'a> {
+    text: &'a str,
+    is_new: bool,
+    /// The inputs that detect a concurrent change.
+    baseline: Markup,
+}
+
+impl<'a> Draft<'a> {
+    fn of(form: &'a Pairs) -> Self {
+        Self {
+            text: form.get("policy"),
+            is_new: form.has("new"),
+            baseline: baseline::carry(form),
+        }
+    }
+}
+
 /// A policy, or the beginning of one.
 pub(crate) async fn show(user: User, Path(name): Path<String>, Query(query): Query) -> Outcome {
     let said = user.get(&format!("sys/policies/acl/{name}")).await;
@@ -85,18 +103,23 @@ pub(crate) async fn show(user: User, Path(name): Path<String>, Query(query): Que
         )
     });
     let line = query.get("line").parse().ok();
-    shown(&user, &name, &text, is_new, &query, line, notice).await
+    let draft = Draft {
+        text: &text,
+        is_new,
+        baseline: baseline::record(&user, [("policy", &text)]),
+    };
+    shown(&user, &name, &draft, &query, line, notice).await
 }
 
 async fn shown(
     user: &User,
     name: &str,
-    text: &str,
-    is_new: bool,
+    draft: &Draft<'_>,
     given: &Pairs,
     line: Option<usize>,
     notice: Option<Markup>,
 ) -> Outcome {
+    let (text, is_new) = (draft.text, draft.is_new);
     let path = given.get("path").trim();
     let answer = match path {
         "" => None,
@@ -132,6 +155,7 @@ async fn shown(
                 h2 { label for="policy" { "Policy" } }
                 (editor(text, line, is_wrong))
                 @if let Some(notice) = notice { div #checked { (notice) } }
+                (draft.baseline)
                 div.actions.after {
                     @if rights.may_write(&here) { button.button.main name="do" value="save" { "Save policy" } }
                     @if user.rights.may_write(EXPLAIN) { button.button name="do" value="check" { "Validate" } }
@@ -160,10 +184,10 @@ fn editor(text: &str, line: Option<usize>, is_wrong: bool) -> Markup {
 
 /// Saves, tries or deletes.
 pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): Form) -> Outcome {
-    let (path, text) = (format!("sys/policies/acl/{name}"), form.get("policy"));
-    let is_new = form.has("new");
+    let path = format!("sys/policies/acl/{name}");
+    let mut draft = Draft::of(&form);
     match form.get("do") {
-        "try" => return shown(&user, &name, text, is_new, &form, None, None).await,
+        "try" => return shown(&user, &name, &draft, &form, None, None).await,
         "check" => return check(&user, &name, &form).await,
         "ask" => return sure(&user, &name),
         "delete" => {
@@ -172,34 +196,51 @@ pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): For
         }
         _ => {}
     }
-    // Another user may have created it while the editor was open.
-    let found = match is_new {
-        true => existence::of(&user, &path).await,
-        false => Ok(Existence::Absent),
-    };
-    let said = match found {
-        Ok(Existence::Absent) => user.post(&path, &json!({ "policy": text })).await,
-        Ok(Existence::Present | Existence::Unknown) => Said::refused(
-            409,
-            "A policy with this name already exists. Copy your text, then reload the page to see it.",
-        ),
-        Err(said) => said,
-    };
-    if said.is_ok() {
+    let Err(Refusal { why, details }) = save(&user, &path, &form).await else {
         return Ok(Redirect::to(&with_query(&address(&name), &[("done", "")])).into_response());
-    }
-    let why = said.why();
+    };
+    draft.baseline = html! { (draft.baseline) (details) };
     let notice = page::alert(Mood::Act, &html! { b { "Not saved. " } (why) });
-    shown(
-        &user,
-        &name,
-        text,
-        is_new,
-        &form,
-        line_of(&why),
-        Some(notice),
-    )
-    .await
+    shown(&user, &name, &draft, &form, line_of(&why), Some(notice)).await
+}
+
+/// Writes the policy, unless someone else has created, changed or deleted it while the editor was open.
+async fn save(user: &User, path: &str, form: &Pairs) -> Result<(), Refusal> {
+    let text = form.get("policy");
+    if form.has("new") {
+        if existence::of(user, path).await.map_err(|said| said.why())? != Existence::Absent {
+            let why = "A policy with this name already exists. Copy your text, then reload the page to see it.";
+            return Err(why.to_owned().into());
+        }
+    } else {
+        let stored = user.get(path).await;
+        if !stored.is_ok() && stored.status != 404 {
+            return Err(stored.why().into());
+        }
+        let edit = Edit {
+            name: "policy".to_owned(),
+            label: "Policy".to_owned(),
+            typed: text.to_owned(),
+            current: stored
+                .field("policy")
+                .as_str()
+                .unwrap_or_default()
+                .to_owned(),
+            is_secret: false,
+        };
+        let baseline = Baseline::of(user, form);
+        baseline.check(user, std::slice::from_ref(&edit))?;
+        let is_same = edit.typed == edit.current.replace("\r\n", "\n");
+        if is_same && stored.is_ok() {
+            return Ok(());
+        }
+    }
+    let said = user.post(path, &json!({ "policy": text })).await;
+    if said.is_ok() {
+        Ok(())
+    } else {
+        Err(said.why().into())
+    }
 }
 
 /// Has the server parse the text, and stores nothing.
@@ -218,8 +259,7 @@ async fn check(user: &User, name: &str, form: &Pairs) -> Outcome {
     shown(
         user,
         name,
-        text,
-        form.has("new"),
+        &Draft::of(form),
         form,
         line_of(&why),
         Some(notice),

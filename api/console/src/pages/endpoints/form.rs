@@ -2,6 +2,8 @@
 //!
 //! Invariants
 //! - A form that creates does not replace an existing entry, unless the user cannot check and says so.
+//! - A form that edits sends the fields that the user changed, unless someone else has changed them too. An endpoint that resets omitted
+//!   fields also gets their current values.
 //! - A form that edits reads the entry back, and names the fields that kept their values.
 
 use axum::response::{IntoResponse as _, Redirect};
@@ -13,7 +15,8 @@ use super::{
     input::{self, Names, PARAMETER, label},
     purpose::{self, Purpose},
     response,
-    spec::{Field, Operation, Path, Spec},
+    spec::{Field, Kind, Operation, Path, Spec},
+    stored::{self, Stored},
 };
 use crate::{
     client::{
@@ -24,7 +27,13 @@ use crate::{
         page::{self, Mood},
         text::with_query,
     },
-    request::{existence::Existence, outcome::Outcome, pairs::Pairs, user::User},
+    request::{
+        baseline::{self, Baseline, Edit, Refusal},
+        existence::Existence,
+        outcome::Outcome,
+        pairs::Pairs,
+        user::User,
+    },
 };
 
 /// Marks a form that was rendered while its entry did not exist.
@@ -33,8 +42,6 @@ const NEW: &str = "new";
 const OVERWRITE: (&str, &str) = ("overwrite", "Overwrite the entry if it exists");
 const UNKNOWN_POLICIES: (&str, &str) = ("unknown-policies", "Use policies that do not exist yet");
 const CLEAR_SECRETS: (&str, &str) = ("clear-secrets", "Save without the stored secret");
-/// Where a database connection reads back some of its fields, with passwords redacted.
-const DETAILS: &str = "connection_details";
 /// Of a long form, these come first and in this order; the others are folded away.
 #[rustfmt::skip]
 const USUAL: [&str; 32] = [
@@ -91,13 +98,30 @@ pub(super) struct Rejection {
     why: Markup,
     /// Name and label of the checkbox that overrides the check.
     checkbox: Option<(&'static str, &'static str)>,
+    /// Goes inside the form.
+    details: Markup,
 }
 
 impl Rejection {
     fn new(why: &str) -> Self {
+        Self::with(page::words(why), None)
+    }
+
+    fn with(why: Markup, checkbox: Option<(&'static str, &'static str)>) -> Self {
         Self {
-            why: page::words(why),
+            why,
+            checkbox,
+            details: html! {},
+        }
+    }
+}
+
+impl From<Refusal> for Rejection {
+    fn from(refusal: Refusal) -> Self {
+        Self {
+            why: html! { (refusal.why) },
             checkbox: None,
+            details: refusal.details,
         }
     }
 }
@@ -119,14 +143,14 @@ pub(super) async fn show(
     let purpose = |is_new| Purpose::of(place, path, operation.method, asks, is_new);
     let mut stored = None;
     if purpose(false) == Purpose::Edit && rejection.is_none() {
-        let said = user.get(&source(path, &place.path())).await;
+        let read = Stored::read(user, path, &source(path, &place.path())).await;
         // An empty form would replace what could not be read.
-        if said.is_trouble() {
-            return Err(user.refused(&said));
+        if read.said.is_trouble() {
+            return Err(user.refused(&read.said));
         }
-        stored = Some(said);
+        stored = Some(read);
     }
-    let status = stored.as_ref().map(|said| said.status);
+    let status = stored.as_ref().map(|stored| stored.said.status);
     // This endpoint only creates. Another one changes the settings.
     if let (Some(200 | 403), Some(suffix)) = (status, spec.editor(path)) {
         let editor = super::address(&format!("{}{suffix}", place.path()));
@@ -135,7 +159,7 @@ pub(super) async fn show(
     // Only what the user has typed comes back: a link could hide a value among the folded fields.
     let nothing = Pairs::default();
     let typed = if rejection.is_some() { given } else { &nothing };
-    let is_new = matches!(status, Some(400 | 404)) || typed.has(NEW);
+    let is_new = stored.as_ref().is_some_and(Stored::is_absent) || typed.has(NEW);
     let purpose = purpose(is_new);
     let action = match operation.method {
         Method::Delete => "delete",
@@ -159,7 +183,17 @@ pub(super) async fn show(
         ),
         false => (place.above(), place.last()),
     };
-    let values = stored.as_ref().map(values_of).unwrap_or_default();
+    let loaded = match &stored {
+        Some(stored) => {
+            let fields = operation.fields.iter();
+            baseline::record(
+                user,
+                fields.map(|field| (field.name.as_str(), stored.text(field))),
+            )
+        }
+        None => baseline::carry(typed),
+    };
+    let values = stored.map(|stored| stored.values).unwrap_or_default();
     let input = |field: &Field| input::field(field, values.get(&field.name), typed, &names);
     let offered = rejection.as_ref().and_then(|rejection| rejection.checkbox);
     let content = html! {
@@ -173,6 +207,8 @@ pub(super) async fn show(
         form.narrow-form method="post" action=(place.address()) {
             @for name in ["at", "below"] { @if given.has(name) { input type="hidden" name=(name) value=(given.get(name)); } }
             @if is_new { input type="hidden" name=(NEW); }
+            (loaded)
+            @if let Some(rejection) = &rejection { (rejection.details) }
             @for checkbox @ (name, text) in [OVERWRITE, UNKNOWN_POLICIES, CLEAR_SECRETS] {
                 @if offered == Some(checkbox) || typed.has(name) {
                     div.field { label.tick { input type="checkbox" name=(name) checked[typed.has(name)]; span { (text) } } }
@@ -215,15 +251,6 @@ fn fields<'o>(
         .partition(|field| field.needed || operation.fields.len() <= 8 || rank(field).is_some());
     first.sort_by_key(|field| rank(field).unwrap_or(USUAL.len()));
     (first, more)
-}
-
-/// The stored values in a response, by field.
-fn values_of(said: &Said) -> Map<String, Value> {
-    let details = said.field(DETAILS).as_object();
-    let values = details.into_iter().chain(said.data()).flatten();
-    values
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect()
 }
 
 /// Where the values that are written to `target` can be read.
@@ -300,9 +327,23 @@ pub(super) async fn send(user: &User, place: &Place, spec: &Spec, given: &Pairs)
 impl Submission<'_> {
     /// Sends the request. Returns the response, and the labels of the edited fields that kept their values.
     async fn execute(&self, method: Method) -> Result<(Said, Vec<String>), Rejection> {
-        let before = self.stored().await;
+        let stored = self.stored().await;
+        let fields = match &stored {
+            Some(stored) => self.edited(stored)?,
+            None => self.operation.fields.iter().collect(),
+        };
+        if fields.is_empty() && stored.is_some() {
+            let status = 204;
+            return Ok((
+                Said {
+                    status,
+                    ..Said::default()
+                },
+                Vec::new(),
+            ));
+        }
         let body = match method {
-            Method::Post => Some(self.checked_body(&before).await?),
+            Method::Post => Some(self.checked_body(&fields, stored.as_ref()).await?),
             Method::Get | Method::List | Method::Patch | Method::Delete => None,
         };
         let token = Some(self.user.session.token.as_str());
@@ -311,55 +352,91 @@ impl Submission<'_> {
         if !said.is_ok() {
             return Err(Rejection::new(&said.why()));
         }
-        let after = self.stored().await;
-        let unchanged = self.operation.fields.iter().filter(|field| {
-            let is_sent = body
-                .as_ref()
-                .is_some_and(|body| body.get(&field.name).is_some());
-            let old = before.get(&field.name);
-            is_sent
-                && old.is_some()
-                && old == after.get(&field.name)
-                && self.is_edited(field, &before)
+        let (Some(before), Some(after)) = (stored, self.stored().await) else {
+            return Ok((said, Vec::new()));
+        };
+        let unchanged = fields.iter().filter(|field| {
+            let typed = input::typed(field, self.given);
+            before.values.get(&field.name).is_some_and(|old| {
+                after.values.get(&field.name) == Some(old)
+                    && !field.kind.is_same(&field.kind.text(old), &typed)
+            })
         });
         Ok((said, unchanged.map(|field| label(&field.name)).collect()))
     }
 
-    /// The values of the entry that is edited; empty if they cannot be read.
-    async fn stored(&self) -> Map<String, Value> {
+    /// The entry that is edited; `None` if the form does not edit, or its entry is still to be created.
+    async fn stored(&self) -> Option<Stored> {
         if self.purpose != Purpose::Edit {
-            return Map::new();
+            return None;
         }
-        values_of(&self.user.get(&source(self.path, &self.target)).await)
+        let stored = Stored::read(self.user, self.path, &source(self.path, &self.target)).await;
+        (!stored.is_absent() || !self.given.has(NEW)).then_some(stored)
     }
 
-    fn is_edited(&self, field: &Field, before: &Map<String, Value>) -> bool {
-        let typed = input::typed(field, self.given);
-        let old = before.get(&field.name).map(|old| field.kind.text(old));
-        old.is_none_or(|old| !field.kind.is_same(&old, &typed))
-    }
-
-    async fn checked_body(&self, before: &Map<String, Value>) -> Result<Value, Rejection> {
-        let (fields, given) = (&self.operation.fields, self.given);
-        let mut body = input::body(self.operation, given).map_err(|why| Rejection::new(&why))?;
-        // A mount's settings read back as their effective values, and a connection's URL redacted. Neither must be written back.
-        let is_tune = self.path.pattern.ends_with("/tune");
-        let details = before.get(DETAILS).unwrap_or(&Value::Null);
-        for field in fields {
-            if (is_tune || details.get(&field.name).is_some()) && !self.is_edited(field, before) {
-                body.remove(&field.name);
+    /// The fields that the user has changed. Fails if writing them could undo another write.
+    fn edited(&self, stored: &Stored) -> Result<Vec<&Field>, Rejection> {
+        let (said, given) = (&stored.said, self.given);
+        if stored.is_absent() {
+            return Err(Rejection::new(baseline::DELETED));
+        }
+        // Only a form that was loaded without the stored values can be saved without them.
+        if said.is_trouble() || (!said.is_ok() && given.has(input::HAD)) {
+            let why = format!("The current values cannot be read. {}", said.why());
+            return Err(Rejection::new(&why));
+        }
+        if given.has(NEW) {
+            return Err(Rejection::new(
+                "This entry already exists: it was created after the form was opened. Open the form again to edit it.",
+            ));
+        }
+        let baseline = Baseline::of(self.user, given);
+        let (first, more) = fields(self.place, self.path, self.operation, self.purpose);
+        let (mut edited, mut edits) = (Vec::new(), Vec::new());
+        for field in first.into_iter().chain(more) {
+            let edit = Edit {
+                name: field.name.clone(),
+                label: label(&field.name),
+                typed: field.canonical(&input::typed(field, given)),
+                current: stored.text(field),
+                is_secret: field.kind == Kind::Secret,
+            };
+            if baseline.is_edited(&edit) {
+                edited.push(field);
+                edits.push(edit);
             }
         }
+        baseline.check(self.user, &edits)?;
+        Ok(edited)
+    }
+
+    /// The request that writes `edited`.
+    async fn checked_body(
+        &self,
+        edited: &[&Field],
+        stored: Option<&Stored>,
+    ) -> Result<Value, Rejection> {
+        let (fields, given) = (&self.operation.fields, self.given);
+        let mut body = input::body(edited, given).map_err(|why| Rejection::new(&why))?;
+        if let Some(stored) = stored.filter(|_| !stored::is_partial_write(self.place, self.path)) {
+            let is_untouched = |field: &&Field| edited.iter().all(|one| one.name != field.name);
+            let untouched = fields.iter().filter(is_untouched);
+            body.extend(
+                untouched.filter_map(|field| Some((field.name.clone(), stored.repeated(field)?))),
+            );
+        }
+        let nothing = Map::new();
+        let before = stored.map_or(&nothing, |stored| &stored.values);
         // An endpoint that reports `token_reviewer_jwt_set` instead of the value also drops the value if a write omits it.
         let is_set = |name: &str| before.get(&format!("{name}_set")) == Some(&Value::Bool(true));
         let lost = fields
             .iter()
             .find(|field| is_set(&field.name) && !body.contains_key(&field.name));
         if let Some(field) = lost.filter(|_| !given.has(CLEAR_SECRETS.0)) {
-            return Err(Rejection {
-                why: html! { "Saving would remove the stored value of “" (label(&field.name)) "”, which cannot be read back. Enter it again, or confirm below." },
-                checkbox: Some(CLEAR_SECRETS),
-            });
+            return Err(Rejection::with(
+                html! { "Saving would remove the stored value of “" (label(&field.name)) "”, which cannot be read back. Enter it again, or confirm below." },
+                Some(CLEAR_SECRETS),
+            ));
         }
         let body = Value::Object(body);
         if self.purpose == Purpose::Create {
@@ -369,14 +446,14 @@ impl Submission<'_> {
             return Ok(body);
         }
         let names = Names::of(self.user, &self.place.mount, fields).await;
-        let unknown = names.unknown_policies(fields, given, before);
+        let unknown = names.unknown_policies(edited, given, before);
         if unknown.is_empty() {
             return Ok(body);
         }
-        Err(Rejection {
-            why: html! { "These policies do not exist: " code { (unknown.join(", ")) } ". Correct the names, or confirm them below." },
-            checkbox: Some(UNKNOWN_POLICIES),
-        })
+        Err(Rejection::with(
+            html! { "These policies do not exist: " code { (unknown.join(", ")) } ". Correct the names, or confirm them below." },
+            Some(UNKNOWN_POLICIES),
+        ))
     }
 
     async fn check_name(&self, body: &Value) -> Result<(), Rejection> {
@@ -384,18 +461,18 @@ impl Submission<'_> {
         match found.await.map_err(|said| Rejection::new(&said.why()))? {
             Existence::Absent => Ok(()),
             Existence::Unknown if self.given.has(OVERWRITE.0) => Ok(()),
-            Existence::Unknown => Err(Rejection {
-                why: html! { "Your policies do not allow checking whether this name is in use. To write it anyway, confirm below." },
-                checkbox: Some(OVERWRITE),
-            }),
-            Existence::Present => Err(Rejection {
-                why: html! {
+            Existence::Unknown => Err(Rejection::with(
+                html! { "Your policies do not allow checking whether this name is in use. To write it anyway, confirm below." },
+                Some(OVERWRITE),
+            )),
+            Existence::Present => Err(Rejection::with(
+                html! {
                     "An entry with this name already exists. Choose another name"
                     @if self.path.creates() { ", or " a href=(super::address(&self.target)) { "open the existing entry" } }
                     "."
                 },
-                checkbox: None,
-            }),
+                None,
+            )),
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use serde_json::{Map, Value};
 
-use super::spec::{Field, Kind, Operation};
+use super::spec::{Field, Kind};
 use crate::{
     layout::{page, text::has_password},
     request::{pairs::Pairs, user::User},
@@ -16,7 +16,7 @@ pub(super) const PARAMETER: &str = "in-path.";
 const FIELD: &str = "field.";
 const PICK: &str = "pick.";
 /// Names the fields that had a value when the form was rendered.
-const HAD: &str = "had";
+pub(super) const HAD: &str = "had";
 /// Most names that a picker offers. Others can be typed.
 const MAX_OFFERED: usize = 200;
 const DURATIONS: [&str; 7] = ["30s", "5m", "1h", "24h", "168h", "720h", "8760h"];
@@ -52,7 +52,7 @@ impl Names {
     /// Policies that the form adds and that do not exist. `before` is what is stored.
     pub(super) fn unknown_policies(
         &self,
-        fields: &[Field],
+        fields: &[&Field],
         given: &Pairs,
         before: &Map<String, Value>,
     ) -> Vec<String> {
@@ -161,7 +161,7 @@ pub(super) fn field(field: &Field, stored: Option<&Value>, given: &Pairs, names:
     };
     let kind = if field.name == "connection_url" && has_password(&text) {
         Kind::Secret
-    } else if field.kind == Kind::Text && text.contains('\n') {
+    } else if field.kind == Kind::Text && text.contains(['\r', '\n']) {
         // An input would drop the line breaks.
         Kind::Lines
     } else {
@@ -223,10 +223,10 @@ fn picker(field: &Field, offered: &[&str], text: &str) -> Markup {
     }
 }
 
-/// The fields that have a value or were cleared.
-pub(super) fn body(operation: &Operation, given: &Pairs) -> Result<Map<String, Value>, String> {
+/// Those of `fields` that have a value or were cleared.
+pub(super) fn body(fields: &[&Field], given: &Pairs) -> Result<Map<String, Value>, String> {
     let mut body = Map::new();
-    for field in &operation.fields {
+    for field in fields {
         let text = typed(field, given);
         match field.kind.value(&text) {
             Some(value) => {

@@ -8,6 +8,7 @@ mod input;
 mod purpose;
 mod response;
 mod spec;
+mod stored;
 
 use axum::{extract::Path as At, response::Redirect};
 use maud::{Markup, html};

@@ -332,6 +332,23 @@ impl Field {
         }
     }
 
+    /// One text for all ways to type a value; empty for no value.
+    pub(super) fn canonical(&self, text: &str) -> String {
+        let Some(mut value) = self.kind.value(text) else {
+            return text.trim().to_owned();
+        };
+        if let (Kind::Duration, Some(seconds)) = (self.kind, seconds(text)) {
+            value = seconds.into();
+        }
+        // Checkboxes are submitted in the order of the page.
+        let is_picked = self.is_policies() || !self.choices.is_empty();
+        if let Some(items) = value.as_array_mut().filter(|_| is_picked) {
+            items.sort_by_key(Value::to_string);
+            items.dedup();
+        }
+        self.kind.text(&value)
+    }
+
     /// Whether it is a list of names of ACL policies.
     pub(super) fn is_policies(&self) -> bool {
         self.kind == Kind::List && self.name.ends_with("policies")

@@ -1,8 +1,9 @@
-//! Forms that write: a new secret, its fields, its JSON, its notes.
+//! Forms that write: a new secret, its fields, its JSON.
 //!
 //! Invariants
 //! - The fields' form holds no value of the stored secret: what is left empty stays as it is. The JSON form shows them all, as it says.
 //! - Who saves says which version they have seen. If another one was written meanwhile, nothing is, and what was typed is shown again.
+//!   Without versions, the form carries a baseline instead: of each key, or of the whole JSON.
 
 use maud::{Markup, html};
 use serde_json::{Map, Value};
@@ -12,13 +13,15 @@ use super::{
     read::{self, May},
 };
 use crate::{
-    client::api::at,
     layout::{
         page::{self, Area, Mood},
-        text::{self, with_query},
+        text::with_query,
     },
-    request::{outcome::Outcome, pairs::Pairs, user::User},
+    request::{baseline, outcome::Outcome, pairs::Pairs, user::User},
 };
+
+/// The name of the JSON form's only value in its baseline.
+pub(super) const WHOLE: &str = "data";
 
 /// What somebody has typed.
 #[derive(Default)]
@@ -110,7 +113,7 @@ fn above_new(place: &Place<'_>) -> Vec<(String, String)> {
     above
 }
 
-fn not_saved(refused: Option<&str>) -> Markup {
+pub(super) fn not_saved(refused: Option<&str>) -> Markup {
     html! { @if let Some(why) = refused { (page::alert(Mood::Act, &html! { b { "Not saved. " } (why) })) } }
 }
 
@@ -167,19 +170,21 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, form: &str) -> Outcom
         } else {
             Map::new()
         };
-        return json(
-            user,
-            place,
-            &format!("{:#}", Value::Object(values)),
-            cas,
-            None,
-        )
-        .await;
+        let text = format!("{:#}", Value::Object(values));
+        let loaded =
+            html! { @if !place.store.has_versions { (baseline::record(user, [(WHOLE, &text)])) } };
+        return json(user, place, &text, cas, &loaded, None).await;
     }
-    let names = match read::names(user, place, 0).await {
-        Some(names) => names,
-        None if may.read => values(0).await?.keys().cloned().collect(),
-        None => Vec::new(),
+    let (names, stored) = match read::names(user, place, 0).await {
+        Some(names) => (names, Map::new()),
+        None if may.read => {
+            let stored = values(0).await?;
+            (stored.keys().cloned().collect(), stored)
+        }
+        None => (Vec::new(), Map::new()),
+    };
+    let loaded = html! {
+        @if !place.store.has_versions { (baseline::record(user, stored.iter().map(|(name, value)| (name.as_str(), value.to_string())))) }
     };
     let known = names.into_iter().map(|name| (name, String::new(), false));
     let draft = Draft {
@@ -187,20 +192,21 @@ pub(super) async fn secret(user: &User, place: &Place<'_>, form: &str) -> Outcom
         cas,
         ..Draft::default()
     };
-    fields(user, place, &draft, None).await
+    fields(user, place, &draft, &loaded, None).await
 }
 
 pub(super) async fn fields(
     user: &User,
     place: &Place<'_>,
     draft: &Draft,
+    baseline: &Markup,
     refused: Option<&str>,
 ) -> Outcome {
     let content = html! {
         (head(place, false))
         (not_saved(refused))
         form method="post" action=(place.address()) {
-            (seen(draft.cas))
+            (seen(draft.cas)) (baseline)
             (rows(draft, false))
             div.actions.after {
                 button.button.main name="do" value="fields" { (save(draft.cas)) }
@@ -218,13 +224,14 @@ pub(super) async fn json(
     place: &Place<'_>,
     text: &str,
     cas: Option<u64>,
+    baseline: &Markup,
     refused: Option<&str>,
 ) -> Outcome {
     let content = html! {
         (head(place, true))
         (not_saved(refused))
         form method="post" action=(place.address()) {
-            (seen(cas))
+            (seen(cas)) (baseline)
             div.field {
                 label for="json" { "Secret data (not masked)" }
                 textarea #json name="json" rows="14" spellcheck="false" wrap="off" aria-invalid=[refused.map(|_| "true")] aria-describedby="json-hint" { "\n" (text) }
@@ -248,7 +255,7 @@ fn head(place: &Place<'_>, is_json: bool) -> Markup {
     }
 }
 
-fn seen(cas: Option<u64>) -> Markup {
+pub(super) fn seen(cas: Option<u64>) -> Markup {
     html! { @if let Some(cas) = cas { input type="hidden" name="cas" value=(cas); } }
 }
 
@@ -262,103 +269,8 @@ fn promise(cas: Option<u64>) -> Markup {
     html! {
         p.hint.after {
             @if cas.is_some() { "Saving uses check-and-set: it is rejected if another version is written first." }
-            @else { "Saving does not use check-and-set: it can overwrite a concurrent change." }
+            @else { "Saving does not use check-and-set: it detects a concurrent change only if you can read the secret, and not one made at the same moment." }
         }
-    }
-}
-
-/// `?edit=about`: notes and settings.
-pub(super) async fn about(
-    user: &User,
-    place: &Place<'_>,
-    refused: Option<(&str, &Pairs)>,
-) -> Outcome {
-    let known = user.get(&place.api("metadata")).await;
-    let known = if known.status == 404 {
-        known
-    } else {
-        user.expect(known)?
-    };
-    let notes = known.field("custom_metadata").as_object();
-    let typed = refused.map(|(_, form)| Draft::of(form).fresh);
-    let stored = || {
-        notes
-            .into_iter()
-            .flatten()
-            .map(|(name, value)| (name.clone(), text::value(value)))
-            .collect()
-    };
-    let fresh: Vec<(String, String)> = typed.unwrap_or_else(stored);
-    let draft = Draft {
-        fresh,
-        ..Draft::default()
-    };
-    let given =
-        |name: &str, stored: String| refused.map_or(stored, |(_, form)| form.get(name).to_owned());
-    let number = known
-        .field("max_versions")
-        .as_u64()
-        .unwrap_or_default()
-        .to_string();
-    let after = known
-        .field("delete_version_after")
-        .as_str()
-        .unwrap_or("0s")
-        .to_owned();
-    let version = at(&known.body, "data")
-        .get("current_metadata_version")
-        .and_then(Value::as_u64);
-    let content = html! {
-        div.head { div {
-            (page::breadcrumb(&place.above(), place.last()))
-            p { "Custom metadata is visible to users who cannot read the secret’s values. Do not put secrets in it." }
-        } }
-        (not_saved(refused.map(|(why, _)| why)))
-        form method="post" action=(place.address()) {
-            @if let Some(version) = version { input type="hidden" name="cas" value=(version); }
-            (notes_rows(&draft))
-            div.field {
-                label for="max_versions" { "Maximum number of versions" }
-                input.short #max_versions name="max_versions" inputmode="numeric" value=(given("max_versions", number)) aria-describedby="max-hint";
-                p.hint #max-hint { "0 uses the secrets engine’s setting." }
-            }
-            div.field {
-                label for="delete_version_after" { "Delete each version after" }
-                input.short #delete_version_after name="delete_version_after" value=(given("delete_version_after", after)) aria-describedby="after-hint";
-                p.hint #after-hint { "A duration such as 720h. 0s uses the secrets engine’s setting." }
-            }
-            div.field {
-                label.tick {
-                    input type="checkbox" name="cas_required" value="1" checked[refused.map_or(known.field("cas_required") == true, |(_, form)| form.has("cas_required"))];
-                    span { "Require check-and-set for writes" }
-                }
-            }
-            div.actions {
-                button.button.main name="do" value="about" { "Save" }
-                a.button href=(place.address()) { "Cancel" }
-            }
-        }
-    };
-    user.page(&place.name(), Area::Secrets, &content)
-}
-
-fn notes_rows(draft: &Draft) -> Markup {
-    let empty = (String::new(), String::new());
-    html! {
-        table.edit {
-            caption.unseen { "Custom metadata" }
-            thead { tr { th scope="col" { "Metadata key" } th scope="col" { "Value" } td {} } }
-            tbody {
-                @for (name, value) in draft.fresh.iter().chain([&empty, &empty]) {
-                    tr {
-                        td { input name="name" value=(name) aria-label="Metadata key" placeholder="for example, owner"; }
-                        td { input name="text" value=(value) aria-label="Metadata value"; }
-                        td {}
-                    }
-                }
-            }
-        }
-        p.hint { "Clear a key to remove its entry." }
     }
 }
 

@@ -4,6 +4,7 @@
 mod browse;
 mod compare;
 mod edit;
+mod metadata;
 mod place;
 mod read;
 mod write;
@@ -108,7 +109,7 @@ pub(crate) async fn show(user: User, Path(path): Path<String>, Query(query): Que
     match (query.get("edit"), query.get("ask"), query.given("compare")) {
         ("", "", None) => read::secret(&user, &place, &query).await,
         ("", "", Some(with)) => compare::versions(&user, &place, with, &query).await,
-        ("about", ..) => edit::about(&user, &place, None).await,
+        ("about", ..) => metadata::show(&user, &place).await,
         ("", asked, _) => write::confirm(&user, &place, asked, &query).await,
         (form, ..) => edit::secret(&user, &place, form).await,
     }

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     edit::{self, Draft},
+    metadata,
     place::Place,
     read,
 };
@@ -18,6 +19,7 @@ use crate::{
     },
     pages::once,
     request::{
+        baseline::{self, Baseline, Edit, Refusal},
         existence::{self, Existence},
         outcome::Outcome,
         pairs::Pairs,
@@ -38,10 +40,12 @@ pub(super) async fn change(
     let (said, done) = match form.get("do") {
         "create" => return create(user, place, form).await,
         "more-new" => return edit::new(user, place, &more(form), None).await,
-        "more" => return edit::fields(user, place, &more(form), None).await,
+        "more" => {
+            return edit::fields(user, place, &more(form), &baseline::carry(form), None).await;
+        }
         "fields" => return fields(user, place, form).await,
         "json" => return json(user, place, form).await,
-        "about" => return about(user, place, form).await,
+        "about" => return metadata::save(user, place, form).await,
         "share" => return share(user, place, headers, form).await,
         "delete" => (delete(user, place, version).await, "deleted"),
         "undelete" => {
@@ -87,7 +91,7 @@ async fn delete(user: &User, place: &Place<'_>, shown: u64) -> Said {
     }
 }
 
-fn back(place: &Place<'_>, done: &str) -> axum::response::Response {
+pub(super) fn back(place: &Place<'_>, done: &str) -> axum::response::Response {
     Redirect::to(&with_query(&place.address(), &[("done", done)])).into_response()
 }
 
@@ -162,16 +166,64 @@ async fn conflict(user: &User, place: &Place<'_>) -> Option<String> {
 async fn fields(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
     let mut draft = Draft::of(form);
     let changes = draft.changes();
-    if changes.is_empty() {
-        return edit::fields(user, place, &draft, Some("There are no changes to save.")).await;
-    }
-    let said = merge(user, place, changes, draft.cas).await;
-    if said.is_ok() {
+    let saved = if changes.is_empty() {
+        Err("There are no changes to save.".to_owned().into())
+    } else if place.store.has_versions {
+        let said = merge(user, place, changes, draft.cas).await;
+        outcome(user, place, &said, &mut draft.cas).await
+    } else {
+        merge_unversioned(user, place, changes, form).await
+    };
+    let Err(Refusal { why, details }) = saved else {
         return Ok(back(place, "saved"));
+    };
+    let baseline = html! { (baseline::carry(form)) (details) };
+    edit::fields(user, place, &draft, &baseline, Some(&why)).await
+}
+
+/// The values of a version; empty if there is none.
+async fn stored(user: &User, place: &Place<'_>, version: u64) -> Result<Map<String, Value>, Said> {
+    match read::values(user, place, version).await {
+        Err(said) if said.status == 404 => Ok(Map::new()),
+        values => values,
     }
-    let (why, cas) = explained(user, place, &said, draft.cas).await;
-    draft.cas = cas;
-    edit::fields(user, place, &draft, Some(&why)).await
+}
+
+/// `values` with `changes`, in which null removes a key.
+fn changed(mut values: Map<String, Value>, changes: Map<String, Value>) -> Map<String, Value> {
+    for (name, value) in changes {
+        if value.is_null() {
+            values.remove(&name);
+        } else {
+            values.insert(name, value);
+        }
+    }
+    values
+}
+
+/// Changes some keys of a secret without versions, unless someone else has changed one of them.
+async fn merge_unversioned(
+    user: &User,
+    place: &Place<'_>,
+    changes: Map<String, Value>,
+    form: &Pairs,
+) -> Result<(), Refusal> {
+    let values = stored(user, place, 0).await.map_err(|said| said.why())?;
+    let edits = changes.iter().map(|(name, value)| Edit {
+        name: name.clone(),
+        label: name.clone(),
+        typed: if value.is_null() {
+            String::new()
+        } else {
+            value.to_string()
+        },
+        current: values.get(name).map(Value::to_string).unwrap_or_default(),
+        is_secret: true,
+    });
+    let edits: Vec<_> = edits.collect();
+    Baseline::of(user, form).check(user, &edits)?;
+    let said = put(user, place, changed(values, changes), None).await;
+    outcome(user, place, &said, &mut None).await
 }
 
 /// Changes some fields, and never loses the others.
@@ -190,39 +242,34 @@ async fn merge(
         }
     }
     // The whole secret is written again, of what is there.
-    let mut values = match read::values(user, place, cas.unwrap_or_default()).await {
-        Ok(values) => values,
-        Err(said) if said.status == 404 => Map::new(),
-        Err(said) => return said,
-    };
-    for (name, value) in changes {
-        if value.is_null() {
-            values.remove(&name);
-        } else {
-            values.insert(name, value);
-        }
+    match stored(user, place, cas.unwrap_or_default()).await {
+        Ok(values) => put(user, place, changed(values, changes), cas).await,
+        Err(said) => said,
     }
-    put(user, place, values, cas).await
 }
 
-/// Why a write was refused, and the version that the next attempt is to replace.
-async fn explained(
+/// The result of a write. If another version was written first, `cas` becomes that version, for the next attempt.
+async fn outcome(
     user: &User,
     place: &Place<'_>,
     said: &Said,
-    cas: Option<u64>,
-) -> (String, Option<u64>) {
+    cas: &mut Option<u64>,
+) -> Result<(), Refusal> {
+    if said.is_ok() {
+        return Ok(());
+    }
     let why = said.why();
     if !why.contains(OVERTAKEN) {
-        return (why, cas);
+        return Err(why.into());
     }
     let Ok(Some(now)) = read::current(user, place).await else {
-        return (why, cas);
+        return Err(why.into());
     };
+    *cas = Some(now);
     let why = format!(
         "Version {now} was written while you were editing. Review it in another tab. Your input is kept below; saving again creates a newer version."
     );
-    (why, Some(now))
+    Err(why.into())
 }
 
 /// Parses a secret's data. The error does not repeat any of it.
@@ -239,40 +286,40 @@ fn object(text: &str) -> Result<Map<String, Value>, String> {
 }
 
 async fn json(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
-    let (text, cas) = (form.get("json"), form.get("cas").parse().ok());
-    let values = match object(text) {
-        Ok(values) => values,
-        Err(why) => return edit::json(user, place, text, cas, Some(&why)).await,
-    };
-    let said = put(user, place, values, cas).await;
-    if said.is_ok() {
+    let mut cas = form.get("cas").parse().ok();
+    let Err(Refusal { why, details }) = replace(user, place, form, &mut cas).await else {
         return Ok(back(place, "saved"));
-    }
-    let (why, cas) = explained(user, place, &said, cas).await;
-    edit::json(user, place, text, cas, Some(&why)).await
+    };
+    let baseline = html! { (baseline::carry(form)) (details) };
+    edit::json(user, place, form.get("json"), cas, &baseline, Some(&why)).await
 }
 
-async fn about(user: &User, place: &Place<'_>, form: &Pairs) -> Outcome {
-    let notes: Map<String, Value> = Draft::of(form)
-        .fresh
-        .into_iter()
-        .filter(|(name, _)| !name.is_empty())
-        .map(|(name, text)| (name, text.into()))
-        .collect();
-    let mut body = json!({
-        "custom_metadata": notes,
-        "max_versions": form.get("max_versions").trim(),
-        "delete_version_after": form.get("delete_version_after").trim(),
-        "cas_required": form.has("cas_required"),
-    });
-    if let (Some(body), Ok(cas)) = (body.as_object_mut(), form.get("cas").parse::<u64>()) {
-        body.insert("metadata_cas".to_owned(), cas.into());
+/// Replaces a secret's data, unless someone else has changed it.
+async fn replace(
+    user: &User,
+    place: &Place<'_>,
+    form: &Pairs,
+    cas: &mut Option<u64>,
+) -> Result<(), Refusal> {
+    let values = object(form.get("json"))?;
+    if !place.store.has_versions {
+        let current = match stored(user, place, 0).await {
+            Ok(current) => current,
+            // A user who cannot read the secret got an empty form.
+            Err(said) if said.status == 403 => Map::new(),
+            Err(said) => return Err(said.why().into()),
+        };
+        let edit = Edit {
+            name: edit::WHOLE.to_owned(),
+            label: "Secret data".to_owned(),
+            typed: format!("{:#}", Value::Object(values.clone())),
+            current: format!("{:#}", Value::Object(current)),
+            is_secret: true,
+        };
+        Baseline::of(user, form).check(user, &[edit])?;
     }
-    let said = user.post(&place.api("metadata"), &body).await;
-    if said.is_ok() {
-        return Ok(back(place, "about"));
-    }
-    edit::about(user, place, Some((&said.why(), form))).await
+    let said = put(user, place, values, *cas).await;
+    outcome(user, place, &said, cas).await
 }
 
 /// Makes a one-time link.

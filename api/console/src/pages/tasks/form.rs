@@ -11,7 +11,11 @@ use super::{
 use crate::{
     client::api::{Said, at},
     layout::page::{self, Mood},
-    request::{outcome::Stop, pairs::Pairs},
+    request::{
+        baseline::{Baseline, Edit},
+        outcome::Stop,
+        pairs::Pairs,
+    },
 };
 
 /// A page with one form.
@@ -25,7 +29,7 @@ pub(super) struct Form<'a> {
     pub(super) intro: Markup,
     /// Values in the API's format that replace the fields' initial ones.
     pub(super) values: Value,
-    /// Whether `values` are stored ones, of which only changes are sent.
+    /// Whether `values` are stored ones, of which only changes are sent, unless someone else has changed the same field.
     pub(super) is_edit: bool,
     pub(super) cancel: String,
     /// The address that the form is posted to.
@@ -53,15 +57,38 @@ impl<'a> Form<'a> {
         Self { intro, ..self }
     }
 
-    /// The submitted fields as a request body. Stops with the form itself if nothing was submitted, or something invalid.
+    /// The submitted fields as a request body. Stops with the form itself if nothing was submitted, or something invalid or stale.
     pub(super) async fn body(&self) -> Result<Value, Stop> {
         let Some(form) = &self.task.form else {
             return Err(self.show(None).await);
         };
-        match parse(self.fields, form, self.is_edit) {
-            Ok(body) => Ok(Value::Object(body)),
-            Err(why) => Err(self.show(Some(&why)).await),
+        let body = match parse(self.fields, form, self.is_edit) {
+            Ok(body) => body,
+            Err(why) => return Err(self.show(Some(&why)).await),
+        };
+        if self.is_edit {
+            let sent = self
+                .fields
+                .iter()
+                .filter(|field| body.contains_key(field.name));
+            let edits = sent.map(|field| Edit {
+                name: field.name.to_owned(),
+                label: field.label.to_owned(),
+                typed: field.submitted(form).unwrap_or_default(),
+                current: field.stored(&self.values),
+                is_secret: field.is_secret(),
+            });
+            let edits: Vec<_> = edits.collect();
+            let originals = self
+                .fields
+                .iter()
+                .map(|field| (field.name, field.original(form)));
+            let baseline = Baseline::of(&self.task.user, form).loaded_with(originals);
+            if let Err(refusal) = baseline.check(&self.task.user, &edits) {
+                return Err(self.render(Some(&refusal.why), &refusal.details).await);
+            }
         }
+        Ok(Value::Object(body))
     }
 
     /// `said` if it is a success. Otherwise stops with the form and the API's error.
@@ -79,6 +106,10 @@ impl<'a> Form<'a> {
 
     /// The page. With an `error`, the fields hold what was submitted.
     pub(super) async fn show(&self, error: Option<&str>) -> Stop {
+        self.render(error, &html! {}).await
+    }
+
+    async fn render(&self, error: Option<&str>, conflict: &Markup) -> Stop {
         let submitted = self.task.form.as_ref().filter(|_| error.is_some());
         let (mut main, mut more) = (Vec::new(), Vec::new());
         let mut opens_more = false;
@@ -117,6 +148,7 @@ impl<'a> Form<'a> {
             }
             (self.intro)
             form.narrow-form.typed method="post" action=(self.target) {
+                (conflict)
                 @for control in &main { (control) }
                 @if !more.is_empty() {
                     details.field open[opens_more || dropped.iter().any(|field| field.advanced)] {

@@ -19,7 +19,10 @@ use super::{
 use crate::{
     client::api::{Said, at},
     layout::{page, text::with_query},
-    request::outcome::{Outcome, Stop},
+    request::{
+        baseline,
+        outcome::{Outcome, Stop},
+    },
 };
 
 /// How the API changes an existing item.
@@ -289,7 +292,11 @@ impl Resource {
 
     async fn edit(&self, task: &Task) -> Outcome {
         let path = self.path(task);
-        let stored = data(&task.user.expect(task.get(&path).await)?);
+        let read = task.get(&path).await;
+        if !read.is_ok() && task.form.is_none() {
+            return Err(task.user.refused(&read));
+        }
+        let stored = data(&read);
         let mut fields = (self.fields)(&stored);
         fields.retain(|field| field.scope != Scope::Create);
         let title = format!("Edit {} {}", self.noun, task.name);
@@ -298,6 +305,10 @@ impl Resource {
             is_edit: true,
             ..Form::new(task, &title, "Save", &fields)
         };
+        if read.status == 404 {
+            return Err(form.show(Some(baseline::DELETED)).await);
+        }
+        form.check(read).await?;
         let changes = form.body().await?;
         if changes == json!({}) {
             return task.done(&Said::default(), &task.here(), "unchanged");

@@ -1,0 +1,99 @@
+//! The stored values behind a generated form: how they are read, and which of them a write must repeat.
+
+use serde_json::{Map, Value};
+
+use super::{
+    Place,
+    spec::{Field, Kind, Path},
+};
+use crate::{client::api::Said, request::user::User};
+
+/// Mount types, and the beginnings of their paths at which a write keeps the fields that it omits. Any other write is taken to reset them.
+#[rustfmt::skip]
+const PARTIAL_WRITES: [(&str, &[&str]); 17] = [
+    ("approle", &["role/"]),
+    ("aws", &["config/client", "config/identity", "role/"]),
+    ("azure", &["role/"]),
+    ("cert", &["certs/", "config"]),
+    ("database", &["config/", "roles/", "static-roles/"]),
+    ("gcp", &["role/"]),
+    ("identity", &["alias/", "entity/", "entity-alias/", "group/", "oidc/assignment/", "oidc/client/", "oidc/key/", "oidc/provider/", "oidc/scope/", "persona/"]),
+    ("jwt", &["role/"]),
+    ("kubernetes", &["role/"]),
+    ("kv", &["config"]),
+    ("ldap", &["config"]),
+    ("oidc", &["role/"]),
+    ("pki", &["config/acme", "config/auto-tidy", "config/cluster", "config/crl", "config/urls"]),
+    ("system", &["auth/", "mounts/", "quotas/config", "rotate/config", "rotate/keyring/config", "storage/raft/autopilot/"]),
+    ("token", &["roles/"]),
+    ("transit", &["keys/"]),
+    ("userpass", &["users/"]),
+];
+
+/// The response to a read of what a form edits.
+pub(super) struct Stored {
+    pub(super) said: Said,
+    /// By the name of the field that writes them; empty if the read failed.
+    pub(super) values: Map<String, Value>,
+}
+
+impl Stored {
+    pub(super) async fn read(user: &User, path: &Path, source: &str) -> Self {
+        let query: &[_] = match path.pattern.as_str() {
+            "config/ui/headers/{header}" => &[("multivalue", "true")],
+            _ => &[],
+        };
+        let said = user.get_with(source, query).await;
+        let mut values = said.data().cloned().unwrap_or_default();
+        // Some endpoints return a field at another place, or under another name, than they accept it.
+        let nested = match path.pattern.as_str() {
+            "config/auditing/request-headers/{header}" => values.values().next(),
+            _ => values.get("connection_details"),
+        };
+        let nested = nested.and_then(Value::as_object).cloned();
+        for (name, value) in nested.unwrap_or_default() {
+            values.entry(name).or_insert(value);
+        }
+        if path.pattern == "policy/{name}" && said.is_ok() {
+            values.insert("policy".to_owned(), said.field("rules").clone());
+        }
+        Self { said, values }
+    }
+
+    /// Some endpoints report a missing entry with 400.
+    pub(super) fn is_absent(&self) -> bool {
+        matches!(self.said.status, 400 | 404)
+    }
+
+    /// The canonical text of a field.
+    pub(super) fn text(&self, field: &Field) -> String {
+        let value = self.values.get(&field.name);
+        field.canonical(
+            &value
+                .map(|value| field.kind.text(value))
+                .unwrap_or_default(),
+        )
+    }
+
+    /// What a write must send to keep a field as it is; `None` if omitting it does that.
+    pub(super) fn repeated(&self, field: &Field) -> Option<Value> {
+        let value = self.values.get(&field.name)?;
+        let text = field.kind.text(value);
+        let overrides_default =
+            !field.default.is_empty() && (value.is_array() || field.choices.is_empty());
+        if value.is_null() || (text.is_empty() && !overrides_default) {
+            return None;
+        }
+        // RabbitMQ's permissions are written as text and read as objects.
+        let is_text = matches!(field.kind, Kind::Text | Kind::Lines | Kind::Secret);
+        Some(if is_text { text.into() } else { value.clone() })
+    }
+}
+
+/// Whether a write keeps the fields that it omits.
+pub(super) fn is_partial_write(place: &Place, path: &Path) -> bool {
+    let kind = place.kind.trim_start_matches("ns_");
+    let known = PARTIAL_WRITES.iter().filter(|(known, _)| *known == kind);
+    let mut starts = known.flat_map(|(_, starts)| starts.iter());
+    starts.any(|start| path.pattern.starts_with(start))
+}
