@@ -189,6 +189,7 @@ def strongroom_cluster(args: argparse.Namespace, work: Path, port: int = STRONGR
     try_it = [str(args.repository / "deploy" / "try-it")]
     environment = {**os.environ, "STRONGROOM_DEMO_DIR": str(directory), "STRONGROOM_DEMO_PORT": str(port)}
     environment["STRONGROOM_DEMO_BINARY"] = str(args.binary.resolve())
+    environment["STRONGROOM_DEMO_EMPTY"] = "1"
     try:
         subprocess.run(try_it, check=True, env=environment, stdout=subprocess.DEVNULL)
     finally:

@@ -20,6 +20,20 @@ wait "$SERVER" || true
 export STRONGROOM_DEMO_BINARY=/run/bin/strongroom CARGO_TARGET_DIR=/run/unbuilt
 enter 'try-it dr'; prints 'DR secondary (stream-wals)'
 mapfile -t PRINTED < <(sed -n '/^    source /,$s/^    //p' <<<"$OUT")
+
+# The manual's examples work in the demo's terminal, even if an earlier `env` has left variables that override VAULT_*.
+(
+  DEMO=$HOME/.local/share/strongroom-demo
+  STRONGROOM_TOKEN=$(jq -r .root_token "$DEMO/init.json")
+  export STRONGROOM_TOKEN STRONGROOM_ADDR=https://127.0.0.1:8200 STRONGROOM_CACERT=$DEMO/tls/ca.pem
+  succeeds "${PRINTED[0]}"
+  APP_TOKEN=$(strongroom token create -policy=default -field=token)
+  fails "VAULT_TOKEN=$APP_TOKEN strongroom secrets list" 'permission denied'
+  fails 'VAULT_ADDR=https://127.0.0.1:1 strongroom status' 127.0.0.1:1
+  succeeds 'strongroom kv put -mount=secret app password=correct-horse'
+  succeeds "curl -fsS -H 'X-Vault-Token: $VAULT_TOKEN' $VAULT_ADDR/v1/secret/data/app"; prints correct-horse
+)
+
 for COMMAND in "${PRINTED[@]}"; do
   if [ "$COMMAND" = 'deploy/try-it stop' ]; then
     succeeds 'deploy/try-it stop --keep'
