@@ -49,8 +49,8 @@ pub enum Feature {
     ReplicationGuards,
     /// A stored copy of a response has the seal wrap of the mount that produced it.
     SealWrappedResponses,
-    /// Merging entities, and tuning an auth method at any path, require `sudo`, unless the server's configuration says otherwise.
-    StrictSudo,
+    /// By default, merging entities requires `sudo`, and a wildcard grants no more on an added endpoint than on Vault's equivalent.
+    StrictPolicies,
 }
 
 impl Feature {
@@ -73,7 +73,7 @@ impl Feature {
             Self::BackupRetention
             | Self::ReplicationGuards
             | Self::SealWrappedResponses
-            | Self::StrictSudo => 3,
+            | Self::StrictPolicies => 3,
         }
     }
 
@@ -93,7 +93,7 @@ impl Feature {
             Self::BackupRetention => "recording the ownership of backups",
             Self::ReplicationGuards => "this DR safeguard",
             Self::SealWrappedResponses => "seal-wrapping stored responses",
-            Self::StrictSudo => "strict sudo",
+            Self::StrictPolicies => "strict policies",
             Self::ConsoleSessions => "storing console sessions",
         }
     }

@@ -1,6 +1,6 @@
 //! Stage 3, authorize: the namespace boundary, the policies, `sudo`, and `create` or `update`.
 
-use strongroom_kit::{Feature, Operation, Request, Rights, Transaction, Who};
+use strongroom_kit::{Operation, Request, Rights, Transaction, Who};
 
 use super::{
     Mode, Replay,
@@ -12,7 +12,7 @@ use super::{
 use crate::{
     message::error::ApiError,
     state::{mounts::MountRows, rights::Caller},
-    sys::Table,
+    sys::{Table, access::capabilities::has_strict_policies},
 };
 
 /// What was decided about a request.
@@ -120,35 +120,20 @@ fn granted(routed: &Routed<'_>, caller: &Caller) -> Option<Rights> {
     let Some(target) = routed.target.filter(|_| !acl.is_root()) else {
         return Some(rights);
     };
+    let is_strict = || has_strict_policies(&**routed.node, routed.core, routed.mounts);
     let added = target
         .table
         .added(api.operation, target.inside, Some(&api.fields));
     if let Some(added) = added
+        && is_strict()
         && !acl.allows_equivalents(&path, api.operation, &added, (&api.fields, api.wrap_ttl))
     {
         return None;
     }
-    with_sudo_setting(routed, target, rights)
-}
-
-/// Applies `strict_sudo` to the requests that version 0.2.0 allowed without `sudo`. `None`: the request is denied.
-fn with_sudo_setting(routed: &Routed<'_>, target: Target<'_>, rights: Rights) -> Option<Rights> {
-    let is_strict = || {
-        let by_default = routed.core.storage().feature_level() >= Feature::StrictSudo.level();
-        routed.node.strict_sudo().unwrap_or(by_default)
-    };
     // Its row requires `sudo`.
     let merges = target.inside == "entity/merge" && target.table.name() == "identity";
     if merges && !is_strict() {
         return Some(rights.and(Rights::SUDO));
-    }
-    // Its row does not, because it also tunes secrets engines.
-    let tunes_auth_method = matches!(target.table, Table::System(_))
-        && routed.api.operation == Operation::Write
-        && target.inside.starts_with("mounts/auth/")
-        && target.inside.ends_with("/tune");
-    if tunes_auth_method && !rights.has(Rights::SUDO) && is_strict() {
-        return None;
     }
     Some(rights)
 }

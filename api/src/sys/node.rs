@@ -67,8 +67,8 @@ pub trait Node: Send + Sync + 'static {
     fn schedule_timeline(&self) -> Option<String> {
         None
     }
-    /// The setting `strict_sudo`; `None` leaves it to the feature level.
-    fn strict_sudo(&self) -> Option<bool> {
+    /// The setting `strict_policies`; `None` if it is not set.
+    fn strict_policies(&self) -> Option<bool> {
         None
     }
     /// The damage that this node has found in its storage and not repaired yet. Cheap. The text may name files.

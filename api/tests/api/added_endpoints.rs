@@ -1,6 +1,8 @@
 //! A wildcard policy with exceptions, written for Vault, gains nothing through the endpoints that Vault lacks.
 
 use serde_json::{Value, json};
+use strongroom_api::ports::Node as _;
+use strongroom_kit::feature::MAX_LEVEL;
 
 use crate::support::lab::{Lab, token_in};
 
@@ -24,8 +26,15 @@ async fn token_with(lab: &Lab, namespace: &str, policy: &str) -> String {
     token_in(&lab.set(&path, json!({ "policies": ["tested"] })).await)
 }
 
-async fn lab() -> Lab {
+async fn strict_lab() -> Lab {
     let lab = Lab::new(1).await;
+    let core = lab.nodes[0].core().unwrap();
+    core.storage().raise_feature_level(MAX_LEVEL);
+    lab
+}
+
+async fn lab() -> Lab {
+    let lab = strict_lab().await;
     for (path, kind) in [
         ("ssh", "ssh"),
         ("secret", "kv-v2"),
@@ -169,7 +178,7 @@ async fn constraints_of_the_equivalent_path_apply() {
 
 #[tokio::test]
 async fn exceptions_hold_in_namespaces_and_in_a_mount_with_the_name_of_an_endpoint() {
-    let lab = Lab::new(1).await;
+    let lab = strict_lab().await;
     lab.set("sys/namespaces/shop", json!({})).await;
     lab.set("shop/sys/mounts/ssh/issuer", json!({ "type": "ssh" }))
         .await;
@@ -181,5 +190,18 @@ async fn exceptions_hold_in_namespaces_and_in_a_mount_with_the_name_of_an_endpoi
             let response = lab.ask(0, &request, &token, Value::Null).await;
             assert_eq!(response.code() != 403, is_allowed, "{own}: {request}");
         }
+    }
+}
+
+#[tokio::test]
+async fn a_wildcard_keeps_its_meaning_until_the_upgrade_is_finalized() {
+    let lab = Lab::new(1).await;
+    lab.set("sys/mounts/ssh", json!({ "type": "ssh" })).await;
+    let token = token_with(&lab, "", &policy("ssh/* all; ssh/config/* read")).await;
+    let core = lab.nodes[0].core().unwrap();
+    for (level, status) in [(2, 204), (3, 403)] {
+        core.storage().raise_feature_level(level);
+        let codes = lab.codes("DELETE ssh/issuer/default", &token).await;
+        assert_eq!(codes, [status], "level {level}");
     }
 }

@@ -124,35 +124,3 @@ async fn merging_entities_requires_sudo_from_feature_level_3() {
         assert_eq!(response.code(), status, "level {level}: {capabilities}");
     }
 }
-
-#[tokio::test]
-async fn tuning_an_auth_method_as_a_mount_requires_sudo_from_feature_level_3() {
-    let lab = Lab::new(1).await;
-    lab.set("sys/auth/corp/a", json!({ "type": "approle" }))
-        .await;
-    let core = lab.nodes[0].core().unwrap();
-    for (level, sudo, request, is_allowed) in [
-        (2, "", "POST sys/mounts/auth/corp/a/tune", true),
-        (3, "", "POST sys/mounts/auth/corp/a/tune", false),
-        (3, "", "GET sys/mounts/auth/corp/a/tune", true),
-        (3, "", "POST sys/mounts/kv/tune", true),
-        (3, r#", "sudo""#, "POST sys/mounts/auth/corp/a/tune", true),
-    ] {
-        core.storage().raise_feature_level(level);
-        let policy =
-            format!(r#"path "sys/mounts/*" {{ capabilities = ["read", "update"{sudo}] }}"#);
-        let token = token_with(&lab, "", &policy).await;
-        let body = json!({ "description": "tuned" });
-        let response = lab.ask(0, request, &token, body).await;
-        assert_eq!(
-            response.status.is_success(),
-            is_allowed,
-            "level {level}: {request}"
-        );
-        assert_eq!(
-            response.code() == 403,
-            !is_allowed,
-            "level {level}: {request}"
-        );
-    }
-}

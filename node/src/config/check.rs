@@ -50,8 +50,8 @@ settings! {
     DEFAULT_LEASE_TTL: Duration = Setting::new("default_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.default));
     /// Maximum TTL of tokens and leases, unless the mount sets one. Use the same value on all nodes
     MAX_LEASE_TTL: Duration = Setting::new("max_lease_ttl", Duration::from_secs(LeaseLimits::DEFAULT.longest));
-    /// Require `sudo` to [merge entities and to tune auth methods](../concepts/policies.md#strict-sudo) at any path. Use the same value on all nodes
-    STRICT_SUDO = Setting::described("strict_sudo", "`true` from feature level 3");
+    /// [Require](../concepts/policies.md#strict-policies) `sudo` to merge entities, and check wildcard rules over endpoints that Vault lacks. Use the same value on all nodes
+    STRICT_POLICIES = Setting::described("strict_policies", "`true` from feature level 3, or after an import");
     /// File to write the process ID to at startup
     PID_FILE = Setting::described("pid_file", "none");
     /// Serve the [web console](../operations/console.md) at `/ui`
@@ -71,7 +71,7 @@ pub(super) fn check(
     let data_dir = storage.as_ref().map(|storage| storage.path.clone());
     let seals = seals::check(&mut top, data_dir.as_deref(), report);
     let disable_sealwrap = top.take_flag(DISABLE_SEALWRAP, report);
-    let strict_sudo = top.take_bool(STRICT_SUDO, report);
+    let strict_policies = top.take_bool(STRICT_POLICIES, report);
     refuse_ha_storage(&mut top, report);
     let all_seals = || seals.iter().flat_map(Seals::all);
     if let Some(storage) = &storage
@@ -144,7 +144,7 @@ pub(super) fn check(
         other_seals: seals.others,
         break_glass: seals.break_glass,
         disable_sealwrap,
-        strict_sudo,
+        strict_policies,
         api_addr: api_url?.to_string(),
         cluster_addr: cluster_url?.to_string(),
         cluster_name,

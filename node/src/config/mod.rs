@@ -100,8 +100,8 @@ pub(crate) struct Config {
     pub(crate) break_glass: bool,
     /// While this node leads, mounts write without seal wrap.
     pub(crate) disable_sealwrap: bool,
-    /// `None` leaves it to the feature level.
-    pub(crate) strict_sudo: Option<bool>,
+    /// `None` leaves it to the feature level and the import's state.
+    pub(crate) strict_policies: Option<bool>,
     /// How clients reach this node: `scheme://host:port`, perhaps with a path; no trailing slash.
     pub(crate) api_addr: String,
     /// How other nodes reach this node: `https://host:port`.

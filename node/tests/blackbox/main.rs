@@ -63,7 +63,7 @@ mod snapshot;
 mod snapshots;
 mod starting;
 mod strangers;
-mod strict_sudo;
+mod strict_policies;
 mod tutorial;
 mod upgrade;
 mod values;

@@ -6,18 +6,20 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    AtTop, Data, Endpoint, Failure, Operation, Secret, Unsupported, equivalent::Added,
+    AtTop, Data, Endpoint, Failure, Feature, Operation, Secret, Unsupported, equivalent::Added,
     fields::Texts, read, write,
 };
 
 use crate::{
     state::{
+        core::Core,
+        import::Phase,
         mounts::MountTable,
         policy::{Acl, Explanation, Policy, RequestPath, Subject},
         rights::Standing,
         token,
     },
-    sys::{At, Sys, Table},
+    sys::{At, Node, Sys, Table},
 };
 
 /// Most paths in one question.
@@ -101,11 +103,20 @@ fn in_policies<T>(
     standing.path(mounts.namespace_of(&full), &full).map(ask)
 }
 
+/// Whether the checks that version 0.2.0 lacked apply: `sudo` to merge entities, and Vault's equivalents of added endpoints.
+pub(crate) fn has_strict_policies(node: &dyn Node, core: &Core, mounts: &MountTable) -> bool {
+    node.strict_policies().unwrap_or_else(|| {
+        let is_imported = mounts.import.1.phase != Phase::None;
+        is_imported || core.storage().feature_level() >= Feature::StrictPolicies.level()
+    })
+}
+
 /// Vault's equivalents of `operation` on a path of the request's namespace, if Vault lacks that endpoint.
 fn added(cx: At<'_>, mounts: &MountTable, path: &str, operation: Operation) -> Option<Added> {
     let full = cx.engine.namespace.full(path.trim_start_matches('/'));
     let (mount, inside) = mounts.route(&full)?;
-    Table::of(mount)?.added(operation, inside, None)
+    let added = Table::of(mount)?.added(operation, inside, None)?;
+    has_strict_policies(&*cx.engine.node, cx.engine.core().ok()?, mounts).then_some(added)
 }
 
 async fn shown(

@@ -1,7 +1,7 @@
 //! Policies, capabilities, MFA, response wrapping, namespaces, quotas, audit devices, CORS and console sessions.
 
 pub(super) mod audits;
-pub(super) mod capabilities;
+pub(crate) mod capabilities;
 pub(super) mod console_sessions;
 pub(super) mod locked_users;
 pub(crate) mod namespaces;

@@ -265,8 +265,8 @@ impl Node for NodePort {
         Some(crate::server::unsealed::auto::timeline(&running))
     }
 
-    fn strict_sudo(&self) -> Option<bool> {
-        self.0.config.strict_sudo
+    fn strict_policies(&self) -> Option<bool> {
+        self.0.config.strict_policies
     }
 
     fn storage_damage(&self) -> Option<String> {

@@ -1,4 +1,4 @@
-//! The setting `strict_sudo`.
+//! The setting `strict_policies`.
 
 use serde_json::json;
 use strongroom_jepsen_tests::Cluster;
@@ -24,7 +24,7 @@ fn a_new_cluster_requires_sudo_unless_configured_otherwise() {
 
     assert!(cluster.terminate(1).success());
     cluster.configure(1, |config| {
-        config.extra = "strict_sudo = false".to_owned();
+        config.extra = "strict_policies = false".to_owned();
     });
     cluster.start_node(1);
     cluster.wait_unsealed(1);
