@@ -128,6 +128,13 @@ def test_a_form_of_an_earlier_release_changes_nothing_unasked(admin, server):
     assert server.read("sys/policies/acl/c-old")["policy"] == DENY
 
 
+def test_saving_a_policy_keeps_its_other_settings(admin, server):
+    path = "sys/policies/acl/c-slashes"
+    server.write(path, policy=ALLOW, allow_slashes_in_identity_templates=True)
+    assert "Saved" in admin.go("/ui/access/policies/c-slashes").fill(policy=DENY).press("Save policy").text
+    assert server.read(path)["allow_slashes_in_identity_templates"] is True
+
+
 def test_a_policy_that_has_changed_is_not_replaced(admin, server):
     path, mine = "sys/policies/acl/c-policy", ALLOW + "# <b>mine</b>\n"
     server.write(path, policy=ALLOW.replace("\n", "\r\n"))

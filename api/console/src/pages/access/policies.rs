@@ -207,6 +207,7 @@ pub(crate) async fn change(user: User, Path(name): Path<String>, Form(form): For
 /// Writes the policy, unless someone else has created, changed or deleted it while the editor was open.
 async fn save(user: &User, path: &str, form: &Pairs) -> Result<(), Refusal> {
     let text = form.get("policy");
+    let mut body = json!({ "policy": text });
     if form.has("new") {
         if existence::of(user, path).await.map_err(|said| said.why())? != Existence::Absent {
             let why = "A policy with this name already exists. Copy your text, then reload the page to see it.";
@@ -234,8 +235,16 @@ async fn save(user: &User, path: &str, form: &Pairs) -> Result<(), Refusal> {
         if is_same && stored.is_ok() {
             return Ok(());
         }
+        // A write replaces the whole policy.
+        if stored
+            .field("allow_slashes_in_identity_templates")
+            .as_bool()
+            == Some(true)
+        {
+            body = json!({ "policy": text, "allow_slashes_in_identity_templates": true });
+        }
     }
-    let said = user.post(path, &json!({ "policy": text })).await;
+    let said = user.post(path, &body).await;
     if said.is_ok() {
         Ok(())
     } else {
