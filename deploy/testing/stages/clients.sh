@@ -144,7 +144,7 @@ issue_by_acme() {
   "$STRONGROOM_BIN" write -field=certificate pki/root/generate/internal common_name=Root key_type=ec ttl=700h >"$WORK/root.pem"
   "$STRONGROOM_BIN" write pki/config/cluster path="$url"
   "$STRONGROOM_BIN" write pki/roles/bound allow_any_name=true key_type=any
-  "$STRONGROOM_BIN" write pki/config/acme enabled=true eab_policy=new-account-required
+  "$STRONGROOM_BIN" write pki/config/acme enabled=true eab_policy=new-account-required challenge_permitted_ip_ranges=127.0.0.1,::1
   binding=$("$STRONGROOM_BIN" write -f -format=json pki/roles/bound/acme/new-eab)
   certbot=("$STRONGROOM_CERTBOT/bin/certbot" -n --config-dir "$WORK/certbot" --work-dir "$WORK/certbot" --logs-dir "$WORK/certbot"
     --server "$url/roles/bound/acme/directory")

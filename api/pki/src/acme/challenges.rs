@@ -20,7 +20,7 @@ use super::{
     orders::{Authorization, Order, authorization_of, challenge_of, id_in_path},
     reach::Reach,
     request::{Directory, Kind, Outcome, Problem, Refused, by_account, finish, json_answer},
-    settings::Settings,
+    targets::Local,
 };
 use crate::{
     asn1::{ACME_IDENTIFIER, known},
@@ -93,7 +93,8 @@ pub(super) async fn validate(
             token: &challenge.token,
             thumbprint: &thumbprint,
         };
-        let Some(result) = proof.attempt(&challenge.kind, &directory.settings).await else {
+        let reach = Reach::of(&directory.settings, Local::of_mount(cx).await?);
+        let Some(result) = proof.attempt(&challenge.kind, &reach).await else {
             break;
         };
         let error = result.err().map(|problem| problem.json());
@@ -156,11 +157,10 @@ struct Proof<'a> {
 
 impl Proof<'_> {
     /// `None`: too many are running, so none was made.
-    async fn attempt(&self, kind: &str, settings: &Settings) -> Option<Result<(), Problem>> {
+    async fn attempt(&self, kind: &str, reach: &Reach) -> Option<Result<(), Problem>> {
         let _queued = QUEUE.try_acquire().ok()?;
         let _running = timeout(QUEUE_TIMEOUT, RUNNING.acquire()).await.ok()?.ok()?;
-        let reach = Reach::of(settings);
-        let result = timeout(ATTEMPT_TIMEOUT, Box::pin(self.look(kind, &reach))).await;
+        let result = timeout(ATTEMPT_TIMEOUT, Box::pin(self.look(kind, reach))).await;
         let timed_out = |_| Err(Problem::new(Kind::Connection, "the validation timed out"));
         Some(result.unwrap_or_else(timed_out))
     }
@@ -234,6 +234,7 @@ mod tests {
 
     use super::*;
     use crate::{
+        acme::settings::Settings,
         asn1::{AltNames, Extension},
         keys::{Kind as KeyKind, PrivateKey},
     };
@@ -266,7 +267,7 @@ mod tests {
                     .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
                 config.alpn_protocols = vec![b"acme-tls/1".to_vec()];
                 let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-                let mut reach = Reach::of(&Settings::default());
+                let mut reach = Reach::of(&Settings::default(), Local::Allowed);
                 reach.ports.1 = listener.local_addr().unwrap().port();
                 let serve = async {
                     let (stream, _) = listener.accept().await.unwrap();

@@ -10,6 +10,7 @@ use super::{
     request::{keep_nonce_key, name_of},
     schedule,
     settings::{Binding, Settings},
+    targets::Local,
 };
 use crate::import::serial_and_expiry;
 
@@ -57,6 +58,7 @@ pub async fn acme_settings(cx: Cx<'_>, given: &Fields) -> Result<(), Failure> {
     reach::check_ranges(&settings.challenge_excluded_ip_ranges)?;
     reach::check_ranges(&settings.challenge_permitted_ip_ranges)?;
     keep_nonce_key(cx).await?;
+    Local::restrict_if_new(cx).await?;
     cx.store.put("", &settings)
 }
 

@@ -31,6 +31,7 @@ mod reach;
 mod request;
 mod schedule;
 mod settings;
+mod targets;
 #[cfg(test)]
 mod tests;
 mod tidy;

@@ -275,7 +275,7 @@ async fn made(cx: Cx<'_>, jws: &Jws) -> Outcome {
     }
     let role = role_of(cx, directory).await?;
     for identifier in &mut wanted.identifiers {
-        identifier.value = identifier.value.to_lowercase();
+        identifier.value = identifier.value.to_ascii_lowercase();
         identifier.check(&role)?;
     }
     let expires = now(cx) + ORDER_LIFE;
@@ -560,9 +560,12 @@ impl Order {
         let common = x509::part(csr.subject(), asn1::COMMON_NAME).filter(|name| !name.is_empty());
         let common = common.map(|name| match name.parse::<std::net::IpAddr>() {
             Ok(ip) => of("ip", ip.to_string()),
-            Err(_) => of("dns", name.to_lowercase()),
+            Err(_) => of("dns", name.to_ascii_lowercase()),
         });
-        let dns = names.dns.iter().map(|name| of("dns", name.to_lowercase()));
+        let dns = names
+            .dns
+            .iter()
+            .map(|name| of("dns", name.to_ascii_lowercase()));
         let ips = names.ips.iter().map(|ip| of("ip", ip.to_string()));
         let mut asked: Vec<_> = dns.chain(ips).chain(common).collect();
         let ordered = self.identifiers.iter();

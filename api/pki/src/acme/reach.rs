@@ -9,10 +9,10 @@ use std::{
 use http::{Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use ipnet::IpNet;
 use rustls::pki_types::ServerName;
 use strongroom_kit::{
     Failure,
+    addresses::block,
     tls::{ServerVerifier, Verification, client_config},
 };
 use tokio::{
@@ -26,6 +26,7 @@ use super::{
     dns,
     request::{Kind, Problem},
     settings::Settings,
+    targets::{Local, Targets},
 };
 
 /// For one connection, or one TLS handshake.
@@ -37,16 +38,9 @@ const MOST_BYTES: usize = 4096;
 /// Times that a web server may send us elsewhere.
 const REDIRECTS: usize = 5;
 
-/// The network or address in a text.
-fn range(text: &str) -> Option<IpNet> {
-    let text = text.trim();
-    let address = || text.parse::<IpAddr>().ok().map(IpNet::from);
-    text.parse().ok().or_else(address)
-}
-
 /// Refuses what is no network.
 pub(super) fn check_ranges(texts: &[String]) -> Result<(), Failure> {
-    match texts.iter().find(|text| range(text).is_none()) {
+    match texts.iter().find(|text| block(text.trim()).is_none()) {
         None => Ok(()),
         Some(text) => Err(Failure::BadRequest(format!(
             "{text} is not a valid CIDR or IP address"
@@ -57,34 +51,18 @@ pub(super) fn check_ranges(texts: &[String]) -> Result<(), Failure> {
 /// How machines are found and reached.
 pub(super) struct Reach {
     resolver: Option<SocketAddr>,
-    permitted: Vec<IpNet>,
-    excluded: Vec<IpNet>,
+    targets: Targets,
     /// For HTTP, and for HTTPS and TLS.
     pub(super) ports: (u16, u16),
 }
 
 impl Reach {
-    pub(super) fn of(settings: &Settings) -> Self {
-        let ranges = |texts: &[String]| texts.iter().filter_map(|text| range(text)).collect();
+    pub(super) fn of(settings: &Settings, local: Local) -> Self {
         Self {
             resolver: settings.dns_resolver.parse().ok(),
-            permitted: ranges(&settings.challenge_permitted_ip_ranges),
-            excluded: ranges(&settings.challenge_excluded_ip_ranges),
+            targets: Targets::of(settings, local),
             ports: (80, 443),
         }
-    }
-
-    fn may(&self, address: IpAddr) -> bool {
-        // An IPv4-mapped IPv6 address connects to the IPv4 address.
-        let forms = [address, address.to_canonical()];
-        let is_in = |ranges: &[IpNet]| {
-            let mut ranges = ranges.iter();
-            ranges.any(|range| forms.iter().any(|address| range.contains(address)))
-        };
-        // The unspecified address connects to this machine.
-        !address.to_canonical().is_unspecified()
-            && !is_in(&self.excluded)
-            && (self.permitted.is_empty() || is_in(&self.permitted))
     }
 
     async fn addresses(&self, name: &str) -> Result<Vec<IpAddr>, Problem> {
@@ -96,7 +74,7 @@ impl Reach {
 
     async fn connect(&self, name: &str, port: u16) -> Result<TcpStream, Problem> {
         let mut addresses = self.addresses(name).await?;
-        addresses.retain(|address| self.may(*address));
+        addresses.retain(|address| self.targets.allows(*address));
         for address in addresses.into_iter().take(ADDRESSES) {
             if let Ok(Ok(stream)) = timeout(STEP, TcpStream::connect((address, port))).await {
                 return Ok(stream);

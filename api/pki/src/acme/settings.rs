@@ -7,7 +7,7 @@ use strongroom_kit::{
     Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, Secret, fields, made,
 };
 
-use super::{jws::encode, reach, request::keep_nonce_key};
+use super::{jws::encode, reach, request::keep_nonce_key, targets::Local};
 use crate::{authorities::Register, config::Cluster, role::Role, time};
 
 const DEFAULT_MAX_TTL: Seconds = Seconds(90 * 24 * 3600);
@@ -26,7 +26,8 @@ pub(crate) struct Settings {
     pub(super) allowed_roles: Vec<String>,
     /// CIDR ranges or IP addresses that challenge validation never connects to. Overrides `challenge_permitted_ip_ranges`.
     pub(super) challenge_excluded_ip_ranges: Vec<String>,
-    /// CIDR ranges or IP addresses that challenge validation may connect to. Empty allows all.
+    /// CIDR ranges or IP addresses that challenge validation may connect to. Empty allows all except loopback, link-local, multicast and cloud
+    /// metadata addresses. If ACME was configured by version 0.2.0 or earlier, empty allows those too.
     pub(super) challenge_permitted_ip_ranges: Vec<String>,
     /// Policy for ACME directories whose path has no role: `sign-verbatim`, `forbid` or `role:NAME`.
     pub(super) default_directory_policy: String,
@@ -166,6 +167,7 @@ pub(crate) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         }
         keep_nonce_key(cx).await?;
     }
+    Local::restrict_if_new(cx).await?;
     cx.store.put("", &settings)?;
     let response = settings.response()?;
     Ok(if is_zero {

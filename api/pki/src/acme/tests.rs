@@ -26,6 +26,7 @@ use super::{
     orders::Order,
     reach::Reach,
     settings::Settings,
+    targets::Local,
 };
 use crate::{endpoints, x509};
 
@@ -600,15 +601,33 @@ async fn an_excluded_range_covers_its_ipv4_mapped_addresses() {
     let host =
         strongroom_kit::testing::StandIn::start(|_| strongroom_kit::testing::Said::new(200, ""));
     let host = host.await.unwrap();
-    let mut reach = Reach::of(&Settings {
-        challenge_excluded_ip_ranges: vec!["127.0.0.0/8".to_owned()],
-        ..Settings::default()
-    });
+    let mut reach = Reach::of(
+        &Settings {
+            challenge_excluded_ip_ranges: vec!["127.0.0.0/8".to_owned()],
+            ..Settings::default()
+        },
+        Local::Allowed,
+    );
     reach.ports.0 = host.url.rsplit(':').next().unwrap().parse().unwrap();
     for loopback in ["::ffff:127.0.0.1", "0.0.0.0"] {
         assert!(reach.fetch(loopback, "/").await.is_err(), "{loopback}");
     }
     assert!(host.asked().is_empty());
+}
+
+#[tokio::test]
+async fn only_a_first_configuration_restricts_local_addresses() {
+    let table = endpoints();
+    for (is_new, want) in [(true, Local::OnlyIfPermitted), (false, Local::Allowed)] {
+        let (mount, none) = (TestMount::new(&table), Fields::default());
+        if !is_new {
+            let stored = mount.within(&none, async |cx| cx.store.put("", &Settings::default()));
+            stored.await.unwrap();
+        }
+        mount.run(Write, "config/acme", "{}").await.unwrap();
+        let local = mount.within(&none, async |cx| Local::of_mount(cx).await);
+        assert_eq!(local.await, Ok(want));
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,8 @@ eval "$(awk '/^6\. / { exit } /```/ { inside = !inside; next } inside' "$REPO/do
 mkdir -p /etc/letsencrypt
 printf '%s = true\n' agree-tos register-unsafely-without-email non-interactive >/etc/letsencrypt/cli.ini
 enter new-eab
+# The name of the example resolves to this machine.
+strongroom write pki/config/acme challenge_permitted_ip_ranges=127.0.0.1
 enter certbot =ID "=$(value 'id ')" =KEY "=$(value 'key ')"
 openssl verify -CAfile root.pem -untrusted intermediate.pem /etc/letsencrypt/live/www.example.com/cert.pem
 strongroom write pki/tidy tidy_acme=true acme_account_safety_buffer=1s

@@ -1,0 +1,159 @@
+//! Decides which addresses challenge validation may connect to. An unauthenticated client chooses them, by its DNS records and redirects.
+
+use std::net::{IpAddr, Ipv4Addr};
+
+use ipnet::IpNet;
+use strongroom_kit::{Cx, Failure, addresses::block, store::nothing};
+
+use super::settings::Settings;
+
+/// Networks of the server itself, its link and its cloud platform.
+const LOCAL: [&str; 13] = [
+    "0.0.0.0/8",
+    "127.0.0.0/8",
+    "169.254.0.0/16",
+    "224.0.0.0/4",
+    "255.255.255.255",
+    // Loopback, and the deprecated IPv4-compatible addresses.
+    "::/96",
+    "fe80::/10",
+    "ff00::/8",
+    // Instance services outside the link-local ranges: Alibaba, Azure, Oracle, AWS, Google.
+    "100.100.100.200",
+    "168.63.129.16",
+    "192.0.0.192",
+    "fd00:ec2::/32",
+    "fd20:ce::254",
+];
+
+/// The row whose presence means [`Local::OnlyIfPermitted`]. Version 0.2.0 never reads it, so it is written at every feature level.
+fn marker() -> String {
+    "acme-refuses-local".to_owned()
+}
+
+/// How a mount treats the [`LOCAL`] networks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Local {
+    /// As any other, because ACME was configured by version 0.2.0 or earlier.
+    Allowed,
+    /// They must be in `challenge_permitted_ip_ranges`.
+    OnlyIfPermitted,
+}
+
+impl Local {
+    pub(super) async fn of_mount(cx: Cx<'_>) -> Result<Self, Failure> {
+        Ok(if cx.store.has(&marker(), false).await? {
+            Self::OnlyIfPermitted
+        } else {
+            Self::Allowed
+        })
+    }
+
+    /// To be called before the settings are stored.
+    pub(super) async fn restrict_if_new(cx: Cx<'_>) -> Result<(), Failure> {
+        if !cx.store.contains::<Settings>("").await? {
+            cx.store.write(marker(), Some(nothing()), false);
+        }
+        Ok(())
+    }
+}
+
+/// The addresses that a mount allows.
+pub(super) struct Targets {
+    permitted: Vec<IpNet>,
+    excluded: Vec<IpNet>,
+    local: Local,
+}
+
+impl Targets {
+    pub(super) fn of(settings: &Settings, local: Local) -> Self {
+        let ranges = |texts: &[String]| texts.iter().filter_map(|it| block(it.trim())).collect();
+        Self {
+            permitted: ranges(&settings.challenge_permitted_ip_ranges),
+            excluded: ranges(&settings.challenge_excluded_ip_ranges),
+            local,
+        }
+    }
+
+    pub(super) fn allows(&self, address: IpAddr) -> bool {
+        let target = destination(address);
+        let is_in = |ranges: &[IpNet]| {
+            let mut ranges = ranges.iter();
+            ranges.any(|range| range.contains(&address) || range.contains(&target))
+        };
+        // The unspecified address connects to this machine.
+        if target.is_unspecified() || is_in(&self.excluded) {
+            return false;
+        }
+        let mut local = LOCAL.into_iter().filter_map(block);
+        if self.local == Local::OnlyIfPermitted && local.any(|range| range.contains(&target)) {
+            // An IPv6 range does not permit the IPv4 addresses that can be embedded in it.
+            return self.permitted.iter().any(|range| range.contains(&target));
+        }
+        self.permitted.is_empty() || is_in(&self.permitted)
+    }
+}
+
+/// Where a connection ends: IPv4-mapped and NAT64 (RFC 6052) addresses lead to the IPv4 address in them.
+fn destination(address: IpAddr) -> IpAddr {
+    if let IpAddr::V6(address) = address
+        && let [0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0, ipv4 @ ..] = address.octets()
+    {
+        return Ipv4Addr::from(ipv4).into();
+    }
+    address.to_canonical()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn allows(local: Local, permitted: &str, excluded: &str, address: &str) -> bool {
+        let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+        let settings = Settings {
+            challenge_permitted_ip_ranges: list(permitted),
+            challenge_excluded_ip_ranges: list(excluded),
+            ..Settings::default()
+        };
+        Targets::of(&settings, local).allows(address.parse().unwrap())
+    }
+
+    #[test]
+    fn local_addresses_are_refused_by_default_on_new_mounts_only() {
+        assert!(LOCAL.iter().all(|range| block(range).is_some()));
+        let local = "127.0.0.1 127.9.9.9 ::1 ::ffff:127.0.0.1 ::127.0.0.1 0.0.0.1 169.254.1.1 ::ffff:169.254.1.1 64:ff9b::169.254.1.1 \
+                     fe80::1 224.0.0.1 ff02::1 255.255.255.255 fd00:ec2::1";
+        for address in local.split_whitespace() {
+            assert!(
+                !allows(Local::OnlyIfPermitted, "", "", address),
+                "{address}"
+            );
+            assert!(allows(Local::Allowed, "", "", address), "{address}");
+        }
+        for address in [
+            "10.0.0.1",
+            "192.0.2.1",
+            "::ffff:192.0.2.1",
+            "2001:db8::1",
+            "fd12::1",
+        ] {
+            assert!(allows(Local::OnlyIfPermitted, "", "", address), "{address}");
+        }
+    }
+
+    #[test]
+    fn a_local_address_must_be_permitted_and_not_excluded() {
+        for (permitted, excluded, address, want) in [
+            ("127.0.0.0/8", "", "127.0.0.1", true),
+            ("127.0.0.1", "", "::ffff:127.0.0.1", true),
+            ("127.0.0.1", "", "::1", false),
+            ("127.0.0.1", "", "192.0.2.1", false),
+            ("::/0", "", "::ffff:127.0.0.1", false),
+            ("127.0.0.0/8", "127.0.0.1", "::ffff:127.0.0.1", false),
+            ("0.0.0.0/0", "", "0.0.0.0", false),
+        ] {
+            let got = allows(Local::OnlyIfPermitted, permitted, excluded, address);
+            assert_eq!(got, want, "{permitted}; {excluded}; {address}");
+        }
+    }
+}
