@@ -20,7 +20,7 @@ use super::{
 };
 pub(super) use crate::message::fields::{boolean, first, token};
 use crate::{
-    message::{error::ApiError, headers::CONSISTENCY_NAME},
+    message::{error::ApiError, headers::CONSISTENCY_NAME, path::is_unprintable},
     ports::RequestId,
     state::namespaces,
 };
@@ -169,14 +169,6 @@ fn escapes_are_whole(encoded: &str) -> bool {
         }
     }
     true
-}
-
-/// Characters that show nothing, or change how the rest is shown: two names that look alike must be alike.
-fn is_unprintable(character: char) -> bool {
-    character.is_control()
-        || matches!(character,
-            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
-            | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
 /// The query's parameters, decoded; what does not decode is left out, as Vault does.

@@ -6,6 +6,7 @@ pub(crate) mod fields;
 pub(crate) mod headers;
 pub(crate) mod in_flight;
 pub(crate) mod label;
+pub(crate) mod path;
 pub(crate) mod pgp;
 pub mod response;
 pub(crate) mod upload;

@@ -11,6 +11,7 @@ use strongroom_kit::{
 };
 
 use crate::{
+    message::path::check_reachable,
     state::{
         mounts::MountTable,
         quotas::{Config, Count, Quotas, Rate, Scope},
@@ -68,6 +69,9 @@ async fn change_config(cx: At<'_>, change: Change<Config>) -> Result<(), Failure
 fn scope(mounts: &MountTable, path: &str, role: &str) -> Result<Scope, Failure> {
     let refused = |why: String| Err(Failure::BadRequest(why));
     let path = path.trim_matches('/');
+    if let Err(why) = check_reachable(path) {
+        return refused(format!("a quota's path {why}"));
+    }
     let no_auth = |path: &str| {
         format!("a quota with a role needs the path of an auth method, which {path:?} is not")
     };

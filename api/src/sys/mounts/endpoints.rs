@@ -20,6 +20,7 @@ use super::{
     mount_fields::{self, Tuning, checked_path, is_reserved, requested},
 };
 use crate::{
+    message::path::check_reachable,
     ports::RequestId,
     state::{
         core::Core,
@@ -472,7 +473,10 @@ async fn remove_tainted(
     if there.is_none_or(|there| there.uuid != mount.uuid) {
         return Ok(());
     }
-    end_all_under(storage, &mount.path, request_id, clock).await?;
+    // Nothing was issued at a path that no request reaches, and storage may refuse it.
+    if check_reachable(&mount.path).is_ok() {
+        end_all_under(storage, &mount.path, request_id, clock).await?;
+    }
     // Only the engine can revoke them, by what it has stored.
     leases::settle_mount(core, mount, clock).await?;
     remove_folder(storage, &mount.folder(), request_id, clock).await?;

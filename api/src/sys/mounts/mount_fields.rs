@@ -11,7 +11,7 @@ use strongroom_kit::{
 };
 
 use crate::{
-    message::{error::ApiError, fields::boolean},
+    message::{error::ApiError, fields::boolean, path::check_reachable},
     state::{
         engines,
         mounts::{AUTH, Mount, MountConfig, UserLockout, seal_wrap::Mode},
@@ -74,8 +74,8 @@ pub(super) fn is_reserved(path: &str) -> bool {
     RESERVED.contains(&first)
 }
 
-/// The mount path with exactly one trailing slash.
-pub(crate) fn checked_path(path: &str) -> Result<String, ApiError> {
+/// `path` without trailing slashes, if requests can reach a mount there.
+fn bare_path(path: &str) -> Result<&str, ApiError> {
     let bare = path.trim_end_matches('/');
     if bare.is_empty() || bare.len() > MAX_PATH {
         return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
@@ -83,6 +83,13 @@ pub(crate) fn checked_path(path: &str) -> Result<String, ApiError> {
     if bare.split('/').any(|segment| segment.trim().is_empty()) {
         return refused("a mount path must not contain an empty segment");
     }
+    check_reachable(bare).or_else(|why| refused(format!("a mount path {why}")))?;
+    Ok(bare)
+}
+
+/// The mount path with exactly one trailing slash.
+pub(crate) fn checked_path(path: &str) -> Result<String, ApiError> {
+    let bare = bare_path(path)?;
     if is_reserved(bare) {
         return refused(format!("cannot mount \"{bare}/\""));
     }
@@ -91,14 +98,7 @@ pub(crate) fn checked_path(path: &str) -> Result<String, ApiError> {
 
 /// The same of an auth method, given without `auth/`.
 pub(crate) fn checked_auth_path(path: &str) -> Result<String, ApiError> {
-    let bare = path.trim_end_matches('/');
-    if bare.is_empty() || bare.len() > MAX_PATH {
-        return refused(format!("a mount path must be 1 to {MAX_PATH} bytes long"));
-    }
-    if bare.split('/').any(|segment| segment.trim().is_empty()) {
-        return refused("a mount path must not contain an empty segment");
-    }
-    Ok([AUTH, bare, "/"].concat())
+    Ok([AUTH, bare_path(path)?, "/"].concat())
 }
 
 /// The mount that an enable asks for.

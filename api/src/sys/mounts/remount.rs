@@ -11,6 +11,7 @@ use super::{
     mount_fields::{checked_auth_path, checked_path, is_reserved},
 };
 use crate::{
+    message::path::check_reachable,
     ports::{Remembered, RequestId},
     state::mounts::{AUTH, Change, Mount, MountError, MountTable},
     storage::Storage,
@@ -113,7 +114,10 @@ async fn remount(cx: At<'_>, Move { from, to }: Move) -> Result<Answer, Failure>
         }
     }
     // What it has given out under its old path could not be found by the new one.
-    leases::end_all(sys, &source).await?;
+    // Version 0.2.0 could move a mount to a path that no request reaches. Nothing was issued there.
+    if check_reachable(&source).is_ok() {
+        leases::end_all(sys, &source).await?;
+    }
     let migration_id = sys.request_id.to_string();
     cx.store.put(
         &migration_id,

@@ -1,0 +1,29 @@
+//! What the path of a request can contain.
+
+/// Characters that show nothing, or change how the rest is shown: two names that look alike must be alike.
+pub(crate) fn is_unprintable(character: char) -> bool {
+    character.is_control()
+        || matches!(character,
+            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}'
+            | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
+}
+
+/// Why no request can have a path.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unreachable {
+    #[error("must not contain a `.` or `..` segment")]
+    Relative,
+    #[error("must not contain unprintable characters")]
+    Unprintable,
+}
+
+/// Applies the rules for URLs to a path that arrives in a request's body.
+pub(crate) fn check_reachable(path: &str) -> Result<(), Unreachable> {
+    if path.split('/').any(|segment| matches!(segment, "." | "..")) {
+        return Err(Unreachable::Relative);
+    }
+    if path.chars().any(is_unprintable) {
+        return Err(Unreachable::Unprintable);
+    }
+    Ok(())
+}
