@@ -22,6 +22,7 @@ pub mod addresses;
 pub mod answer;
 pub mod aside;
 pub mod ber;
+pub mod case;
 pub mod crypto;
 pub mod duration;
 pub mod encoding;

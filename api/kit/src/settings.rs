@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Failure, Seconds, Unsupported, addresses, fields::Texts};
+use super::{Failure, Seconds, Unsupported, addresses, case::Case as _, fields::Texts};
 
 /// Token settings of OpenBao that are not implemented: for every row that writes [`with_token_settings`](crate::with_token_settings).
 pub const UNSUPPORTED: &[Unsupported] = &[Unsupported::refused(
@@ -14,7 +14,7 @@ pub const UNSUPPORTED: &[Unsupported] = &[Unsupported::refused(
 /// Converts policy names to lower case, sorts them and removes duplicates, as Vault does for fields named `policies`.
 pub fn normalize_policies(policies: &mut Vec<String>) {
     for name in policies.iter_mut() {
-        *name = name.to_lowercase();
+        *name = name.fold_if_unambiguous();
     }
     policies.retain(|name| !name.is_empty());
     policies.sort();

@@ -11,10 +11,12 @@ use serde_json::{Map, Value, json};
 use strongroom_kit::{
     Answer, Change, Cx, Data, Failure, Feature, Grant, Kept, Name, Secret, TokenSettings,
     Unsupported, addresses,
+    case::Case as _,
     fields::{self, Texts},
 };
 
 use crate::{
+    are_same_policies,
     jose::{
         Token,
         keys::{self, Source},
@@ -171,7 +173,7 @@ pub(crate) async fn role_name<R: Bounds>(
     Login { role, .. }: Login,
 ) -> Result<String, Failure> {
     let found = named::find::<R>(cx, &role).await?;
-    Ok(found.map_or_else(String::new, |_| role.to_lowercase()))
+    Ok(found.map_or_else(String::new, |_| role.fold_case()))
 }
 
 /// A login by the role `name`, if that admits the client. Names and metadata are for the method to add.
@@ -213,7 +215,7 @@ pub(crate) async fn renew<R: Bounds>(cx: Cx<'_>, kept: Renewal) -> Result<TokenS
     role.admit(&strongroom_kit::record::decode(kept.client.as_bytes()).map_err(unreadable)?)?;
     let token = role.token();
     require(
-        policies_as_text(&token.policies) == kept.policies,
+        are_same_policies(&token.policies, &kept.policies),
         "policies have changed, not renewing",
     )?;
     Ok(token)

@@ -2,7 +2,7 @@
 //!
 //! Invariant: nothing here calls another system. `fields` are those of the endpoint, and pass its other checks.
 
-use strongroom_kit::{Ask, Change, Failure, Fields, fields::Sent, table::is_name};
+use strongroom_kit::{Ask, Change, Failure, Fields, case::Case as _, fields::Sent, table::is_name};
 
 use crate::require;
 pub use crate::{
@@ -46,5 +46,5 @@ where
 /// `name` in lower case, if a path can contain it.
 pub(crate) fn checked_name(name: &str) -> Result<String, Failure> {
     require(is_name(name), "its name is not valid in Strongroom")?;
-    Ok(name.to_lowercase())
+    Ok(name.fold_case())
 }

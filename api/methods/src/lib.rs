@@ -13,7 +13,9 @@
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
-use strongroom_kit::{Endpoints, Failure, crypto::HmacSha256, fields::Texts, made};
+use strongroom_kit::{
+    Endpoints, Failure, case::Case as _, crypto::HmacSha256, fields::Texts, made,
+};
 
 /// For settings whose `token_*` fields had other names once: see [`Change::renamed`](strongroom_kit::Change::renamed).
 macro_rules! renamed {
@@ -39,6 +41,7 @@ mod ldap;
 pub mod lockout;
 mod named;
 mod response;
+mod strict;
 #[cfg(test)]
 mod tests;
 mod userpass;
@@ -74,11 +77,17 @@ pub fn kinds() -> impl Iterator<Item = &'static str> {
     TABLES.iter().map(|table| table.name)
 }
 
-/// The same text for the same policies.
+/// The same text for the same policies. Tokens keep it, and every version compares it at renewal.
 fn policies_as_text(policies: &[String]) -> String {
-    let names = policies.iter().map(|name| name.trim().to_lowercase());
+    let names = policies.iter().map(|name| name.trim().legacy_case());
     let names: BTreeSet<_> = names.filter(|name| name != "default").collect();
     Vec::from_iter(names).join(",")
+}
+
+/// Whether `policies` are those of `kept`, which is from [`policies_as_text`] or, for an imported token, has the names in Vault's form.
+fn are_same_policies(policies: &[String], kept: &str) -> bool {
+    let names = |text: &str| -> BTreeSet<String> { text.split(',').map(str::loose_case).collect() };
+    names(&policies_as_text(policies)) == names(kept)
 }
 
 /// Metadata of these names and values.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Cx, Failure, Kept, Lockout, Transaction};
+use strongroom_kit::{Cx, Failure, Kept, Lockout, Transaction, case::Case as _};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::hmac;
@@ -143,7 +143,7 @@ pub fn lock(cx: Cx<'_>, name: &str, last_ms: u64) -> Result<(), Failure> {
     let Some(lockout) = mount.lockout else {
         return Ok(());
     };
-    let (name, count) = (name.to_lowercase(), lockout.threshold);
+    let (name, count) = (name.legacy_case(), lockout.threshold);
     let failures = Failures { count, last_ms };
     cx.store
         .put(&shared_place(mount.accessor, &name)?, &failures)?;
@@ -152,5 +152,9 @@ pub fn lock(cx: Cx<'_>, name: &str, last_ms: u64) -> Result<(), Failure> {
 
 /// Lets the user log in again.
 pub fn unlock(store: &Transaction<'_>, name: &str) {
-    store.remove::<Failures>(&name.to_lowercase());
+    let (folded, legacy) = (name.fold_case(), name.legacy_case());
+    store.remove::<Failures>(&legacy);
+    if folded != legacy {
+        store.remove::<Failures>(&folded);
+    }
 }

@@ -1,14 +1,14 @@
 //! Generic handlers, like the kit's, for objects with case-insensitive names.
 
 use schemars::JsonSchema;
-use strongroom_kit::{Cx, Data, Failure, Kept, Name, table::is_name};
+use strongroom_kit::{Cx, Data, Failure, Kept, Name, case::Case as _, table::is_name};
 
 /// The `T` of this name, which may come from anybody.
 pub(crate) async fn find<T: Kept>(cx: Cx<'_>, name: &str) -> Result<Option<T>, Failure> {
     if !is_name(name) {
         return Ok(None);
     }
-    cx.store.get(&name.to_lowercase()).await
+    cx.store.get(&name.fold_case()).await
 }
 
 pub(crate) async fn exists<T: Kept>(cx: Cx<'_>, Name { name }: Name) -> Result<bool, Failure> {
@@ -23,6 +23,6 @@ pub(crate) async fn show<T: Kept + JsonSchema>(
 }
 
 pub(crate) async fn remove<T: Kept>(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<T>(&name.to_lowercase());
+    cx.store.remove::<T>(&name.fold_case());
     Ok(())
 }

@@ -51,7 +51,7 @@ pub(crate) async fn serials(cx: Cx<'_>) -> Result<Vec<String>, Failure> {
 
 /// A serial number as it is stored: clients also write it with hyphens, or in capitals.
 pub(crate) fn normal(serial: &str) -> String {
-    serial.trim().replace('-', ":").to_lowercase()
+    serial.trim().replace('-', ":").to_ascii_lowercase()
 }
 
 /// A certificate, CA chain or CRL.

@@ -339,6 +339,7 @@ impl Rules<'_> {
 }
 
 /// `OID;UTF8:value`, each.
+#[expect(clippy::disallowed_methods, reason = "it lowers a keyword, not a name")]
 pub(crate) fn other_names(
     texts: &[String],
 ) -> Result<Vec<(yasna::models::ObjectIdentifier, String)>, Failure> {

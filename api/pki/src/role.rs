@@ -301,7 +301,7 @@ impl Role {
     fn settle_validations(&mut self) -> Result<(), Failure> {
         let mut seen = Vec::new();
         for validation in &self.cn_validations {
-            let validation = validation.to_lowercase();
+            let validation = validation.to_ascii_lowercase();
             if !matches!(validation.as_str(), "disabled" | "email" | "hostname") {
                 return Err(Failure::BadRequest(format!(
                     "invalid cn_validations: unknown type: `{validation}`"
@@ -454,7 +454,7 @@ pub(crate) fn key_usage(names: &[String]) -> u16 {
     ];
     let mut usage = 0;
     for name in names {
-        let name = name.trim().to_lowercase();
+        let name = name.trim().to_ascii_lowercase();
         let name = name.strip_prefix("keyusage").unwrap_or(&name);
         if let Some(at) = NAMES.iter().position(|known| *known == name) {
             usage |= 0x8000 >> at;
@@ -465,7 +465,7 @@ pub(crate) fn key_usage(names: &[String]) -> u16 {
 
 /// Other uses of a key, under the names that Vault knows.
 pub(crate) fn ext_key_usage(name: &str) -> Option<Known> {
-    let name = name.trim().to_lowercase();
+    let name = name.trim().to_ascii_lowercase();
     Some(match name.strip_prefix("extkeyusage").unwrap_or(&name) {
         "any" => &[2, 5, 29, 37, 0],
         "serverauth" => SERVER,

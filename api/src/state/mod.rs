@@ -13,6 +13,7 @@ pub mod mounts;
 pub mod namespaces;
 pub(crate) mod password_policy;
 pub mod policy;
+mod policy_names;
 pub(crate) mod quotas;
 pub(crate) mod rewrap;
 pub(crate) mod rights;

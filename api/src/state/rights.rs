@@ -12,7 +12,10 @@ use std::{
 };
 
 use strongroom_engines::identity;
-use strongroom_kit::{Gathered, Operation, Rights, Transaction};
+use strongroom_kit::{
+    Gathered, Operation, Rights, Transaction,
+    case::{self, Case as _},
+};
 
 use super::{
     compiled::{Acls, Compiled, Sources},
@@ -20,6 +23,7 @@ use super::{
     mounts::{MountRows, MountTable, gather},
     namespaces::Namespace,
     policy::{Acl, Policy, RequestPath, StoredPolicy, Subject},
+    policy_names::LegacyNames,
     token::{self, Remembered, TokenEntry},
 };
 use crate::{
@@ -140,6 +144,7 @@ impl Caller {
 pub(crate) struct KnownPolicies {
     /// By where they are stored.
     texts: RwLock<HashMap<String, KnownPolicy>>,
+    legacy_names: LegacyNames,
     acls: Acls,
     version_key: OnceLock<Vec<u8>>,
 }
@@ -180,7 +185,36 @@ impl Core {
         self.read_policy(namespace, name, sources).await
     }
 
+    /// The name and the policy may have been stored by different versions, in different forms. A `deny` must hold even then.
     async fn read_policy(
+        &self,
+        namespace: &Namespace,
+        name: &str,
+        sources: &mut Sources,
+    ) -> Result<Option<Arc<Policy>>, ApiError> {
+        let exact = self.read_exact_policy(namespace, name, sources).await?;
+        if exact.is_some() || !case::has_variants(name) {
+            return Ok(exact);
+        }
+        let loose = name.loose_case();
+        if loose != name
+            && StoredPolicy::built_in(&loose).is_none()
+            && let Some(policy) = self.read_exact_policy(namespace, &loose, sources).await?
+        {
+            return Ok(Some(policy));
+        }
+        let (folder, version) = (
+            namespace.stored(POLICIES.to_owned()),
+            self.rights_version().await?,
+        );
+        let names = &self.policies().legacy_names;
+        match Box::pin(names.find(self.storage(), &folder, &loose, version)).await? {
+            Some(legacy) => self.read_exact_policy(namespace, &legacy, sources).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn read_exact_policy(
         &self,
         namespace: &Namespace,
         name: &str,

@@ -39,7 +39,7 @@ impl Request {
         let first = lines.next().ok_or(io::ErrorKind::UnexpectedEof)?;
         let header = |line: String| {
             let (name, value) = line.split_once(':')?;
-            Some((name.to_lowercase(), value.trim().to_owned()))
+            Some((name.to_ascii_lowercase(), value.trim().to_owned()))
         };
         let mut words = first.split(' ').map(str::to_owned);
         let mut request = Self {

@@ -381,7 +381,7 @@ fn renamed(name: &str, rule: &str) -> Option<String> {
         words.collect::<String>()
     };
     Some(match rule {
-        "lowercase" => name.to_lowercase(),
+        "lowercase" => name.to_ascii_lowercase(),
         "UPPERCASE" => name.to_uppercase(),
         "PascalCase" => pascal(),
         "camelCase" => format!("{}{}", snake.get(..1)?, pascal().get(1..)?),

@@ -169,7 +169,7 @@ fn returned(stream: &mut TcpStream, state: &str) -> Option<(Method, Vec<(String,
     // All of the head: some browsers take an answer that comes before it for an error.
     let (mut header, mut length) = (String::new(), 0);
     while reader.read_line(&mut header).ok()? > 2 {
-        if let Some(value) = header.to_lowercase().strip_prefix("content-length:") {
+        if let Some(value) = header.to_ascii_lowercase().strip_prefix("content-length:") {
             length = value.trim().parse().ok()?;
         }
         header.clear();

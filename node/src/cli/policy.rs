@@ -9,6 +9,7 @@ use std::{
 use clap::{Args, Subcommand};
 use http::Method;
 use serde_json::{Value, json};
+use strongroom_kit::case::Case as _;
 
 use super::{
     Context, Failure,
@@ -56,7 +57,7 @@ impl Run for Policy {
 
 /// The server keeps names in lower case.
 fn endpoint(name: &str) -> (String, String) {
-    let name = name.trim().to_lowercase();
+    let name = name.trim().fold_if_unambiguous();
     let path = format!("sys/policies/acl/{name}");
     (name, path)
 }

@@ -45,8 +45,8 @@ pub(crate) struct AzureKey {
 
 pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
     let mut cloud = CloudReader::new(reader);
-    let [vault, name] =
-        [VAULT_NAME, KEY_NAME].map(|setting| cloud.required_name(setting, "-").to_lowercase());
+    let [vault, name] = [VAULT_NAME, KEY_NAME]
+        .map(|setting| cloud.required_name(setting, "-").to_ascii_lowercase());
     let environment = Cloud::named(&cloud.text(ENVIRONMENT).unwrap_or_default());
     if environment.is_none() {
         cloud.problem(
@@ -62,7 +62,10 @@ pub(super) fn check(reader: Reader<'_>) -> Option<Seal> {
         "vault.azure.net"
     };
     let suffix = cloud.name(RESOURCE, "-.");
-    let suffix = suffix.as_deref().unwrap_or(default_suffix).to_lowercase();
+    let suffix = suffix
+        .as_deref()
+        .unwrap_or(default_suffix)
+        .to_ascii_lowercase();
     let (tenant_id, client_id) = (cloud.name(TENANT_ID, "-."), cloud.text(CLIENT_ID));
     let secret = cloud.secret(CLIENT_SECRET);
     if secret.is_some() && (tenant_id.is_none() || client_id.is_none()) {

@@ -58,7 +58,7 @@ impl Row {
             // Variants, such as `Tls12`, are named as they are written in a file.
             (None, _) => format!("`{:?}`", setting.default)
                 .replace('"', "")
-                .to_lowercase(),
+                .to_ascii_lowercase(),
         };
         Self {
             key: setting.key,

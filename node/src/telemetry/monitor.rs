@@ -258,7 +258,7 @@ impl Line<'_> {
             }
             MonitorFormat::Json => {
                 let own = [
-                    ("@level", self.level.as_str().to_lowercase()),
+                    ("@level", self.level.as_str().to_ascii_lowercase()),
                     ("@message", self.message.clone()),
                     ("@module", self.module.to_owned()),
                     ("@timestamp", format!("{time:.6}")),

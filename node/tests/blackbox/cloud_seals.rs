@@ -108,7 +108,7 @@ fn faults_pass(service: Service) {
         "{}",
         failed.text()
     );
-    assert!(!failed.text().to_lowercase().contains("plaintext"));
+    assert!(!failed.text().to_ascii_lowercase().contains("plaintext"));
     assert_eq!(kms.state().requests, 4, "one attempt and three retries");
 
     // Initialization does not try again by itself, so the request must outlast these.

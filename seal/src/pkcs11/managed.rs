@@ -373,6 +373,10 @@ fn is_same(known: &SecretString, pin: &str) -> bool {
 }
 
 /// Whether `label` is `seals`, or one that the seal makes of it: `-2`, `-hmac`, `-2-hmac`.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "HSM labels are not names of Vault"
+)]
 fn is_derived(label: &str, seals: &str) -> bool {
     let label = label.to_lowercase();
     let is_suffix = |part: &str| part == "hmac" || part.bytes().all(|byte| byte.is_ascii_digit());

@@ -65,7 +65,7 @@ pub(crate) fn one_line(item: &str) -> String {
 
 /// Whether a connection URL has a password as a parameter. The API redacts only one that stands before the `@`.
 pub(crate) fn has_password(url: &str) -> bool {
-    let url = url.to_lowercase().replace([' ', '\''], "");
+    let url = url.to_ascii_lowercase().replace([' ', '\''], "");
     let mut values = url.split("password=").skip(1);
     values.any(|value| !value.starts_with("{{"))
 }

@@ -2,6 +2,8 @@
 //!
 //! The check and the write are two requests: an entry that another client creates between them is still replaced.
 
+use strongroom_kit::case::Case as _;
+
 use super::user::User;
 use crate::client::api::Said;
 
@@ -32,7 +34,7 @@ pub(crate) async fn of(user: &User, path: &str) -> Result<Existence, Said> {
     let (folder, name) = path.rsplit_once('/').unwrap_or_default();
     let listed = user.list(&format!("{folder}/")).await;
     // Many endpoints store names in lowercase.
-    let is_same = |key: &String| key.to_lowercase() == name.to_lowercase();
+    let is_same = |key: &String| key.eq_ignore_case(name);
     match listed.status {
         200 if listed.keys().iter().any(is_same) => Ok(Existence::Present),
         200 | 404 => Ok(Existence::Absent),

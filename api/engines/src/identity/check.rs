@@ -1,14 +1,14 @@
 //! Validates entities and groups. Error texts are Vault's, without echoing the input.
 
-use strongroom_kit::{Failure, fields::Texts};
+use strongroom_kit::{Failure, case::Case as _, fields::Texts};
 
 const MOST_PAIRS: usize = 64;
 const LONGEST_KEY: usize = 128;
 const LONGEST_VALUE: usize = 512;
 
 /// As they are compared and shown: in small letters, sorted, each once.
-pub(crate) fn policies(names: Vec<String>) -> Result<Vec<String>, Failure> {
-    let names = names.iter().map(|name| name.trim().to_lowercase());
+pub(crate) fn policies(names: Vec<String>, level: u32) -> Result<Vec<String>, Failure> {
+    let names = names.iter().map(|name| name.trim().fold_at(level));
     let mut names: Vec<_> = names.filter(|name| !name.is_empty()).collect();
     names.sort();
     names.dedup();

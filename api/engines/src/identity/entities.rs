@@ -112,7 +112,7 @@ pub(crate) async fn change(cx: Cx<'_>, mut ask: Wanted) -> Result<Answer, Failur
         new.name = ask.name;
     }
     if let Some(policies) = ask.policies {
-        new.policies = check::policies(policies)?;
+        new.policies = check::policies(policies, store.feature_level())?;
     }
     if let Some(metadata) = ask.metadata {
         check::metadata("entity", &metadata)?;

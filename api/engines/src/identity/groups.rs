@@ -112,7 +112,7 @@ async fn prepare(cx: Cx<'_>, mut ask: Wanted) -> Result<Update, Failure> {
         None => Group::new(store, &name, now).await?,
     };
     if let Some(policies) = ask.policies {
-        new.policies = check::policies(policies)?;
+        new.policies = check::policies(policies, store.feature_level())?;
     }
     if let Some(kind) = &ask.r#type {
         new.external = is_external(kind, old.as_ref())?;

@@ -15,7 +15,12 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Failure, Kept, Text, Transaction, answer::text, crypto::Sha256, fields::Texts, made,
+    Failure, Kept, Text, Transaction,
+    answer::text,
+    case::{self, Case as _},
+    crypto::Sha256,
+    fields::Texts,
+    made,
     table::is_name,
 };
 use tokio::task::coop::consume_budget;
@@ -206,7 +211,84 @@ pub(crate) fn alias_ids<R: Record>() -> String {
 }
 
 fn hash(name: &str) -> String {
-    hex::encode(Sha256::digest(name.to_lowercase()))
+    hex::encode(Sha256::digest(name.legacy_case()))
+}
+
+/// A record's own name, or with a mount accessor the name of an alias.
+#[derive(Clone, Copy)]
+struct Key<'a> {
+    mount_accessor: Option<&'a str>,
+    name: &'a str,
+}
+
+impl Key<'_> {
+    fn all_of<R: Record>(record: &R) -> impl Iterator<Item = Key<'_>> {
+        let aliases = record.aliases().iter().map(|alias| Key {
+            mount_accessor: Some(&alias.mount_accessor),
+            name: &alias.name,
+        });
+        aliases.chain([Key {
+            mount_accessor: None,
+            name: record.name(),
+        }])
+    }
+
+    /// Has the legacy form of the name at every feature level, so that records of all versions are found alike.
+    fn pointer<R: Record>(self) -> String {
+        match self.mount_accessor {
+            Some(mount_accessor) => of_alias::<R>(mount_accessor, self.name),
+            None => of_name::<R>(self.name),
+        }
+    }
+
+    /// A second pointer, by Vault's form, for the few names in which that differs.
+    fn folded_pointer<R: Record>(self) -> String {
+        let (mount, name) = (
+            self.mount_accessor.unwrap_or_default(),
+            self.name.fold_case(),
+        );
+        [R::FOLDER, "-folded/", &hash(mount), "/", &hash(&name)].concat()
+    }
+
+    /// The ID of the record that has this name in either form.
+    async fn id<R: Record>(self, store: &Transaction<'_>) -> Result<Option<String>, Failure> {
+        let folded = self.name.fold_case();
+        let mut id = store.read(&self.pointer::<R>(), false).await?;
+        if id.is_none() && folded != self.name.legacy_case() {
+            let lower = Key {
+                mount_accessor: self.mount_accessor,
+                name: &folded,
+            };
+            id = store.read(&lower.pointer::<R>(), false).await?;
+        }
+        if id.is_some() || !case::has_variants(&folded) {
+            return Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()));
+        }
+        // Version 0.2.0 leaves the second pointer of an imported record behind when it renames the record.
+        let record = follow::<R>(store, &self.folded_pointer::<R>()).await?;
+        let is_same = |key: Key<'_>| {
+            key.mount_accessor == self.mount_accessor && key.name.fold_case() == folded
+        };
+        let record = record.filter(|record| Key::all_of(record).any(is_same));
+        Ok(record.map(|record| record.id().to_owned()))
+    }
+
+    async fn record<R: Record>(self, store: &Transaction<'_>) -> Result<Option<R>, Failure> {
+        match self.id::<R>(store).await? {
+            Some(id) => by_id(store, &id).await,
+            None => Ok(None),
+        }
+    }
+}
+
+/// The second pointers of `records`, with their IDs.
+fn folded_pointers<R: Record>(records: &[R]) -> Vec<(String, &str)> {
+    let mut pointers = Vec::new();
+    for record in records {
+        let keys = Key::all_of(record).filter(|key| key.name.fold_case() != key.name.legacy_case());
+        pointers.extend(keys.map(|key| (key.folded_pointer::<R>(), record.id())));
+    }
+    pointers
 }
 
 /// All that `records` have in storage.
@@ -234,6 +316,18 @@ pub(crate) fn save<R: Record>(
     before: &[R],
     after: &[R],
 ) -> Result<(), Failure> {
+    let folded = folded_pointers(after);
+    for (path, _) in folded_pointers(before) {
+        if folded.iter().all(|(kept, _)| *kept != path) {
+            store.write(path, None, false);
+        }
+    }
+    if case::stores_folded(store.feature_level()) {
+        // Even if the name is unchanged: a record from a lower level has none.
+        for (path, id) in folded {
+            store.write(path, Some(Text::new(id.as_bytes().to_vec())), false);
+        }
+    }
     let (before, after) = (rows(before)?, rows(after)?);
     for path in before.keys().filter(|path| !after.contains_key(*path)) {
         store.write(path.clone(), None, false);
@@ -292,7 +386,12 @@ pub(crate) async fn by_name<R: Record>(
     store: &Transaction<'_>,
     name: &str,
 ) -> Result<Option<R>, Failure> {
-    follow(store, &of_name::<R>(name)).await
+    Key {
+        mount_accessor: None,
+        name,
+    }
+    .record(store)
+    .await
 }
 
 /// The entity with this `external_id`.
@@ -320,7 +419,13 @@ pub(crate) async fn by_alias<R: Record>(
     mount_accessor: &str,
     name: &str,
 ) -> Result<Option<R>, Failure> {
-    follow(store, &of_alias::<R>(mount_accessor, name)).await
+    let mount_accessor = Some(mount_accessor);
+    Key {
+        mount_accessor,
+        name,
+    }
+    .record(store)
+    .await
 }
 
 /// The ID of the group that a mount calls so.
@@ -329,9 +434,13 @@ pub(crate) async fn group_id_by_alias(
     mount_accessor: &str,
     name: &str,
 ) -> Result<Option<String>, Failure> {
-    let path = of_alias::<Group>(mount_accessor, name);
-    let id = store.read(&path, false).await?;
-    Ok(id.map(|id| String::from_utf8_lossy(&id).into_owned()))
+    let mount_accessor = Some(mount_accessor);
+    Key {
+        mount_accessor,
+        name,
+    }
+    .id::<Group>(store)
+    .await
 }
 
 /// The entity with this id, or the one that it has become part of.

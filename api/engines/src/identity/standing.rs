@@ -6,7 +6,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Alias, Failure, Transaction, fields::Texts};
+use strongroom_kit::{Alias, Failure, Transaction, case::Case as _, fields::Texts};
 
 use super::records::{
     self, Entity, Group, by_alias, by_id_ever, group_id_by_alias, groups_of, save,
@@ -46,9 +46,8 @@ pub async fn of_login(
     };
     let mut own = new.aliases.iter_mut();
     // An imported entity may have several aliases of one mount.
-    let name = alias.name.to_lowercase();
     if let Some(own) =
-        own.find(|own| own.mount_accessor == mount_accessor && own.name.to_lowercase() == name)
+        own.find(|own| own.mount_accessor == mount_accessor && own.name.eq_ignore_case(&alias.name))
         && own.metadata != alias.metadata
     {
         own.metadata.clone_from(&alias.metadata);
@@ -82,8 +81,8 @@ pub async fn refresh_groups(
     let names = match group_aliases {
         Some(names) => names,
         None => {
-            let at_login: BTreeSet<_> = at_login.iter().map(|name| name.to_lowercase()).collect();
-            let was_at_login = |name: &str| at_login.contains(&name.to_lowercase());
+            let at_login: BTreeSet<_> = at_login.iter().map(|name| name.loose_case()).collect();
+            let was_at_login = |name: &str| at_login.contains(&name.loose_case());
             let mut names = Vec::new();
             for id in &old.groups {
                 let group = store.shared::<Group>(id).await?;

@@ -69,7 +69,7 @@ fn derived(key: &[u8], context: &[u8], len: usize) -> Option<Bytes> {
 }
 
 fn manner(group: &Value) -> Manner {
-    let hash = group["sha"].as_str().unwrap_or("none").to_lowercase();
+    let hash = group["sha"].as_str().unwrap_or("none").to_ascii_lowercase();
     Manner {
         hash: hash.replace("sha-1", "sha1").replace("sha-", "sha2-"),
         prehashed: false,

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 
 use super::{MAX_MADE, check_length, timestamp};
-use crate::{Failure, crypto::Sha256, made};
+use crate::{Failure, case::Case as _, crypto::Sha256, made};
 
 /// The functions that Vault adds, and `printf`.
 #[rustfmt::skip]
@@ -138,7 +138,7 @@ impl Function {
         let hash = |text: &str| hex::encode(Sha256::digest(text));
         Some(match (self.0, arguments) {
             ("base64", [text]) => BASE64.encode(text),
-            ("lowercase", [text]) => text.to_lowercase(),
+            ("lowercase", [text]) => text.fold_case(),
             ("uppercase", [text]) => text.to_uppercase(),
             // Each could grow by the length of the other.
             ("replace", [old, new, text])

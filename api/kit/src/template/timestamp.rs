@@ -64,7 +64,7 @@ fn elements(seconds: u64) -> Vec<(&'static str, String)> {
         ("02", format!("{day:02}")), ("_2", format!("{day:2}")), ("2", day.to_string()),
         ("04", format!("{minute:02}")), ("4", minute.to_string()),
         ("05", format!("{second:02}")), ("5", second.to_string()),
-        ("PM", half.to_owned()), ("pm", half.to_lowercase()), ("MST", "UTC".to_owned()),
+        ("PM", half.to_owned()), ("pm", half.to_ascii_lowercase()), ("MST", "UTC".to_owned()),
     ];
     elements.extend(["Z07:00:00", "Z070000", "Z07:00", "Z0700", "Z07"].map(|zone| (zone, "Z".to_owned())));
     elements.extend(["-07:00:00", "-070000", "-07:00", "-0700", "-07"].map(|zone| (zone, zone.replace("-07", "+00"))));

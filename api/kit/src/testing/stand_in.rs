@@ -141,7 +141,7 @@ pub async fn answer_one(
         };
         asked
             .headers
-            .insert(name.to_lowercase(), value.trim().to_owned());
+            .insert(name.to_ascii_lowercase(), value.trim().to_owned());
     }
     let length: u64 = asked.header("content-length").parse().unwrap_or(0);
     let mut body = Vec::new();

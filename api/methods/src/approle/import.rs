@@ -6,7 +6,7 @@ use strongroom_kit::{
 };
 
 use super::{Role, Settings, expiry, save, secret_id::SecretId};
-use crate::{import, require};
+use crate::{import, require, strict};
 
 /// Where the secret IDs of an imported role go.
 pub struct RoleFolder(String);
@@ -51,6 +51,7 @@ pub async fn role(
     let folder = RoleFolder(role.folder.clone());
     let settings = role.settings.changed(&change)?;
     role.role_id = settings.role_id.clone().unwrap_or_default();
+    strict::mark(cx, &role.name);
     save(cx, role, settings).await?;
     Ok(folder)
 }

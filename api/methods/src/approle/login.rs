@@ -8,6 +8,7 @@ use serde::Deserialize;
 use strongroom_kit::{Alias, Cx, Failure, Grant, Secret, TokenSettings, addresses, fields::Texts};
 
 use super::{Role, find, place, secret_id::SecretId};
+use crate::strict;
 
 /// Credentials for an AppRole login.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -72,6 +73,15 @@ async fn use_up(cx: Cx<'_>, role: &Role, secret_id: &Secret) -> Result<SecretId,
         return Err(Failure::bad("missing secret_id"));
     }
     let mut found = role.find(cx, secret_id).await?.ok_or_else(refused)?;
+    if !addresses::within(
+        &found.secret_id.cidr_list,
+        &role.settings.secret_id_bound_cidrs,
+    ) && strict::applies(cx, &role.name).await?
+    {
+        return Err(Failure::bad(
+            "the secret ID's cidr_list is no longer within the role's secret_id_bound_cidrs; issue a new secret ID",
+        ));
+    }
     admit(cx, &found.secret_id.cidr_list, "secret ID")?;
     match found.secret_id.num_uses {
         0 => {}

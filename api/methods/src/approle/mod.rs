@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use strongroom_kit::{
     Answer, Change, Cx, Data, Endpoints, Failure, Kept, Name, Seconds, Secret, Unsupported, Where,
-    addresses, delete,
+    addresses,
+    case::Case as _,
+    delete,
     fields::{from_json, json},
     list, made, names, read,
     settings::{UNSUPPORTED, normalize_policies},
@@ -20,7 +22,7 @@ use strongroom_kit::{
     with_token_settings, write,
 };
 
-use crate::hmac;
+use crate::{hmac, strict};
 
 mod expiry;
 pub mod import;
@@ -183,7 +185,7 @@ impl Settings {
 
 /// The role of this name, in whatever case it is written.
 async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Role>, Failure> {
-    match cx.store.get::<Place>(&name.to_lowercase()).await? {
+    match cx.store.get::<Place>(&name.fold_case()).await? {
         Some(Place(place)) => cx.store.get(&place).await,
         None => Ok(None),
     }
@@ -242,12 +244,15 @@ async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Settings>, Failure
 async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
     let old = find(cx, &change.name).await?;
     let is_new = old.is_none();
-    let role = old.map_or_else(|| Role::new(change.name.to_lowercase()), Ok)?;
+    let role = old.map_or_else(|| Role::new(change.name.fold_case()), Ok)?;
     let settings = role.settings.changed(&change)?;
     if !is_new && settings.local_secret_ids != role.settings.local_secret_ids {
         return Err(Failure::bad(
             "local_secret_ids can only be modified during role creation",
         ));
+    }
+    if is_new {
+        strict::mark(cx, &role.name);
     }
     save(cx, role, settings).await
 }
@@ -257,6 +262,7 @@ async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
         return Ok(());
     };
     cx.store.remove::<Place>(&role.name);
+    strict::unmark(cx, &role.name);
     cx.store.remove::<Role>(&place(&role.role_id)?);
     expiry::clear_role(cx, &role.folder).await
 }

@@ -14,8 +14,9 @@ use super::{
     sts,
 };
 use crate::{
+    are_same_policies,
     cloud::{self, Bounds as _},
-    policies_as_text, require, texts,
+    require, texts,
 };
 
 /// A signed `sts:GetCallerIdentity` request, or the signed identity document of an EC2 instance.
@@ -187,7 +188,7 @@ pub(super) async fn renew(cx: Cx<'_>, kept: AwsRenewal) -> Result<TokenSettings,
         role.token()
     };
     require(
-        policies_as_text(&token.policies) == kept.policies,
+        are_same_policies(&token.policies, &kept.policies),
         "policies have changed, not renewing",
     )?;
     Ok(token)

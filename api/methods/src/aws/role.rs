@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, Secret, TokenSettings, made,
-    with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, Secret, TokenSettings,
+    case::Case as _, made, with_token_settings,
 };
 
 use super::{
@@ -304,7 +304,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
     if !resolved || change.names("bound_iam_principal_arn") {
         role.bound_iam_principal_id = unique_ids(cx, &role).await?;
     }
-    cx.store.put(&change.name.to_lowercase(), &role)?;
+    cx.store.put(&change.name.fold_case(), &role)?;
     Ok(response)
 }
 

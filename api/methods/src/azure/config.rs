@@ -85,7 +85,8 @@ impl Settings {
         } else {
             "https://sts.windows.net"
         };
-        Ok([cloud.authority, issuer].map(|url| format!("{url}/{}", self.tenant_id.to_lowercase())))
+        Ok([cloud.authority, issuer]
+            .map(|url| format!("{url}/{}", self.tenant_id.to_ascii_lowercase())))
     }
 
     pub(super) fn root_password_ttl(&self) -> Seconds {

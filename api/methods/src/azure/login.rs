@@ -4,7 +4,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
 use strongroom_kit::{
-    Alias, Answer, Cx, Failure, Grant, Reply as _, Secret, elsewhere, remote::Trust,
+    Alias, Answer, Cx, Failure, Grant, Reply as _, Secret, case::Case as _, elsewhere,
+    remote::Trust,
 };
 
 use super::{
@@ -152,7 +153,7 @@ pub(super) async fn login(cx: Cx<'_>, request: LoginRequest) -> Result<Answer, F
         name: principal.id.clone(),
         metadata: metadata.clone(),
     };
-    metadata.insert("role".to_owned(), request.role.to_lowercase());
+    metadata.insert("role".to_owned(), request.role.fold_case());
     let grant = Grant {
         display_name: principal.id,
         alias: Some(alias),

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, with_token_settings,
+    Answer, Change, Cx, Failure, Kept, Seconds, TokenSettings, case::Case as _, with_token_settings,
 };
 
 use super::{
@@ -211,7 +211,7 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Role>) -> Result<Answer, F
         // hvac's tests match this text.
         "must have at least one bound constraint when creating/updating a role",
     )?;
-    cx.store.put(&change.name.to_lowercase(), &role)?;
+    cx.store.put(&change.name.fold_case(), &role)?;
     let response = Answer::default();
     if role.bound_locations.is_empty() || cx.store.contains::<StoredSecret>("").await? {
         return Ok(response);

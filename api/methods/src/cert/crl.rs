@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Cx, Data, Failure, Kept, Name,
     aside::{background, long},
+    case::Case as _,
     memory::{Ages, Memory},
     pem,
     remote::{Call, CallError, Trust},
@@ -191,7 +192,7 @@ pub(super) async fn change(cx: Cx<'_>, New { name, crl, url }: New) -> Result<()
         }
     };
     let url = if crl.is_empty() { url } else { String::new() };
-    cx.store.put(&name.to_lowercase(), &List { url, revoked })
+    cx.store.put(&name.fold_case(), &List { url, revoked })
 }
 
 /// A stored CRL.
@@ -211,10 +212,7 @@ struct Place {
 
 async fn need(cx: Cx<'_>, name: &str) -> Result<List, Failure> {
     let missing = || Failure::BadRequest(format!("no such CRL {name}"));
-    cx.store
-        .get(&name.to_lowercase())
-        .await?
-        .ok_or_else(missing)
+    cx.store.get(&name.fold_case()).await?.ok_or_else(missing)
 }
 
 pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
@@ -228,7 +226,7 @@ pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Shown>,
 
 pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
     need(cx, &name).await?;
-    cx.store.remove::<List>(&name.to_lowercase());
+    cx.store.remove::<List>(&name.fold_case());
     Ok(())
 }
 

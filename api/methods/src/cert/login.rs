@@ -2,20 +2,23 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use strongroom_kit::{Alias, Cx, Failure, Feature, Grant, TokenSettings, addresses, fields::Texts};
+use strongroom_kit::{
+    Alias, Cx, Failure, Feature, Grant, TokenSettings, addresses, case::Case as _, fields::Texts,
+};
 
 use super::{
     chain::Facts,
     config, crl,
     ocsp::OcspError,
-    role::{self, Role, Settings},
+    role::{self, Settings},
 };
+use crate::{are_same_policies, policies_as_text};
 
 /// Parameters of a login with a TLS client certificate.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct Login {
-    /// Name of the role to log in with. Empty uses the first role that matches the certificate.
+    /// Name of the role to log in with. Empty uses a matching role, preferably one that holds the client's own certificate.
     name: String,
 }
 
@@ -29,15 +32,14 @@ struct Found {
 /// The role of this name, or the first one, that trusts the client's certificate and is for it.
 async fn find(cx: Cx<'_>, name: &str) -> Result<Found, Failure> {
     let shown = cx.request.certificates;
-    let client = match shown.first() {
-        Some(own) => Facts::of(own),
-        None => return Err(Failure::bad("client certificate must be supplied")),
+    let Some(own) = shown.first() else {
+        return Err(Failure::bad("client certificate must be supplied"));
     };
     let refused = || Failure::bad("invalid certificate or no client certificate supplied");
-    let client = client.ok_or_else(refused)?;
+    let client = Facts::of(own).ok_or_else(refused)?;
     let names = match name {
-        "" => cx.store.names::<Role>("").await?,
-        name => vec![name.to_lowercase()],
+        "" => role::names_in_order(cx, own).await?,
+        name => vec![name.fold_case()],
     };
     let (mut is_trusted, mut problem) = (false, None);
     for name in names {
@@ -146,7 +148,10 @@ async fn grant(cx: Cx<'_>, Found { name, role, client }: Found) -> Result<Grant,
     let mut internal = Texts::from([
         ("name".to_owned(), name),
         ("common_name".to_owned(), client.common_name.clone()),
-        ("policies".to_owned(), role.policies_as_text()),
+        (
+            "policies".to_owned(),
+            policies_as_text(&role.token_policies),
+        ),
     ]);
     if cx.store.feature_level() >= Feature::RoleConstraints.level() {
         internal.insert("key_ids".to_owned(), key_ids(&client));
@@ -204,7 +209,7 @@ pub(super) async fn renew(cx: Cx<'_>, kept: Renewal) -> Result<TokenSettings, Fa
         }
         found.role
     };
-    if role.policies_as_text() != kept.policies {
+    if !are_same_policies(&role.token_policies, &kept.policies) {
         return Err(Failure::bad("policies have changed, not renewing"));
     }
     Ok(role.token_settings())

@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Kept, Name, Seconds, settings::normalize_policies,
-    with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Kept, Name, Seconds, case::Case as _, record,
+    settings::normalize_policies, with_token_settings,
 };
 
 use super::{
@@ -152,17 +152,19 @@ impl Settings {
         ocsp::is_good(chain, &wanted, now).await
     }
 
-    /// The same for the same policies.
-    pub(super) fn policies_as_text(&self) -> String {
-        let mut names: Vec<_> = self
-            .token_policies
-            .iter()
-            .map(|name| name.trim().to_lowercase())
-            .collect();
-        names.retain(|name| name != "default");
-        names.sort();
-        names.dedup();
-        names.join(",")
+    /// Which of several roles a login without a name tries first, for a client with the certificate `own`.
+    fn precedence(&self, own: &[u8]) -> Precedence {
+        let certificates = chain::of_pem(&self.certificate);
+        let position = certificates.iter().position(|one| one.as_ref() == own);
+        let is_for_ca = certificates
+            .first()
+            .is_some_and(|first| chain::is_ca(first));
+        match position {
+            Some(_) if is_for_ca => Precedence::ListedWithCa,
+            Some(0) => Precedence::Pinned,
+            Some(_) => Precedence::ListedAfterOtherClient,
+            None => Precedence::NotListed,
+        }
     }
 
     /// Whether OCSP is enabled for a single client whose issuer the role does not have.
@@ -206,9 +208,35 @@ impl Settings {
     }
 }
 
+/// Where a role has the client's own certificate, in the order in which Vault tries roles.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Precedence {
+    Pinned,
+    ListedWithCa,
+    NotListed,
+    /// Vault never chooses such a role.
+    ListedAfterOtherClient,
+}
+
+/// The names of all roles, by [`Precedence`] and then alphabetically.
+pub(super) async fn names_in_order(cx: Cx<'_>, own: &[u8]) -> Result<Vec<String>, Failure> {
+    let mut roles = Vec::new();
+    for name in cx.store.names::<Role>("").await? {
+        // The request is conditional on the folder's version, which covers every role.
+        let path = [<Role as Kept>::FOLDER, "/", &name].concat();
+        let stored = cx.store.glance(&path, false).await?;
+        let role = stored.and_then(|stored| record::decode::<Role>(&stored).ok());
+        // A role that cannot be decoded fails the login when its turn comes.
+        let precedence = role.map_or(Precedence::NotListed, |Role(role)| role.precedence(own));
+        roles.push((precedence, name));
+    }
+    roles.sort_unstable();
+    Ok(roles.into_iter().map(|(_, name)| name).collect())
+}
+
 /// The role of this name, in whatever case it is written.
 pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Settings>, Failure> {
-    let role = cx.store.get::<Role>(&name.to_lowercase()).await?;
+    let role = cx.store.get::<Role>(&name.fold_case()).await?;
     Ok(role.map(|Role(settings)| settings))
 }
 
@@ -219,12 +247,12 @@ pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Answer, Fail
 }
 
 pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Role>(&name.to_lowercase());
+    cx.store.remove::<Role>(&name.fold_case());
     Ok(())
 }
 
 pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answer, Failure> {
-    let name = change.name.to_lowercase();
+    let name = change.name.fold_case();
     let mut role = change.onto(find(cx, &name).await?)?;
     role.policies.iter_mut().for_each(normalize_policies);
     renamed!(change, role: policies token_policies, ttl token_ttl, max_ttl token_max_ttl, period token_period,

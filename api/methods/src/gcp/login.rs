@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use strongroom_kit::{
-    Alias, Cx, Failure, Grant, elsewhere,
+    Alias, Cx, Failure, Grant,
+    case::Case as _,
+    elsewhere,
     fields::Texts,
     remote::{Call, Retry, Trust},
     table::is_name,
@@ -67,7 +69,7 @@ impl Workload {
             ("instance_name", &self.instance_name),
             ("project_id", self.project(role)),
             ("project_number", &self.project_number),
-            ("role", &name.to_lowercase()),
+            ("role", &name.fold_case()),
             ("service_account_email", &self.email),
             ("service_account_id", &self.account_id),
             ("zone", &self.zone),
@@ -209,7 +211,7 @@ async fn signed_by_account(
         "the subject (sub) must be the email address of a service account",
     )?;
     let who = Workload {
-        email: email.to_lowercase(),
+        email: email.fold_case(),
         ..Workload::default()
     };
     // Before Google is asked on behalf of an unauthenticated client.

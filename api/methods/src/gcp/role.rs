@@ -4,8 +4,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, TokenSettings, made,
-    with_token_settings,
+    Answer, Change, Cx, Failure, Feature, Fields, Kept, Seconds, TokenSettings, case::Case as _,
+    made, with_token_settings,
 };
 
 use super::login::Workload;
@@ -163,7 +163,7 @@ impl Role {
                 "bound_zones and bound_regions apply only to roles of type gce",
             )?;
         }
-        cx.store.put(&name.to_lowercase(), &self)?;
+        cx.store.put(&name.fold_case(), &self)?;
         let warning = self.closed().or(self.check_level(cx).err());
         Ok(warning.into_iter().fold(Answer::default(), Answer::warn))
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
     Alias, Answer, Change, Cx, Data, Endpoints, Failure, Fields, Grant, Kept, Name, Seconds,
-    Secret, TokenSettings, addresses, delete, list, names, read, table::is_name,
+    Secret, TokenSettings, addresses, case::Case as _, delete, list, names, read, table::is_name,
     with_token_settings, write,
 };
 
@@ -84,7 +84,7 @@ async fn configure(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> 
     let which = |settings: &Settings| {
         (
             settings.base_url.trim_end_matches('/').to_owned(),
-            settings.organization.to_lowercase(),
+            settings.organization.fold_case(),
         )
     };
     let before = which(&old);
@@ -167,7 +167,7 @@ async fn map<const IS_TEAM: bool>(
 ) -> Result<(), Failure> {
     let mut mapping = change.onto(None)?;
     mapping.key.clone_from(&change.name);
-    cx.store.put(&change.name.to_lowercase(), &mapping)
+    cx.store.put(&change.name.fold_case(), &mapping)
 }
 
 async fn policies<const IS_TEAM: bool>(

@@ -3,7 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
-use strongroom_kit::{Answer, Cx, Failure, Feature, Fields, Kept, Secret, fields, remote::Trust};
+use strongroom_kit::{
+    Answer, Cx, Failure, Feature, Fields, Kept, Secret, case::Case as _, fields, remote::Trust,
+};
 
 use super::{
     keys::{self, Source},
@@ -13,6 +15,7 @@ use super::{
 use crate::{
     jose::{Algorithm, key_of_pem},
     response::with_defaults,
+    strict,
 };
 
 /// The end of a provider's address, which operators copy along.
@@ -316,7 +319,7 @@ pub(super) async fn change(cx: Cx<'_>, mut new: Settings) -> Result<Answer, Fail
 
 /// Normalizes and checks `new`. Returns the warnings.
 fn settle(new: &mut Settings) -> Result<Answer, Failure> {
-    new.default_role = new.default_role.to_lowercase();
+    new.default_role = new.default_role.fold_case();
     for pem in &mut new.jwt_validation_pubkeys {
         *pem = pem.trim().to_owned();
     }
@@ -332,6 +335,9 @@ fn settle(new: &mut Settings) -> Result<Answer, Failure> {
 async fn save(cx: Cx<'_>, new: &Settings) -> Result<(), Failure> {
     if cx.store.get::<StateKey>("").await?.is_none() {
         cx.store.put("", &StateKey::new()?)?;
+    }
+    if !cx.store.contains::<Settings>("").await? {
+        strict::mark(cx, "config");
     }
     cx.store.put("", new)
 }

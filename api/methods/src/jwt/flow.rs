@@ -229,7 +229,7 @@ pub(super) async fn callback(cx: Cx<'_>, returned: Returned) -> Result<Grant, Fa
             "interaction_required",
             "consent_required",
         ];
-        let error = response.error.to_lowercase();
+        let error = response.error.to_ascii_lowercase();
         let error = known.iter().find(|known| **known == error);
         return Err(failed(
             error.unwrap_or(&"The identity provider rejected the login."),

@@ -3,16 +3,21 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use strongroom_kit::{Cx, Failure, Grant, Secret, TokenSettings, addresses, fields::Texts};
+use strongroom_kit::{
+    Cx, Failure, Grant, Secret, TokenSettings, addresses, case::Case as _, fields::Texts,
+};
 
 use super::{
     claims, config,
     keys::{self, VerifyError},
     providers, role,
 };
-use crate::jose::{
-    Token,
-    validity::{self, Expected},
+use crate::{
+    jose::{
+        Token,
+        validity::{self, Expected},
+    },
+    strict,
 };
 
 /// Credentials for a JWT login.
@@ -38,7 +43,7 @@ pub(super) async fn role(
     } else {
         name
     }
-    .to_lowercase();
+    .fold_case();
     if name.is_empty() {
         return Err(Failure::bad("missing role"));
     }
@@ -59,6 +64,11 @@ pub(super) async fn login(
     let (name, role) = self::role(cx, &settings, &role).await?;
     if role.role_type == "oidc" {
         return Err(Failure::bad("role with oidc role_type is not allowed"));
+    }
+    if settings.is_for_people() && strict::applies(cx, "config").await? {
+        return Err(Failure::bad(
+            "a mount with oidc_client_id accepts only OIDC logins; use another mount for JWT logins",
+        ));
     }
     if jwt.reveal().trim().is_empty() {
         return Err(Failure::bad("missing token"));

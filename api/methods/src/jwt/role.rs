@@ -6,8 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de::Visitor};
 use serde_json::{Map, Value};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, duration, fields::Texts,
-    settings::normalize_policies, with_token_settings,
+    Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, case::Case as _, duration,
+    fields::Texts, settings::normalize_policies, with_token_settings,
 };
 
 use super::claims;
@@ -215,7 +215,7 @@ impl Settings {
 
 /// The role of this name, in whatever case it is written.
 pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Settings>, Failure> {
-    let role = cx.store.get::<Role>(&name.to_lowercase()).await?;
+    let role = cx.store.get::<Role>(&name.fold_case()).await?;
     Ok(role.map(|Role(settings)| settings))
 }
 
@@ -229,7 +229,7 @@ pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Setting
 }
 
 pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Role>(&name.to_lowercase());
+    cx.store.remove::<Role>(&name.fold_case());
     Ok(())
 }
 
@@ -262,6 +262,6 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         answer =
             answer.warn("verbose_oidc_logging has no effect: tokens and claims are never logged");
     }
-    cx.store.put(&change.name.to_lowercase(), &Role(role))?;
+    cx.store.put(&change.name.fold_case(), &Role(role))?;
     Ok(answer)
 }

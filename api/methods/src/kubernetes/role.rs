@@ -5,7 +5,7 @@ use std::time::Duration;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, duration,
+    Answer, Change, Cx, Data, Failure, Feature, Kept, Name, Seconds, case::Case as _, duration,
     settings::normalize_policies, with_token_settings,
 };
 
@@ -89,7 +89,7 @@ impl Settings {
 
 /// The role of this name, in whatever case it is written.
 pub(super) async fn find(cx: Cx<'_>, name: &str) -> Result<Option<Settings>, Failure> {
-    let role = cx.store.get::<Role>(&name.to_lowercase()).await?;
+    let role = cx.store.get::<Role>(&name.fold_case()).await?;
     Ok(role.map(|Role(settings)| settings))
 }
 
@@ -103,7 +103,7 @@ pub(super) async fn show(cx: Cx<'_>, Name { name }: Name) -> Result<Data<Setting
 }
 
 pub(super) async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<Role>(&name.to_lowercase());
+    cx.store.remove::<Role>(&name.fold_case());
     Ok(())
 }
 
@@ -143,6 +143,6 @@ pub(super) async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<Answe
         answer = answer
             .warn("token_max_ttl exceeds the mount's maximum TTL, which limits the tokens instead");
     }
-    cx.store.put(&change.name.to_lowercase(), &Role(role))?;
+    cx.store.put(&change.name.fold_case(), &Role(role))?;
     Ok(answer)
 }

@@ -13,7 +13,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use strongroom_kit::{
-    Answer, Change, Cx, Failure, Feature, Kept, Seconds, Secret, Unsupported, pem,
+    Answer, Change, Cx, Failure, Feature, Kept, Seconds, Secret, Unsupported,
+    case::Case as _,
+    pem,
     remote::Trust,
     tls::{self, ServerVerifier, Verification},
     with_token_settings,
@@ -54,7 +56,7 @@ with_token_settings! {
         #[serde(skip_serializing_if = "Option::is_none")]
         pub(super) bindpass: Option<Secret>,
         /// Treats user and group names as case-sensitive. Otherwise they are converted to lowercase.
-        case_sensitive_names: bool,
+        pub(super) case_sensitive_names: bool,
         /// CA certificates in PEM format for verifying the LDAP server. Empty uses the system's CA certificates.
         certificate: String,
         /// Client certificate in PEM format to present to the LDAP server. Requires `client_tls_key`.
@@ -160,13 +162,32 @@ impl Settings {
         }))
     }
 
-    /// A name as it is compared.
+    /// A name as tokens and lockouts have it at every feature level.
     pub(super) fn folded(&self, name: &str) -> String {
         if self.case_sensitive_names {
             name.to_owned()
         } else {
-            name.to_lowercase()
+            name.legacy_case()
         }
+    }
+
+    /// A name for whatever folds it again.
+    pub(super) fn normalized(&self, name: &str) -> String {
+        if self.case_sensitive_names {
+            name.to_owned()
+        } else {
+            name.fold_if_unambiguous()
+        }
+    }
+
+    /// The names under which a mapping for `name` can be stored, in the order in which they are tried.
+    pub(super) fn forms(&self, name: &str) -> Vec<String> {
+        if self.case_sensitive_names {
+            return vec![name.to_owned()];
+        }
+        let mut forms = vec![name.legacy_case(), name.fold_case(), name.loose_case()];
+        forms.dedup();
+        forms
     }
 
     /// Whether users can be found without their password.

@@ -249,10 +249,11 @@ impl<'a> Directory<'a> {
     }
 
     fn has(&self, entry: &Entry, attribute: &str, value: &str) -> bool {
-        let value = self.settings.folded(value);
-        entry
-            .values(attribute)
+        let forms = self.settings.forms(value);
+        let values = entry.values(attribute);
+        values
             .iter()
-            .any(|one| self.settings.folded(one) == value)
+            .flat_map(|one| self.settings.forms(one))
+            .any(|form| forms.contains(&form))
     }
 }

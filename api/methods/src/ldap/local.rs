@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Change, Cx, Data, Failure, Kept, Keys, Name, settings::normalize_policies};
+use strongroom_kit::{
+    Change, Cx, Data, Failure, Kept, Keys, Name, case::Case as _, settings::normalize_policies,
+};
 
 use super::config::Settings;
 use crate::require;
@@ -50,15 +52,29 @@ pub(super) async fn find<T: Kept>(
     settings: &Settings,
     name: &str,
 ) -> Result<Option<T>, Failure> {
-    let name = settings.folded(name);
-    if !is_storable(&name) {
-        return Ok(None);
+    for form in settings.forms(name) {
+        if is_storable(&form)
+            && let Some(found) = cx.store.get(&form).await?
+        {
+            return Ok(Some(found));
+        }
     }
-    cx.store.get(&name).await
+    Ok(None)
 }
 
-async fn place(cx: Cx<'_>, name: &str) -> Result<String, Failure> {
-    let name = Settings::of(cx).await?.folded(name);
+/// Where the mapping for `name` is stored, or would be.
+async fn place<T: Kept>(cx: Cx<'_>, name: &str) -> Result<String, Failure> {
+    let settings = Settings::of(cx).await?;
+    for form in settings.forms(name) {
+        if is_storable(&form) && cx.store.contains::<T>(&form).await? {
+            return Ok(form);
+        }
+    }
+    let name = if settings.case_sensitive_names {
+        name.to_owned()
+    } else {
+        name.fold_at(cx.store.feature_level())
+    };
     require(is_storable(&name), "invalid name")?;
     Ok(name)
 }
@@ -72,13 +88,14 @@ pub(super) async fn show<T: Kept + JsonSchema>(
     cx: Cx<'_>,
     Name { name }: Name,
 ) -> Result<Data<T>, Failure> {
-    cx.store.need(&place(cx, &name).await?).await.map(Data)
+    cx.store.need(&place::<T>(cx, &name).await?).await.map(Data)
 }
 
 pub(super) async fn set_group(cx: Cx<'_>, change: Change<Group>) -> Result<(), Failure> {
     let mut group = change.onto(None)?;
     normalize_policies(&mut group.policies);
-    cx.store.put(&place(cx, &change.name).await?, &group)
+    cx.store
+        .put(&place::<Group>(cx, &change.name).await?, &group)
 }
 
 /// The policies and additional groups of an LDAP user.
@@ -103,17 +120,17 @@ pub(super) async fn set_user(
 ) -> Result<(), Failure> {
     let settings = Settings::of(cx).await?;
     let groups = groups.iter().filter(|group| !group.is_empty());
-    let groups: BTreeSet<_> = groups.map(|group| settings.folded(group)).collect();
+    let groups: BTreeSet<_> = groups.map(|group| settings.normalized(group)).collect();
     normalize_policies(&mut policies);
     let user = User {
         groups: Vec::from_iter(groups).join(","),
         policies,
     };
-    cx.store.put(&place(cx, &name).await?, &user)
+    cx.store.put(&place::<User>(cx, &name).await?, &user)
 }
 
 pub(super) async fn remove<T: Kept>(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<T>(&place(cx, &name).await?);
+    cx.store.remove::<T>(&place::<T>(cx, &name).await?);
     Ok(())
 }
 

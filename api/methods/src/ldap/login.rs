@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use strongroom_kit::{Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses, crypto::Sha256};
+use strongroom_kit::{
+    Alias, Cx, Failure, Grant, Kept, Renewed, Secret, addresses, case::Case as _, crypto::Sha256,
+};
 
 use super::{
     config::Settings,
@@ -16,6 +18,7 @@ use super::{
     rotation,
 };
 use crate::{
+    are_same_policies,
     lockout::{self, Attempt},
     policies_as_text, require, texts,
 };
@@ -52,7 +55,7 @@ pub(super) async fn login(
     if !addresses::admit(&settings.token_bound_cidrs, cx.request.client) {
         return Err(Failure::Denied);
     }
-    let name = settings.folded(&name);
+    let (typed, name) = (settings.normalized(&name), settings.folded(&name));
     require(is_name(&name), WRONG)?;
     // To a directory written in C, a password that begins with NUL may be an empty one.
     require(
@@ -65,7 +68,7 @@ pub(super) async fn login(
         .as_ref()
         .map_or_else(|| name.clone(), |user| directory.name_of(user));
     require(is_name(&own_name), WRONG)?;
-    let counted = own_name.to_lowercase();
+    let counted = own_name.legacy_case();
     let turn = lockout::turn(cx, &counted).await;
     let is_user = found.is_some() || cx.store.get::<Seen>(&counted).await?.is_some();
     let attempt = Attempt::begin(cx, &counted, is_user).await?;
@@ -88,7 +91,13 @@ pub(super) async fn login(
     };
     drop(turn);
     let groups = directory.groups(&user).await.map_err(away)?;
-    let granted = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
+    let mut granted = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
+    if settings.username_as_alias
+        && let Some(alias) = &mut granted.alias
+    {
+        // Only this form finds both an imported alias and one of version 0.2.0.
+        alias.name = typed;
+    }
     attempt.succeeded(cx);
     if !is_user {
         cx.store.put(&counted, &Seen {})?;
@@ -133,7 +142,7 @@ pub(super) async fn renew(
     let own_name = directory.name_of(&user);
     let now = grant(cx, &settings, (&name, &own_name), &user, groups).await?;
     let is_same = match standing.strip_prefix("policies:") {
-        Some(policies) => policies == policies_as_text(&now.token.policies),
+        Some(policies) => are_same_policies(&now.token.policies, policies),
         None => now.internal.get("standing") == Some(&standing),
     };
     let is_unchanged = require(is_same, "groups or policies have changed, not renewing");

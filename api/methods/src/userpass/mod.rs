@@ -8,7 +8,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Alias, Change, Cx, Data, Endpoints, Failure, Fields, Grant, Kept, Name, Seconds, Secret,
-    TokenSettings, addresses, delete, encoding,
+    TokenSettings, addresses,
+    case::Case as _,
+    delete, encoding,
     fields::Texts,
     list, names, read,
     settings::{UNSUPPORTED, normalize_policies},
@@ -17,6 +19,7 @@ use strongroom_kit::{
 
 use self::password::{Turn, is_any_bcrypt, is_bcrypt, is_too_costly};
 use crate::{
+    are_same_policies,
     lockout::{self, Attempt},
     policies_as_text,
 };
@@ -80,7 +83,7 @@ impl Kept for User {
 }
 
 async fn find(cx: Cx<'_>, name: &str) -> Result<Option<User>, Failure> {
-    cx.store.get(&name.to_lowercase()).await
+    cx.store.get(&name.fold_case()).await
 }
 
 async fn need(cx: Cx<'_>, name: &str) -> Result<User, Failure> {
@@ -109,7 +112,7 @@ async fn change(cx: Cx<'_>, change: Change<Settings>) -> Result<(), Failure> {
         None if is_new => return Err(no_password()),
         None => {}
     }
-    cx.store.put(&change.name.to_lowercase(), &User { hash, settings })
+    cx.store.put(&change.name.fold_case(), &User { hash, settings })
 }
 
 #[rustfmt::skip]
@@ -145,7 +148,7 @@ async fn new_hash(password: Secret, ready: Secret) -> Result<Option<Secret>, Fai
 }
 
 async fn remove(cx: Cx<'_>, Name { name }: Name) -> Result<(), Failure> {
-    cx.store.remove::<User>(&name.to_lowercase());
+    cx.store.remove::<User>(&name.fold_case());
     lockout::unlock(cx.store, &name);
     Ok(())
 }
@@ -166,8 +169,7 @@ async fn change_password(cx: Cx<'_>, new: NewPassword) -> Result<(), Failure> {
     let user = need(cx, &new.name).await?;
     let hash = new_hash(new.password, new.password_hash).await?;
     let hash = hash.ok_or_else(no_password)?;
-    cx.store
-        .put(&new.name.to_lowercase(), &User { hash, ..user })
+    cx.store.put(&new.name.fold_case(), &User { hash, ..user })
 }
 
 /// New policies for a user.
@@ -190,7 +192,7 @@ async fn change_policies(cx: Cx<'_>, new: NewPolicies) -> Result<(), Failure> {
         user.settings.token_policies = policies;
         user.settings.policies = older;
     }
-    cx.store.put(&new.name.to_lowercase(), &user)
+    cx.store.put(&new.name.fold_case(), &user)
 }
 
 /// Credentials for a userpass login.
@@ -210,7 +212,7 @@ async fn login(
     if password.reveal().is_empty() {
         return Err(Failure::bad("missing password"));
     }
-    let name = name.to_lowercase();
+    let name = name.fold_case();
     let turn = Turn::wait().await?;
     let user = find(cx, &name).await?;
     let attempt = Attempt::begin(cx, &name, user.is_some()).await?;
@@ -258,7 +260,7 @@ struct Renewal {
 /// A token lives on as its user's settings say now; but whoever has got other policies has to log in again.
 async fn renew(cx: Cx<'_>, Renewal { name, policies }: Renewal) -> Result<TokenSettings, Failure> {
     let settings = need(cx, &name).await?.settings;
-    if policies_as_text(&settings.token_policies) != policies {
+    if !are_same_policies(&settings.token_policies, &policies) {
         return Err(Failure::bad("policies have changed, not renewing"));
     }
     Ok(settings.token_settings())

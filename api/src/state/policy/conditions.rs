@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
-use strongroom_kit::{Fields, Operation};
+use strongroom_kit::{Fields, Operation, case::Case as _};
 
 use super::values;
 
@@ -90,7 +90,7 @@ impl Conditions {
         self.denied.contains_key("*")
             || !self.denied.is_empty()
                 && fields.iter().any(|(name, value)| {
-                    let denied = self.denied.get(&name.to_lowercase());
+                    let denied = self.denied.get(&name.fold_case());
                     denied.is_some_and(|denied| {
                         denied.is_empty()
                             || denied.iter().any(|denied| values::is_denied(denied, value))
@@ -101,7 +101,7 @@ impl Conditions {
     fn allows(&self, operation: Operation, fields: &Fields) -> bool {
         let others = self.allowed.contains_key("*");
         let allows = |(name, value): (&String, &Value)| {
-            let Some(allowed) = self.allowed.get(&name.to_lowercase()) else {
+            let Some(allowed) = self.allowed.get(&name.fold_case()) else {
                 return others;
             };
             // In Vault a repeated query parameter matches no value.

@@ -4,7 +4,9 @@ use std::convert::identity;
 
 use serde_json::Value;
 use strongroom_kit::{
-    Rights, duration,
+    Rights,
+    case::Case as _,
+    duration,
     hcl::{self, Item},
 };
 
@@ -78,7 +80,7 @@ fn rule(path: &Item, settings: &[Item], is_json: bool) -> Result<Rule, PolicyErr
                 let names = setting.texts()?;
                 conditions
                     .required
-                    .extend(names.iter().map(|name| name.to_lowercase()));
+                    .extend(names.iter().map(|name| name.fold_case()));
             }
             "min_wrapping_ttl" => conditions.min_wrapping = seconds_rounded_up(setting)?,
             "max_wrapping_ttl" => conditions.max_wrapping = seconds(setting)?,
@@ -160,7 +162,7 @@ fn parameters(
     to: &mut Parameters,
 ) -> Result<(), PolicyError> {
     for parameter in setting.blocks()?.into_iter().flatten() {
-        conditions::add(to, &parameter.name.to_lowercase(), &read(parameter.list()?));
+        conditions::add(to, &parameter.name.fold_case(), &read(parameter.list()?));
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a rule for an object cannot be escaped by spelling the object's path differently.
 
-use strongroom_kit::Operation;
+use strongroom_kit::{Operation, case::loose_letters};
 
 use super::pattern::Pattern;
 
@@ -64,7 +64,7 @@ impl<'p> RequestPath<'p> {
         }
         let fixed = self.text.strip_suffix(names)?;
         Some(Folded {
-            text: fixed.chars().chain(fold(names)).collect(),
+            text: fixed.chars().chain(loose_letters(names)).collect(),
             from: fixed.len(),
         })
     }
@@ -87,16 +87,10 @@ impl Folded {
             pattern.matches_by(path, |rest, literal| {
                 let fixed_len = rest.len().saturating_sub(folded_len).min(literal.len());
                 let (fixed, any_case) = literal.split_at_checked(fixed_len)?;
-                fold(any_case).try_fold(rest.strip_prefix(fixed)?, str::strip_prefix)
+                loose_letters(any_case).try_fold(rest.strip_prefix(fixed)?, str::strip_prefix)
             })
         })
     }
-}
-
-/// Lower case that does not depend on a letter's position, so that the fold of a prefix is a prefix of the fold.
-pub(super) fn fold(text: &str) -> impl Iterator<Item = char> {
-    let lower = text.chars().flat_map(char::to_lowercase);
-    lower.map(|letter| if letter == 'ς' { 'σ' } else { letter })
 }
 
 /// The end of a path in which case may be ignored. Auth methods ignore it in the names of their roles, users and groups, so all that

@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Failure, Kept, Transaction};
+use strongroom_kit::{Failure, Kept, Transaction, case::Case as _};
 
 use super::{Policy, PolicyError};
 
@@ -24,10 +24,10 @@ impl Kept for StoredPolicy {
     const FOLDER: &str = "policy";
 }
 
-/// The name under which a policy is kept, whatever it was called by.
+/// A policy's name in Vault's form.
 #[must_use]
 pub fn clean_name(name: &str) -> String {
-    name.trim_end_matches('/').to_lowercase()
+    name.trim_end_matches('/').fold_case()
 }
 
 impl StoredPolicy {
@@ -44,6 +44,18 @@ impl StoredPolicy {
             policy: text.to_owned(),
             ..Self::default()
         })
+    }
+
+    /// The name under which the policy that a client calls `name` is stored, or would be.
+    pub(crate) async fn stored_name(
+        store: &Transaction<'_>,
+        name: &str,
+    ) -> Result<String, Failure> {
+        let [current, other] = name.case_forms(store.feature_level());
+        let has_other = current != other
+            && !store.contains::<Self>(&current).await?
+            && store.contains::<Self>(&other).await?;
+        Ok(if has_other { other } else { current })
     }
 
     /// The one with this (clean) name, of `sys`.

@@ -4,10 +4,8 @@
 //! allowed only if every way to read it is allowed, and denied if any way to read it is denied.
 
 use serde_json::Value;
-use strongroom_kit::{duration, fields::boolean};
+use strongroom_kit::{case::loose_letters, duration, fields::boolean};
 use zeroize::Zeroizing;
-
-use super::spelling::fold;
 
 /// Whether `value` is among `allowed`, or is a list (an array, or a string with commas) of which every item is.
 pub(super) fn is_allowed(allowed: &[Value], value: &Value) -> bool {
@@ -139,7 +137,7 @@ fn pair(name: &str, value: &Value) -> Option<Zeroizing<String>> {
 
 fn folded(text: &str) -> Zeroizing<String> {
     let mut folded = Zeroizing::new(String::with_capacity(text.len()));
-    folded.extend(fold(text));
+    folded.extend(loose_letters(text));
     folded
 }
 

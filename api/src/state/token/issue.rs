@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::Serialize;
-use strongroom_kit::{Grant, Lifetime, Secret, Text, answer, fields::Texts, made};
+use strongroom_kit::{Grant, Lifetime, Secret, Text, answer, case::Case as _, fields::Texts, made};
 use zeroize::Zeroizing;
 
 use super::{
@@ -88,10 +88,15 @@ const MAX_BATCH_ENTRY: usize = 12_000;
 /// Makes a token for somebody: stores `entry` under a new one, or `wanted`. A batch token is not stored.
 pub(crate) fn issue(
     storage: &Storage,
-    entry: TokenEntry,
+    mut entry: TokenEntry,
     wanted: Option<&str>,
     batch: &mut Batch,
 ) -> Result<Issued, ApiError> {
+    for name in &mut entry.policies {
+        *name = name.fold_at(storage.feature_level());
+    }
+    entry.policies.sort_unstable();
+    entry.policies.dedup();
     // With the first, somebody could pass off as wrapped what was not. Vault reserves the second.
     let is_reserved = |name: &&String| [WRAPPING_POLICY, "control-group"].contains(&name.as_str());
     if let Some(name) = entry.policies.iter().find(is_reserved) {
@@ -139,13 +144,25 @@ fn store(
     })
 }
 
-/// Names as they are compared: trimmed, in lower case, sorted, without blanks and duplicates.
+/// Names as they are compared: trimmed, in lower case, sorted, without blanks and duplicates. If the lower case depends on the
+/// feature level, it is left to [`issue`].
 pub(crate) fn normalized(names: &[String]) -> Vec<String> {
-    let names = names.iter().map(|name| name.trim().to_lowercase());
+    let names = names.iter().map(|name| name.trim().fold_if_unambiguous());
     let mut names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
     names.sort_unstable();
     names.dedup();
     names
+}
+
+/// `name` in the first of its lower-case forms that `is_allowed`. Lists that were stored at another feature level have the other form.
+pub(crate) fn allowed_form(
+    name: &str,
+    level: u32,
+    is_allowed: impl Fn(&str) -> bool,
+) -> Option<String> {
+    name.case_forms(level)
+        .into_iter()
+        .find(|form| is_allowed(form))
 }
 
 /// Policies as they are stored: [`normalized`]. Who has `root` needs no other.
@@ -200,6 +217,11 @@ pub(crate) fn log_in(
         ..mount.lifetime()
     }
     .ttl()?;
+    // A batch token is never renewed, so a period only limits its one TTL.
+    let ttl = match wanted.period.0 {
+        period @ 1.. if is_batch => ttl.min(period),
+        _ => ttl,
+    };
     let source = mount
         .local_path()
         .trim_start_matches("auth/")

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
     Answer, AtTop, Cx, Data, Endpoint, Failure, Keys, Name, Page, Secret, Transaction, Unsupported,
-    delete, duration, encoding, hcl, list, names, password, read, remove, write,
+    case::Case as _, delete, duration, encoding, hcl, list, names, password, read, remove, write,
 };
 
 use crate::{
@@ -67,7 +67,7 @@ struct Written {
 }
 
 async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failure> {
-    let name = checked_name(&written.name)?;
+    let name = checked_name(cx.store, &written.name).await?;
     if matches!(name.as_str(), "root" | "response-wrapping") {
         return Err(Failure::BadRequest(format!(
             "cannot update {name:?} policy"
@@ -109,7 +109,7 @@ async fn change(cx: Cx<'_, impl Sync>, written: Written) -> Result<Answer, Failu
 fn require_level_for_ttls(items: &[hcl::Item], active: u32) -> Result<(), Failure> {
     for item in items {
         if let hcl::Node::Value(serde_json::Value::String(text)) = &item.node
-            && item.name.to_lowercase().ends_with("_wrapping_ttl")
+            && item.name.fold_case().ends_with("_wrapping_ttl")
         {
             duration::require_level(&item.name, text, active)?;
         }
@@ -121,13 +121,17 @@ fn require_level_for_ttls(items: &[hcl::Item], active: u32) -> Result<(), Failur
 }
 
 /// The stored name of a policy. `own/` does not name `own`: a rule for the policies in the folder `own/*` matches that path.
-fn checked_name(name: &str) -> Result<String, Failure> {
-    if name.split('/').any(str::is_empty) {
+async fn checked_name(store: &Transaction<'_>, name: &str) -> Result<String, Failure> {
+    if has_empty_segment(name) {
         return Err(Failure::bad(
             "the policy name must not be empty or contain an empty path segment",
         ));
     }
-    Ok(clean_name(name))
+    StoredPolicy::stored_name(store, name).await
+}
+
+fn has_empty_segment(name: &str) -> bool {
+    name.split('/').any(str::is_empty)
 }
 
 /// Vault takes a policy in base64 too.
@@ -139,7 +143,7 @@ fn decoded(text: String) -> String {
 }
 
 async fn delete_policy(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<(), Failure> {
-    let name = checked_name(&name)?;
+    let name = checked_name(cx.store, &name).await?;
     match name.as_str() {
         "default" => Err(Failure::bad("cannot delete default policy")),
         "root" | "response-wrapping" => Err(Failure::BadRequest(format!(
@@ -161,7 +165,10 @@ struct Shown {
 }
 
 async fn show(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Shown>, Failure> {
-    let name = checked_name(&name).map_err(|_| Failure::NotFound)?;
+    if has_empty_segment(&name) {
+        return Err(Failure::NotFound);
+    }
+    let name = StoredPolicy::stored_name(cx.store, &name).await?;
     let policy = StoredPolicy::load(cx.store, &name).await?;
     let policy = policy.ok_or(Failure::NotFound)?;
     Ok(Data(Shown { name, policy }))
@@ -182,7 +189,14 @@ async fn show_old(cx: Cx<'_, impl Sync>, name: Name) -> Result<AtTop<ShownOld>, 
 }
 
 async fn all(cx: Cx<'_, impl Sync>, Name { name }: Name) -> Result<Data<Keys>, Failure> {
-    Keys::of(policies(cx.store, &clean_name(&name), &cx.page()?).await?)
+    let (folder, page) = (clean_name(&name), cx.page()?);
+    let mut names = policies(cx.store, &folder, &page).await?;
+    let legacy = name.trim_end_matches('/').legacy_case();
+    if legacy != folder {
+        names.extend(policies(cx.store, &legacy, &page).await?);
+        names = page.of_unsorted(names);
+    }
+    Keys::of(names)
 }
 
 #[derive(Serialize, JsonSchema)]

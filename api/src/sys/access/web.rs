@@ -139,7 +139,7 @@ struct Values {
 
 async fn header(cx: Cx<'_, impl Sync>, asked: Header) -> Result<Data<Values>, Failure> {
     let mut web = stored(cx).await?;
-    let values = web.headers.remove(&asked.header.to_lowercase());
+    let values = web.headers.remove(&asked.header.to_ascii_lowercase());
     let values = values.ok_or(Failure::NotFound)?;
     Ok(Data(if asked.multivalue {
         let value = None;
@@ -153,7 +153,7 @@ async fn header(cx: Cx<'_, impl Sync>, asked: Header) -> Result<Data<Values>, Fa
 }
 
 async fn set_header(cx: Cx<'_, impl Sync>, wanted: Header) -> Result<Answer, Failure> {
-    let name = wanted.header.to_lowercase();
+    let name = wanted.header.to_ascii_lowercase();
     if name.starts_with("x-vault-") {
         return Err(Failure::bad("X-Vault headers cannot be set"));
     }
@@ -182,7 +182,11 @@ async fn set_header(cx: Cx<'_, impl Sync>, wanted: Header) -> Result<Answer, Fai
 
 async fn drop_header(cx: Cx<'_, impl Sync>, asked: Header) -> Result<(), Failure> {
     let mut web = stored(cx).await?;
-    if web.headers.remove(&asked.header.to_lowercase()).is_some() {
+    if web
+        .headers
+        .remove(&asked.header.to_ascii_lowercase())
+        .is_some()
+    {
         cx.store.put("", &web)?;
     }
     Ok(())

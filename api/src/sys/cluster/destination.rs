@@ -149,7 +149,7 @@ fn require(holds: bool, why: &str) -> Result<(), Failure> {
 fn is_unset(value: &Value) -> bool {
     let text = value
         .as_str()
-        .map_or_else(|| value.to_string(), str::to_lowercase);
+        .map_or_else(|| value.to_string(), str::to_ascii_lowercase);
     matches!(text.as_str(), "false" | "f" | "0" | "" | "null")
 }
 
@@ -179,7 +179,7 @@ fn check_endpoint(field: &str, endpoint: &str) -> Result<(), Failure> {
 }
 
 fn azure_domain(environment: &str) -> Option<&'static str> {
-    match environment.to_lowercase().as_str() {
+    match environment.to_ascii_lowercase().as_str() {
         "" | "azurepubliccloud" => Some("core.windows.net"),
         "azureusgovernmentcloud" => Some("core.usgovcloudapi.net"),
         "azurechinacloud" => Some("core.chinacloudapi.cn"),

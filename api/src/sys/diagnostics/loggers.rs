@@ -27,7 +27,7 @@ type Levels = BTreeMap<String, String>;
 
 async fn all(cx: At<'_>, (): ()) -> Result<Data<Levels>, Failure> {
     let levels = cx.engine.node.log_levels().into_iter();
-    let shown = levels.map(|(part, level)| (part.to_owned(), level.as_str().to_lowercase()));
+    let shown = levels.map(|(part, level)| (part.to_owned(), level.as_str().to_ascii_lowercase()));
     Ok(Data(shown.collect()))
 }
 
@@ -48,7 +48,7 @@ struct Wanted {
 }
 
 async fn set(cx: At<'_>, Wanted { name, level }: Wanted) -> Result<(), Failure> {
-    let level = match level.to_lowercase().as_str() {
+    let level = match level.to_ascii_lowercase().as_str() {
         "" => return Err(Failure::bad("level is required")),
         "trace" => Level::TRACE,
         "debug" => Level::DEBUG,

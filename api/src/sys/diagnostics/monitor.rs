@@ -50,7 +50,7 @@ struct MonitorRequest {
 }
 
 async fn monitor(cx: At<'_>, request: MonitorRequest) -> Result<(), Failure> {
-    let level = match request.log_level.trim().to_lowercase().as_str() {
+    let level = match request.log_level.trim().to_ascii_lowercase().as_str() {
         "trace" => Level::TRACE,
         "debug" => Level::DEBUG,
         "" | "info" => Level::INFO,
@@ -58,7 +58,7 @@ async fn monitor(cx: At<'_>, request: MonitorRequest) -> Result<(), Failure> {
         "error" => Level::ERROR,
         _ => return Err(Failure::bad("unknown log level")),
     };
-    let format = match request.log_format.trim().to_lowercase().as_str() {
+    let format = match request.log_format.trim().to_ascii_lowercase().as_str() {
         "" | "standard" => MonitorFormat::Standard,
         "json" => MonitorFormat::Json,
         _ => return Err(Failure::bad("unknown log format")),

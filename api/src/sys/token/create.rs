@@ -26,7 +26,7 @@ use crate::{
         rights::Caller,
         token::{
             DEFAULT_POLICY, ROOT_POLICY, TokenEntry, auth, found_family, id, is_free,
-            issue::{issue, networks, normalized, policies},
+            issue::{allowed_form, issue, networks, normalized, policies},
         },
     },
     storage::Batch,
@@ -213,7 +213,7 @@ impl Creation<'_> {
             suffix => format!("{path}/{suffix}"),
         };
         let mut entry = TokenEntry {
-            policies: self.policies()?,
+            policies: self.policies(self.cx.store.feature_level())?,
             namespace: namespace.clone(),
             path: namespace.full(&path),
             display_name: display_name(&request.display_name),
@@ -276,7 +276,7 @@ impl Creation<'_> {
         }
     }
 
-    fn policies(&self) -> Result<Vec<String>, Failure> {
+    fn policies(&self, level: u32) -> Result<Vec<String>, Failure> {
         let (request, role) = (&self.request, self.role.as_ref());
         let parents = &self.parent.known.entry.policies;
         let with_default =
@@ -288,15 +288,19 @@ impl Creation<'_> {
         };
         let mut granted = match role {
             Some(role) if role.limits_policies() => {
-                role.policies(&request.policies, inherited, with_default)?
+                role.policies(&request.policies, inherited, with_default, level)?
             }
             _ if request.policies.is_empty() && !self.is_in_child_namespace => inherited.to_vec(),
             _ if self.is_sudo => policies(&request.policies, with_default),
             _ => {
                 let granted = policies(&request.policies, with_default && has_default(parents));
-                if !granted.iter().all(|name| parents.contains(name)) {
+                let is_held = |name: &str| parents.iter().any(|held| held == name);
+                let forms = granted
+                    .iter()
+                    .map(|name| allowed_form(name, level, is_held));
+                let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
                     return Err(Failure::bad("child policies must be subset of parent"));
-                }
+                };
                 granted
             }
         };

@@ -2,12 +2,14 @@
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use strongroom_kit::{Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, addresses, glob};
+use strongroom_kit::{
+    Answer, Change, Cx, Data, Failure, Kept, Name, Seconds, addresses, case::Case as _, glob,
+};
 
 use crate::{
     state::token::{
         DEFAULT_POLICY,
-        issue::{networks, normalized, policies},
+        issue::{allowed_form, networks, normalized, policies},
     },
     sys::Sys,
 };
@@ -100,10 +102,18 @@ impl TokenRole {
         requested: &[String],
         inherited: &[String],
         with_default: bool,
+        level: u32,
     ) -> Result<Vec<String>, Failure> {
         let is_disallowed = |name: &str| {
             let (names, globs) = (&self.disallowed_policies, &self.disallowed_policies_glob);
-            matches(name, &normalized(names), &normalized(globs))
+            // A name finds its policy in any form.
+            let loose = |names: &[String]| -> Vec<String> {
+                normalized(names)
+                    .iter()
+                    .map(|name| name.loose_case())
+                    .collect()
+            };
+            matches(&name.loose_case(), &loose(names), &loose(globs))
         };
         let with_default = with_default && !is_disallowed(DEFAULT_POLICY);
         let allowed = policies(&self.allowed_policies, with_default);
@@ -116,7 +126,13 @@ impl TokenRole {
                 policies(inherited, with_default)
             };
         }
-        if self.has_allow_list() && !granted.iter().all(|name| matches(name, &allowed, &globs)) {
+        let (allowed_forms, glob_forms) = (both_forms(&allowed), both_forms(&globs));
+        let is_allowed =
+            |name: &str| !self.has_allow_list() || matches(name, &allowed_forms, &glob_forms);
+        let forms = granted
+            .iter()
+            .map(|name| allowed_form(name, level, is_allowed));
+        let Some(granted) = forms.collect::<Option<Vec<_>>>() else {
             let words = |names: &[String]| {
                 let words: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
                 format!("[{}]", words.join(" "))
@@ -127,7 +143,7 @@ impl TokenRole {
                 words(&allowed),
                 words(&globs)
             )));
-        }
+        };
         match granted.iter().find(|name| is_disallowed(name)) {
             Some(name) => Err(Failure::BadRequest(format!(
                 "token policy {name:?} is disallowed by this role"
@@ -139,7 +155,8 @@ impl TokenRole {
     /// Whether a token may belong to the entity with this alias.
     pub(super) fn allows_alias(&self, alias: &str) -> bool {
         let globs = normalized(self.allowed_entity_aliases.as_deref().unwrap_or_default());
-        matches(&alias.to_lowercase(), &[], &globs)
+        let (globs, forms) = (both_forms(&globs), [alias.fold_case(), alias.legacy_case()]);
+        forms.iter().any(|alias| matches(alias, &[], &globs))
     }
 
     /// Normalizes the lists that a request has sent.
@@ -212,6 +229,12 @@ pub(super) fn lesser_limit(one: u64, other: u64) -> u64 {
     } else {
         one.min(other)
     }
+}
+
+/// Each name in Vault's form and in the legacy one.
+fn both_forms(names: &[String]) -> Vec<String> {
+    let forms = |name: &String| [name.fold_case(), name.legacy_case()];
+    names.iter().flat_map(forms).collect()
 }
 
 /// Whether `name` is one of `names` or matches one of `globs`.

@@ -1,6 +1,7 @@
 //! Which listed difference explains a case in which Strongroom is stricter. Shares no code with the server's matcher.
 
 use serde_json::Value;
+use strongroom_kit::case::Case as _;
 
 use super::case::{Action, Case, Parameters, Rule, TEAM};
 
@@ -39,7 +40,7 @@ fn has_a_rule_for_another_spelling(case: &Case) -> bool {
     let ignores_case = !case_sensitive.iter().any(|mount| path.starts_with(mount));
     let is_other_spelling = |rule: &Rule| {
         let pattern = filled(case, rule);
-        let folded = |path: &str| matches(&pattern.to_lowercase(), &path.to_lowercase());
+        let folded = |path: &str| matches(&pattern.fold_case(), &path.fold_case());
         !matches(&pattern, path)
             && (!is_about_a_folder(case) && matches(&pattern, bare)
                 || ignores_case && (folded(path) || folded(bare)))
@@ -65,7 +66,7 @@ fn omits_a_required_value(case: &Case) -> bool {
         .rules()
         .flat_map(|rule| &rule.required_parameters);
     required.any(|name| {
-        let value = case.parameters.get(name.to_lowercase().as_str());
+        let value = case.parameters.get(name.fold_case().as_str());
         value.is_some_and(|value| matches!(&*value.to_string(), "null" | "\"\"" | "[]"))
     })
 }
@@ -142,7 +143,7 @@ fn constrained<'a>(
 
 /// The words and numbers in a value, each in one of its equivalent spellings.
 fn words(value: &Value) -> Vec<String> {
-    let text = value.to_string().to_lowercase();
+    let text = value.to_string().fold_case();
     let words = text.split(|c: char| !c.is_alphanumeric());
     let words = words
         .filter(|word| !word.is_empty())

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use prost::Message as _;
 use strongroom_engines::identity::import;
+use strongroom_kit::case::Case as _;
 
 use super::{
     Restrictions, alias, alias_key, buckets, entities::Entities, is_in_use, make_unique,
@@ -169,7 +170,7 @@ impl<'j, 'a> Groups<'j, 'a> {
         let Some(member) = group.members.iter().find(is_foreign_entity) else {
             return Ok(());
         };
-        let restricts = |name: &String| policies.policies.contains(&name.trim().to_lowercase());
+        let restricts = |name: &String| policies.policies.contains(&name.trim().fold_case());
         if !group.parents.is_empty()
             || group.policies.iter().any(restricts)
             || policies.use_group_names

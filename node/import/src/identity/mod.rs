@@ -15,7 +15,7 @@ mod tests;
 use std::collections::HashSet;
 
 use strongroom_engines::identity::import;
-use strongroom_kit::{Cx, Failure, Transaction};
+use strongroom_kit::{Cx, Failure, Transaction, case::Case as _};
 
 use self::{entities::Entities, groups::Groups};
 use crate::{
@@ -59,7 +59,7 @@ impl Restrictions {
             let text = String::from_utf8_lossy(&stored);
             let words = ["deny", "_parameters", "_wrapping_ttl"];
             if words.iter().any(|word| text.contains(*word)) {
-                found.policies.insert(name.to_lowercase());
+                found.policies.insert(name.fold_case());
                 found.use_entity_names |= text.contains("identity.entity.name");
                 found.use_group_names |= text.contains("identity.groups.");
             }
@@ -120,7 +120,7 @@ fn alias(alias: messages::Alias) -> import::Alias {
 
 /// What Strongroom finds an alias by.
 fn alias_key(alias: &messages::Alias) -> String {
-    format!("{}/{}", alias.mount_accessor, alias.name.to_lowercase())
+    format!("{}/{}", alias.mount_accessor, alias.name.legacy_case())
 }
 
 /// Whether the mount of `alias` is imported, so that somebody can log in with it.
@@ -132,7 +132,7 @@ fn is_in_use(job: &Job<'_, '_>, alias: &messages::Alias) -> bool {
 /// In an attempt: `names` without the root policy, which only a token can have.
 fn without_root(job: &Job<'_, '_>, subject: &str, mut names: Vec<String>) -> Vec<String> {
     let count = names.len();
-    names.retain(|name| name.trim().to_lowercase() != "root");
+    names.retain(|name| name.trim().fold_case() != "root");
     if names.len() < count {
         job.changed(subject, "the root policy was removed from its policies");
     }
@@ -142,7 +142,7 @@ fn without_root(job: &Job<'_, '_>, subject: &str, mut names: Vec<String>) -> Vec
 /// Adds `name` to `taken`. If it is there already, without regard to case, appends `id` to it and returns true.
 fn make_unique(taken: &mut HashSet<String>, name: &mut String, id: &str) -> bool {
     let mut renamed = false;
-    while !taken.insert(name.to_lowercase()) {
+    while !taken.insert(name.legacy_case()) {
         *name = format!("{name}-{id}");
         renamed = true;
     }

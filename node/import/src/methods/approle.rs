@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use aws_lc_rs::{digest, hmac};
-use strongroom_kit::{Cx, Secret, Text};
+use strongroom_kit::{Cx, Secret, Text, case::Case as _};
 use strongroom_methods::import::approle::{self, ImportedSecretId, RoleFolder};
 
 use super::{check_name, settings::with_token_settings};
@@ -63,7 +63,7 @@ fn spellings(job: &Job<'_, '_>) -> Result<HashMap<String, String>, Error> {
         let entry = index.get(path)?.and_then(|json| Object::parse(&json).ok());
         let name = entry.and_then(|mut entry| entry.take::<String>("name").ok());
         if let Some(name) = name.filter(|name| name.contains(char::is_uppercase)) {
-            spellings.insert(name.to_lowercase(), name);
+            spellings.insert(name.fold_case(), name);
         }
     }
     Ok(spellings)

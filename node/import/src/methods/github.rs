@@ -1,6 +1,6 @@
 //! github: `config`, and `struct/map/{teams,users}/<name>`. Without `config` no login succeeds.
 
-use strongroom_kit::Cx;
+use strongroom_kit::{Cx, case::Case as _};
 use strongroom_methods::import;
 
 use super::{disable, each_named, settings::with_token_settings};
@@ -12,7 +12,7 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
         has_mappings &= each_named(job, &format!("struct/map/{kind}/"), |name, json| {
             let mut mapping = Object::parse(json)?;
             let key: String = mapping.take("key")?;
-            let name = if key.to_lowercase() == name {
+            let name = if key.fold_case() == name {
                 key.as_str()
             } else {
                 name

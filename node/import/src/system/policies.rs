@@ -5,7 +5,7 @@
 
 use sha2::{Digest as _, Sha256};
 use strongroom_api::policy::StoredPolicy;
-use strongroom_kit::Cx;
+use strongroom_kit::{Cx, case::Case as _};
 
 use super::essential;
 use crate::{
@@ -66,7 +66,7 @@ pub(super) fn convert(job: &Job<'_, '_>) -> Result<(), Error> {
 }
 
 fn convert_policy(job: &Job<'_, '_>, path: &str, name: &str) -> Result<(), Error> {
-    if name != name.to_lowercase() {
+    if name != name.fold_case() {
         job.source.mark(path, Fate::Reported);
         let reason = "the source never applies it, because its name is not in lowercase";
         job.note(Effect::NotImported, path, reason);

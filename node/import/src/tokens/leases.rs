@@ -217,7 +217,7 @@ impl Leases<'_, '_, '_> {
             }
             "pki" => {
                 let serial = required(&mut data, "serial_number")?;
-                let serial = serial.replace('-', ":").to_lowercase();
+                let serial = serial.replace('-', ":").to_ascii_lowercase();
                 internal.insert("serial_number".to_owned(), serial.into());
             }
             _ => {

@@ -5,7 +5,7 @@
 use serde::Deserialize;
 use serde_json::{Value, json};
 use strongroom_api::token::TokenEntry;
-use strongroom_kit::fields::Texts;
+use strongroom_kit::{case::Case as _, fields::Texts};
 
 use crate::{error::Problem, source::object::Object};
 
@@ -88,7 +88,7 @@ impl Login<'_> {
             "approle" => Some(texts([("role_name", self.field("role_name")?)])),
             "jwt" | "oidc" | "kubernetes" => Some(texts([("role", self.field("role")?)])),
             "userpass" => {
-                let name = self.metadata("username")?.to_lowercase();
+                let name = self.metadata("username")?.fold_case();
                 Some(texts([("name", name.as_str()), ("policies", policies)]))
             }
             "ldap" => Some(texts([

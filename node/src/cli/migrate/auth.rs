@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use strongroom_kit::case::Case as _;
 use uuid::Uuid;
 
 use super::{
@@ -141,11 +142,8 @@ impl Migration {
             return Ok(());
         }
         // The target may store a name in lowercase.
-        let lowercase: BTreeSet<String> = source
-            .paths
-            .iter()
-            .map(|path| path.to_lowercase())
-            .collect();
+        let lowercase: BTreeSet<String> =
+            source.paths.iter().map(|path| path.fold_case()).collect();
         for path in target.paths {
             if source.paths.contains(&path) || lowercase.contains(&path) {
                 continue;

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use strongroom_kit::case::Case as _;
+
 use super::{
     Error, Migration,
     server::{Object, field, pick},
@@ -79,7 +81,7 @@ impl Record {
 
     /// What identifies it on both servers.
     fn key(&self) -> String {
-        self.label().to_lowercase()
+        self.label().fold_case()
     }
 
     /// Whether it is an entity as a login creates it, which gives that login nothing.
@@ -135,11 +137,8 @@ impl Migration {
             for alias in &record.aliases {
                 let Alias { accessor, name, .. } = alias;
                 is_unique &= keys.insert(format!("{accessor} of {}", record.id));
-                is_unique &= keys.insert(format!(
-                    "{accessor} {} {}",
-                    record.kind,
-                    name.to_lowercase()
-                ));
+                is_unique &=
+                    keys.insert(format!("{accessor} {} {}", record.kind, name.fold_case()));
             }
             let is_copied = self.step(&record.label(), |this| {
                 if !is_unique {

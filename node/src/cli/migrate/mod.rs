@@ -25,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use serde::Serialize;
+use strongroom_kit::case::Case as _;
 use zeroize::Zeroizing;
 
 use self::{
@@ -166,7 +167,7 @@ impl Migration {
                 .target
                 .list(folder)?
                 .iter()
-                .map(|name| name.to_lowercase())
+                .map(|name| name.fold_case())
                 .filter(|name| {
                     folder != policies::ACL || !matches!(name.as_str(), "root" | "default")
                 })
@@ -175,10 +176,7 @@ impl Migration {
                 continue;
             }
             let names = self.source.list(folder)?;
-            if let Some(name) = names
-                .iter()
-                .find(|name| there.contains(&name.to_lowercase()))
-            {
+            if let Some(name) = names.iter().find(|name| there.contains(&name.fold_case())) {
                 return Ok(Some(format!("{folder}{name}")));
             }
         }

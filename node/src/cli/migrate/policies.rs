@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
-use strongroom_kit::glob;
+use strongroom_kit::{case::Case as _, glob};
 
 use super::{
     Error, Migration,
@@ -63,7 +63,7 @@ fn names(item: &Object, key: &str) -> Vec<String> {
         Some(Value::String(names)) => names.split(',').collect(),
         _ => Vec::new(),
     };
-    let names = names.into_iter().map(|name| name.trim().to_lowercase());
+    let names = names.into_iter().map(|name| name.trim().fold_case());
     names.filter(|name| !name.is_empty()).collect()
 }
 
@@ -124,7 +124,7 @@ impl Migration {
                 if name == "default" {
                     self.hold_all("the default policy was not fully migrated");
                 }
-                self.policies.incomplete.insert(name.to_lowercase());
+                self.policies.incomplete.insert(name.fold_case());
             }
         }
         Ok(())
@@ -140,7 +140,7 @@ impl Migration {
         }
         let text = rules::translate(&text, &original, &self.ids);
         let rules = rules::parse(&text).ok_or_else(unreadable)?;
-        self.policies.rules.insert(name.to_lowercase(), original);
+        self.policies.rules.insert(name.fold_case(), original);
         for derived in ["name", "modified", "version", "cas_required"] {
             policy.remove(derived);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strongroom_kit::hcl;
+use strongroom_kit::{case::Case as _, hcl};
 use uuid::Uuid;
 
 /// The target's IDs and accessors, by the source's.
@@ -24,7 +24,7 @@ pub(super) fn parse(text: &str) -> Option<Vec<Rule>> {
         let mut capabilities = BTreeSet::new();
         let mut is_constrained = false;
         for item in block {
-            match item.name.to_lowercase().as_str() {
+            match item.name.fold_case().as_str() {
                 "capabilities" => capabilities.extend(item.texts().ok()?),
                 "comment" | "subscribe_event_types" => {}
                 _ => is_constrained = true,

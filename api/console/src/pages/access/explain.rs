@@ -127,7 +127,7 @@ pub(super) async fn table(user: &User, whose: &Whose<'_>, path: &str, page: &str
         names if names.len() == ACTIONS.len() => "All capabilities at this path.".to_owned(),
         names => format!(
             "Capabilities at this path: {}.",
-            names.join(", ").to_lowercase()
+            names.join(", ").to_ascii_lowercase()
         ),
     };
     // Actions with the same answer for the same reason share a row.

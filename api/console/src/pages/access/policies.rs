@@ -6,6 +6,7 @@ use axum::{
 };
 use maud::{Markup, html};
 use serde_json::{Map, json};
+use strongroom_kit::case::Case as _;
 
 use super::explain::{self, Whose};
 use crate::{
@@ -31,7 +32,7 @@ const EXPLAIN: &str = "sys/capabilities/explain";
 pub(crate) async fn list(user: User, Query(query): Query) -> Outcome {
     let names = user.expect(user.list("sys/policies/acl").await)?.keys();
     let new = query.given("name");
-    if let Some(new) = new.filter(|new| !names.contains(&new.to_lowercase())) {
+    if let Some(new) = new.filter(|new| !names.iter().any(|name| name.eq_ignore_case(new))) {
         return Ok(Redirect::to(&address(new)).into_response());
     }
     let content = html! {

@@ -72,7 +72,7 @@ pub(crate) async fn quotas(user: User) -> Outcome {
                             }
                         }
                     }
-                    @if rights.may_write(&format!("sys/quotas/{kind}/")) { p.after { a.button href=(endpoints::form::address("sys/", &format!("quotas/{kind}/{{name}}"), "post")) { "New " (title.to_lowercase()) " quota" } } }
+                    @if rights.may_write(&format!("sys/quotas/{kind}/")) { p.after { a.button href=(endpoints::form::address("sys/", &format!("quotas/{kind}/{{name}}"), "post")) { "New " (title.to_ascii_lowercase()) " quota" } } }
                 }
             }
         }

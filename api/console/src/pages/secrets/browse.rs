@@ -8,6 +8,7 @@ use std::{
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::Value;
+use strongroom_kit::case::Case as _;
 
 use super::place::Place;
 use crate::{
@@ -180,7 +181,7 @@ struct Found {
 
 /// Looks into this folder and those below, nearest first, as far as the user may list them.
 async fn find(user: &User, place: &Place<'_>, wanted: &str) -> Found {
-    let wanted = wanted.to_lowercase();
+    let wanted = wanted.loose_case();
     let until = Instant::now() + LONGEST;
     let mut folders = VecDeque::from([String::new()]);
     let mut found = Found {
@@ -207,7 +208,7 @@ async fn find(user: &User, place: &Place<'_>, wanted: &str) -> Found {
         found.is_whole &= !said.is_trouble();
         for name in said.keys() {
             let name = format!("{folder}{name}");
-            if name.to_lowercase().contains(&wanted) {
+            if name.loose_case().contains(&wanted) {
                 found
                     .names
                     .push((name.clone(), place.inside(&name).address()));

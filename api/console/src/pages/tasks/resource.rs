@@ -8,6 +8,7 @@
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::{Value, json};
+use strongroom_kit::case::Case as _;
 
 use super::{
     confirm::Confirmation,
@@ -209,8 +210,8 @@ impl Resource {
 
     async fn table(&self, task: &Task, mut names: Vec<String>) -> Markup {
         let search = listing::search(task, names.len());
-        let wanted = task.query.get("find").trim().to_lowercase();
-        names.retain(|name| name.to_lowercase().contains(&wanted));
+        let wanted = task.query.get("find").trim().loose_case();
+        names.retain(|name| name.loose_case().contains(&wanted));
         let (names, pages) = listing::paginate(task, &names);
         let path = |name: &String| format!("{}/{name}", self.folder);
         let paths: Vec<_> = names.iter().map(path).collect();
@@ -230,7 +231,7 @@ impl Resource {
         };
         html! {
             (search)
-            @if names.is_empty() { p { "No " (self.title.to_lowercase()) @if wanted.is_empty() { " yet." } @else { " match." } } }
+            @if names.is_empty() { p { "No " (self.title.to_ascii_lowercase()) @if wanted.is_empty() { " yet." } @else { " match." } } }
             @else { (listing::table(self.title, &headings, &rows)) (pages) }
         }
     }
@@ -276,8 +277,8 @@ impl Resource {
                     ));
                 };
                 // Some mounts store names in lowercase.
-                let name = name.to_lowercase();
-                listing.keys().iter().any(|key| key.to_lowercase() == name)
+                let name = name.loose_case();
+                listing.keys().iter().any(|key| key.loose_case() == name)
             }
             _ if said.is_ok() => true,
             _ => return Err(said.why()),

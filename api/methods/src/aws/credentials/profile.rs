@@ -109,7 +109,7 @@ fn add_section(text: &str, name: &str, profile: &mut Option<BTreeMap<String, Sec
             let (key, value) = line.split_once('=').unwrap_or_default();
             let value = value.trim().trim_matches('"');
             if !value.is_empty() {
-                settings.insert(key.trim().to_lowercase(), value.to_owned().into());
+                settings.insert(key.trim().to_ascii_lowercase(), value.to_owned().into());
             }
         }
     }

@@ -7,7 +7,9 @@
 
 use std::time::Duration;
 
-use strongroom_kit::{Alias, Cx, Failure, Grant, TokenSettings, addresses, duration};
+use strongroom_kit::{
+    Alias, Cx, Failure, Grant, TokenSettings, addresses, case::Case as _, duration,
+};
 
 pub(super) use self::instance::{InstanceRef, verify};
 use self::role_tag::RoleTag;
@@ -44,7 +46,7 @@ pub(super) async fn login(cx: Cx<'_>, login: &Login) -> Result<Grant, Failure> {
         id: &document.instance_id,
     };
     let (token, tag) = admit(cx, &role, &instance).await?;
-    let name = name.to_lowercase();
+    let name = name.fold_case();
     let attempt = access_list::Attempt {
         role_name: &name,
         role: &role,

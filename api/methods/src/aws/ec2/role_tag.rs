@@ -11,7 +11,7 @@ use base64::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use strongroom_kit::{
-    Answer, Cx, Failure, Kept, Seconds, Secret, TokenSettings, fields, made,
+    Answer, Cx, Failure, Kept, Seconds, Secret, TokenSettings, case::Case as _, fields, made,
     settings::normalize_policies,
 };
 
@@ -172,7 +172,7 @@ impl CreateTagRequest {
         let mut items = vec![
             "v1".to_owned(),
             BASE64_URL_SAFE.encode(&*made::bytes(8)?),
-            format!("r={}", self.name.to_lowercase()),
+            format!("r={}", self.name.fold_case()),
             format!("d={}", self.disallow_reauthentication),
             format!("m={}", self.allow_instance_migration),
         ];
@@ -184,7 +184,7 @@ impl CreateTagRequest {
             items.push(format!("p={}", policies.join(",")));
         }
         if !self.instance_id.is_empty() {
-            items.push(format!("i={}", self.instance_id.to_lowercase()));
+            items.push(format!("i={}", self.instance_id.fold_case()));
         }
         if self.max_ttl.0 > 0 {
             items.push(format!("t={}", self.max_ttl.0));

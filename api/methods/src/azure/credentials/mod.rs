@@ -60,7 +60,7 @@ impl Cloud {
     /// By Vault's name for it, in any case. Empty means the public cloud.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
-        match name.to_lowercase().as_str() {
+        match name.to_ascii_lowercase().as_str() {
             "" | "azurepubliccloud" => Some(Self::PUBLIC),
             "azurechinacloud" => Some(Self::CHINA),
             "azureusgovernmentcloud" => Some(Self::US_GOVERNMENT),

@@ -3,6 +3,7 @@
 use axum::response::{IntoResponse as _, Redirect};
 use maud::{Markup, html};
 use serde_json::json;
+use strongroom_kit::case::Case as _;
 
 use super::{
     inventory::{self, Entry, Inventory},
@@ -50,7 +51,7 @@ fn passes(entry: &Entry, filter: &str, now: u64) -> bool {
 
 fn filtered(task: &Task, inventory: &Inventory) -> Markup {
     let (find, filter) = (task.query.get("find"), task.query.get("show"));
-    let (wanted, now) = (find.trim().to_lowercase(), task.user.api.now_ms());
+    let (wanted, now) = (find.trim().loose_case(), task.user.api.now_ms());
     let entries = inventory.entries.iter();
     let entries = entries.filter(|entry| passes(entry, filter, now) && entry.matches(&wanted));
     let entries: Vec<_> = entries.collect();

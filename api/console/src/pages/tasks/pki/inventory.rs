@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use maud::{Markup, html};
+use strongroom_kit::case::Case as _;
 
 use super::x509;
 use crate::{
@@ -46,7 +47,7 @@ impl Entry {
         let mut all = [&self.serial, &self.common_name]
             .into_iter()
             .chain(&self.dns_names);
-        all.any(|text| text.to_lowercase().contains(wanted))
+        all.any(|text| text.loose_case().contains(wanted))
     }
 }
 

@@ -1,0 +1,120 @@
+//! Case-insensitive names.
+//!
+//! Vault lowers one letter at a time. Version 0.2.0 used `str::to_lowercase`, which differs in two letters: `İ` becomes `i` with a combining
+//! dot instead of `i`, and `Σ` at the end of a word becomes `ς` instead of `σ`. Names in that legacy form remain in storage.
+//!
+//! Invariant: while nodes of version 0.2.0 can be in the cluster, a name that they look up is stored in the legacy form.
+
+use crate::Feature;
+
+/// The forms of a name.
+pub trait Case {
+    /// Lower case, as in Vault.
+    fn fold_case(&self) -> String;
+
+    /// Lower case, as in version 0.2.0. Only for what is stored in that form.
+    fn legacy_case(&self) -> String;
+
+    /// The same text for both of those forms, and for a few names that Vault distinguishes, such as `οδος` and `οδοσ`.
+    fn loose_case(&self) -> String;
+
+    /// The form that is stored at feature level `level`, and then the other one.
+    fn case_forms(&self, level: u32) -> [String; 2] {
+        if stores_folded(level) {
+            [self.fold_case(), self.legacy_case()]
+        } else {
+            [self.legacy_case(), self.fold_case()]
+        }
+    }
+
+    /// The form that is stored at feature level `level`.
+    fn fold_at(&self, level: u32) -> String {
+        if stores_folded(level) {
+            self.fold_case()
+        } else {
+            self.legacy_case()
+        }
+    }
+
+    /// Lower case if both forms are equal, and otherwise unchanged. For a name that is folded again where it is used.
+    fn fold_if_unambiguous(&self) -> String;
+
+    /// Whether the names are equal in either form.
+    fn eq_ignore_case(&self, other: &str) -> bool {
+        self.fold_case() == other.fold_case() || self.legacy_case() == other.legacy_case()
+    }
+}
+
+impl Case for str {
+    fn fold_case(&self) -> String {
+        self.chars().map(lower).collect()
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "it defines the legacy form")]
+    fn legacy_case(&self) -> String {
+        self.to_lowercase()
+    }
+
+    fn loose_case(&self) -> String {
+        loose_letters(self).collect()
+    }
+
+    fn fold_if_unambiguous(&self) -> String {
+        let folded = self.fold_case();
+        if folded == self.legacy_case() {
+            folded
+        } else {
+            self.to_owned()
+        }
+    }
+}
+
+/// Whether names are stored in Vault's form at feature level `level`.
+#[must_use]
+pub const fn stores_folded(level: u32) -> bool {
+    level >= Feature::SealWrappedResponses.level()
+}
+
+/// Whether another lower-case name can have the same [`Case::loose_case`].
+#[must_use]
+pub fn has_variants(name: &str) -> bool {
+    name.contains(['i', 'σ', 'ς'])
+}
+
+/// The letters of [`Case::loose_case`]. Those of a prefix are a prefix of those of the whole text.
+pub fn loose_letters(text: &str) -> impl Iterator<Item = char> {
+    let mut follows_i = false;
+    text.chars().map(lower).filter_map(move |letter| {
+        if follows_i && letter == '\u{307}' {
+            return None;
+        }
+        follows_i = letter == 'i';
+        Some(if letter == 'ς' { 'σ' } else { letter })
+    })
+}
+
+/// Unicode's simple mapping. Only `İ` has a longer full mapping, which begins with the simple one.
+fn lower(letter: char) -> char {
+    letter.to_lowercase().next().unwrap_or(letter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_have_vaults_form_and_the_legacy_one() {
+        for (name, folded, legacy, loose) in [
+            ("Web-Ä", "web-ä", "web-ä", "web-ä"),
+            ("İK", "ik", "i\u{307}k", "ik"),
+            ("i\u{307}k", "i\u{307}k", "i\u{307}k", "ik"),
+            ("ΞΕΝΟΣ", "ξενοσ", "ξενος", "ξενοσ"),
+            ("ξενος", "ξενος", "ξενος", "ξενοσ"),
+            ("ıẞ\u{212a}", "ıßk", "ıßk", "ıßk"),
+        ] {
+            assert_eq!(name.case_forms(3), [folded, legacy]);
+            assert_eq!(name.case_forms(2), [legacy, folded]);
+            assert_eq!([name, folded, legacy].map(str::loose_case), [loose; 3]);
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Finds a policy that is stored in the legacy form of its name (see [`strongroom_kit::case`]). That form cannot be computed from Vault's.
+
+use std::{
+    collections::HashMap,
+    sync::{Mutex, PoisonError},
+};
+
+use strongroom_kit::case::Case as _;
+
+use crate::storage::{Storage, StorageError};
+
+/// Folders remembered; past that all are forgotten.
+const MAX_FOLDERS: usize = 1024;
+
+/// The stored names of a namespace that differ from their loose form, by that form.
+struct Listing {
+    rights_version: u64,
+    names: HashMap<String, String>,
+}
+
+/// The latest [`Listing`] of each namespace's folder of policies.
+#[derive(Default)]
+pub(super) struct LegacyNames(Mutex<HashMap<String, Listing>>);
+
+impl LegacyNames {
+    /// The name in `folder` that has the form `loose` and is not equal to it. `rights_version` must have been read before the call.
+    pub(super) async fn find(
+        &self,
+        storage: &Storage,
+        folder: &str,
+        loose: &str,
+        rights_version: u64,
+    ) -> Result<Option<String>, StorageError> {
+        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(listing) = known().get(folder)
+            && listing.rights_version == rights_version
+        {
+            return Ok(listing.names.get(loose).cloned());
+        }
+        let names = list(storage, folder).await?;
+        let found = names.get(loose).cloned();
+        let listing = Listing {
+            rights_version,
+            names,
+        };
+        let mut known = known();
+        if known.len() >= MAX_FOLDERS {
+            known.clear();
+        }
+        known.insert(folder.to_owned(), listing);
+        Ok(found)
+    }
+}
+
+async fn list(storage: &Storage, folder: &str) -> Result<HashMap<String, String>, StorageError> {
+    let (mut names, mut prefixes) = (HashMap::new(), vec![String::new()]);
+    while let Some(prefix) = prefixes.pop() {
+        let path = format!("{folder}/{prefix}");
+        for child in storage.list(path.trim_end_matches('/')).await? {
+            let name = [prefix.as_str(), &child].concat();
+            let loose = name.loose_case();
+            if name.ends_with('/') {
+                prefixes.push(name);
+            } else if loose != name {
+                names.entry(loose).or_insert(name);
+            }
+        }
+    }
+    Ok(names)
+}
