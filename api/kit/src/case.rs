@@ -72,7 +72,7 @@ impl Case for str {
 /// Whether names are stored in Vault's form at feature level `level`.
 #[must_use]
 pub const fn stores_folded(level: u32) -> bool {
-    level >= Feature::SealWrappedResponses.level()
+    level >= Feature::FoldedNames.level()
 }
 
 /// Whether another lower-case name can have the same [`Case::loose_case`].

@@ -45,12 +45,14 @@ pub enum Feature {
     Replication,
     /// Snapshot schedules and backups record which cluster owns their files, and what a restore has made history.
     BackupRetention,
-    /// A DR primary proves to a secondary that it has the same data, and a superseded cluster records when it has caught up.
+    /// DR sites must report their replication set and their seal, and a primary resumes after a failed promotion.
     ReplicationGuards,
     /// A stored copy of a response has the seal wrap of the mount that produced it.
     SealWrappedResponses,
     /// By default, merging entities requires `sudo`, and a wildcard grants no more on an added endpoint than on Vault's equivalent.
     StrictPolicies,
+    /// Names are stored in Vault's lower case: see [`case`](crate::case).
+    FoldedNames,
 }
 
 impl Feature {
@@ -73,7 +75,8 @@ impl Feature {
             Self::BackupRetention
             | Self::ReplicationGuards
             | Self::SealWrappedResponses
-            | Self::StrictPolicies => 3,
+            | Self::StrictPolicies
+            | Self::FoldedNames => 3,
         }
     }
 
@@ -93,6 +96,7 @@ impl Feature {
             Self::BackupRetention => "recording the ownership of backups",
             Self::ReplicationGuards => "this DR safeguard",
             Self::SealWrappedResponses => "seal-wrapping stored responses",
+            Self::FoldedNames => "storing names in Vault's lower case",
             Self::StrictPolicies => "strict policies",
             Self::ConsoleSessions => "storing console sessions",
         }

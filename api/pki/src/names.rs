@@ -339,7 +339,6 @@ impl Rules<'_> {
 }
 
 /// `OID;UTF8:value`, each.
-#[expect(clippy::disallowed_methods, reason = "it lowers a keyword, not a name")]
 pub(crate) fn other_names(
     texts: &[String],
 ) -> Result<Vec<(yasna::models::ObjectIdentifier, String)>, Failure> {
@@ -352,7 +351,7 @@ pub(crate) fn other_names(
         let Some((kind, value)) = value.split_once(':') else {
             return refuse(format!("expected a colon in other SAN {text:?}"));
         };
-        if !matches!(kind.to_lowercase().as_str(), "utf8" | "utf-8") {
+        if !matches!(kind.to_ascii_lowercase().as_str(), "utf8" | "utf-8") {
             return refuse(format!("the other SAN {text:?} must have the type UTF8"));
         }
         let Some(id) = asn1::oid(id) else {
