@@ -15,7 +15,7 @@ use super::{
 use crate::{
     message::error::{ApiError, OverHttp as _},
     state::{rights, token},
-    storage::{Batch, Storage},
+    storage::{Batch, Layer, Storage},
     sys::{Made, access::second_factor},
 };
 
@@ -38,7 +38,8 @@ impl Execution<'_> {
         if made.rights_changed {
             rights::changed(&mut batch);
         }
-        let wrapped = self.wrap_answer(&answer, &mut made, &mut batch)?;
+        let origin = self.origin(&mut made).await?;
+        let wrapped = self.wrap_answer(&answer, &origin, &mut made, &mut batch)?;
         let response = Response {
             answer,
             issued: made.issued,
@@ -62,8 +63,13 @@ impl Execution<'_> {
         } else {
             replay::to_remember(&mut answer, self.routed)
         };
+        let layer = if answer.body.is_empty() {
+            Layer::Barrier
+        } else {
+            self.replay_layer(&origin, response.wrapped.is_some())
+        };
         Ok(
-            match Box::pin(send(self.routed, self.storage, batch, &remembered)).await? {
+            match Box::pin(send(self.routed, self.storage, batch, &remembered, layer)).await? {
                 Sent::Applied(index) => Outcome::Handled(response, Some(Done { answer, index })),
                 Sent::Repeated(index) => Outcome::Replayed(Done { answer, index }),
                 Sent::Before(replay) => replay.outcome()?,
@@ -143,7 +149,7 @@ pub(super) async fn refuse(
     let mut batch = Batch::default();
     token_use.add_to(storage, None, &mut batch).await?;
     let remembered = replay::to_remember(&mut error.clone().into_answer(false), routed);
-    match send(routed, storage, batch, &remembered).await? {
+    match send(routed, storage, batch, &remembered, Layer::Barrier).await? {
         Sent::Applied(_) | Sent::Repeated(_) => Err(error),
         Sent::Before(replay) => replay.outcome(),
     }
@@ -181,15 +187,19 @@ async fn send(
     storage: &Storage,
     batch: Batch,
     remembered: &[u8],
+    layer: Layer,
 ) -> Result<Sent, ApiError> {
     let api = routed.api;
-    let committed = storage.commit_with(batch, &api.request_id, remembered, api.deadline);
-    match committed.await? {
+    let committed =
+        storage.commit_response(batch, &api.request_id, remembered, layer, api.deadline);
+    let committed = committed.await?;
+    // The conditions of a repeated command are not checked, so this follower's token may be long revoked.
+    if committed.first.is_some() && api.has_own_id && matches!(routed.mode, Mode::Prepare) {
+        return Err(ApiError::NotLeader);
+    }
+    let first = storage.first_response(&api.request_id, committed.first);
+    match (committed.index, first.await?) {
         (index, None) => Ok(Sent::Applied(index)),
-        // The conditions of a repeated command are not checked, so this follower's token may be long revoked.
-        (_, Some(_)) if api.has_own_id && matches!(routed.mode, Mode::Prepare) => {
-            Err(ApiError::NotLeader)
-        }
         (index, Some(first)) if first.is_empty() && api.has_sent(index) => Ok(Sent::Applied(index)),
         (index, Some(first)) if first.is_empty() => Ok(Sent::Repeated(index)),
         (index, Some(first)) => {

@@ -31,7 +31,7 @@ pub(super) struct Execution<'a> {
     pub(super) storage: &'a Storage,
     pub(super) token_use: &'a TokenUse<'a>,
     pub(super) early: Early<'a>,
-    caller: Option<&'a Caller>,
+    pub(super) caller: Option<&'a Caller>,
     rights: Option<Rights>,
 }
 

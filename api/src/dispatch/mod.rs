@@ -6,7 +6,7 @@
 //! Invariants
 //! - A request is one command: what its handler wrote, an issued token, a wrapped response. It is applied only if nothing that was read has
 //!   changed.
-//! - The response is committed with the command, so a retry gets the same one.
+//! - The response is committed with the command, so a retry gets the same one. Every stored copy of it has the layer of its [`origin`].
 //! - A use of the caller's token is in that command, or is committed before the handler runs if the handler has other effects.
 //! - With audit devices, no handler starts and no response leaves before a device has its record. The two records of a plain look-up are
 //!   awaited together.
@@ -27,6 +27,7 @@ mod import;
 mod limit;
 mod login;
 mod measure;
+mod origin;
 mod replay;
 mod request;
 mod route;

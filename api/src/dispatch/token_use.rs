@@ -23,7 +23,7 @@ use crate::{
         rights::Caller,
         token::{self, TokenEntry},
     },
-    storage::{Batch, Storage, StorageError},
+    storage::{Batch, Layer, Storage, StorageError},
 };
 
 /// IDs under which a use is tried while other requests change the token.
@@ -118,8 +118,11 @@ impl<'a> TokenUse<'a> {
                 _ => routed.api.request_id.clone(),
             };
             let deadline = Instant::now() + REMOVAL_TIMEOUT;
+            let layer = routed
+                .target
+                .map_or(Layer::Barrier, |target| target.mount.data_layer());
             storage
-                .commit_with(batch, &id, remembered, deadline)
+                .commit_response(batch, &id, remembered, layer, deadline)
                 .await?;
             Ok::<_, ApiError>(())
         };

@@ -9,7 +9,10 @@ use crate::{
         error::ApiError,
         response::{self, Wrapped},
     },
-    state::{mounts::MountRows, token},
+    state::{
+        token,
+        wrapped::{self, Origin},
+    },
     storage::Batch,
     sys::{self, Made},
 };
@@ -19,6 +22,7 @@ impl Execution<'_> {
     pub(super) fn wrap_answer(
         &self,
         answer: &Answer,
+        origin: &Origin,
         made: &mut Made,
         batch: &mut Batch,
     ) -> Result<Option<Wrapped>, ApiError> {
@@ -26,7 +30,7 @@ impl Execution<'_> {
             return Ok(Some(*wrap_info));
         }
         if let Some(again) = made.rewrapped.take() {
-            let wrapped = self.wrap(&again.answer, &again.path, again.ttl, "", batch)?;
+            let wrapped = self.wrap(&again.answer, origin, &again.path, again.ttl, "", batch)?;
             return Ok(Some(wrapped));
         }
         let Some(ttl) = self
@@ -46,14 +50,22 @@ impl Execution<'_> {
             (None, Some(data)) if self.target.mount.kind == "approle" => secret_id_accessor(data),
             (None, _) => String::new(),
         };
-        self.wrap(&inside.body, &self.routed.api.path, ttl, &accessor, batch)
-            .map(Some)
+        self.wrap(
+            &inside.body,
+            origin,
+            &self.routed.api.path,
+            ttl,
+            &accessor,
+            batch,
+        )
+        .map(Some)
     }
 
     /// Puts an answer into the cubbyhole of a new token.
     fn wrap(
         &self,
         answer: &[u8],
+        origin: &Origin,
         path: &str,
         ttl: u64,
         accessor: &str,
@@ -63,6 +75,7 @@ impl Execution<'_> {
             self.storage,
             &self.target.mount.namespace,
             path,
+            &origin.mount,
             ttl,
             self.routed.now_ms,
             batch,
@@ -75,11 +88,17 @@ impl Execution<'_> {
         let cubbyhole = found.ok_or(ApiError::Internal(
             "the cubbyhole mount is missing".to_owned(),
         ))?;
-        let rows = MountRows::new(self.storage, cubbyhole);
-        let owner = token::owner(self.storage.barrier(), &issued.entry.accessor);
-        let at = rows.at(&format!("{owner}/{}", sys::access::wrapping::RESPONSE));
+        let at = wrapped::path(self.storage, cubbyhole, &issued.entry);
         let mut value = sys::access::wrapping::wrapped(answer)?;
-        batch.put(at, std::mem::take(&mut *value), rows.layer(true));
+        let layer = wrapped::layer(self.storage, origin.layer);
+        batch.put(at, std::mem::take(&mut *value), layer);
+        // A conversion after a change of the mount's layer would miss it. A follower's guard has this condition already.
+        if let Some(mount) = self.routed.mounts.with_uuid(&origin.mount)
+            && mount.may_change_seal_wrap()
+            && !self.storage.is_guarded()
+        {
+            batch.check_layer(mount.layer_source());
+        }
         let sent_to = self.routed.api.moved_from.as_ref();
         Ok(Wrapped {
             token: issued.token.into(),

@@ -8,3 +8,4 @@ pub mod seal_wrap;
 pub(crate) mod sweep;
 mod token_cleanup;
 mod workers;
+mod wrapped_responses;

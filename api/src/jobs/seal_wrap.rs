@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use super::wrapped_responses::{self, Pass};
 use crate::{
     ports::{Expect, RequestId, StoreError},
     state::{
@@ -40,6 +41,8 @@ pub struct Converter {
     after: Option<Bytes>,
     /// Others have written what the last step wanted to.
     thwarted: bool,
+    /// Follows the conversion of the mounts.
+    responses: Pass,
 }
 
 impl Converter {
@@ -55,6 +58,7 @@ impl Converter {
     ) -> Result<bool, StorageError> {
         let table = core.mounts().current(core.storage()).await?;
         if table.import.1.is_incomplete() || core.storage().barrier().dr_role().is_secondary() {
+            self.responses = Pass::default();
             return Ok(false);
         }
         let default = SealWrapConfig::load(core.storage()).await?.default_mode;
@@ -105,7 +109,7 @@ impl Converter {
             }
             return Ok(true);
         }
-        Ok(false)
+        self.responses.step(core.storage(), &table, deadline).await
     }
 
     /// `false`: all values have been looked at.
@@ -199,8 +203,11 @@ pub async fn direct_user(core: &Core) -> Result<Option<String>, StorageError> {
         return Ok(Some(why.to_owned()));
     }
     let table = core.mounts().current(core.storage()).await?;
-    let mut mounts = table.mounts.values();
-    let user = mounts.find(|mount| mount.uses_direct_wrap());
+    let user = table.mounts.values().find(|mount| mount.uses_direct_wrap());
+    if user.is_none() && wrapped_responses::any_is_direct(core.storage(), &table).await? {
+        let why = "the wrapped responses with direct seal wrap are converted, unwrapped, revoked or expired";
+        return Ok(Some(why.to_owned()));
+    }
     Ok(user.map(|mount| {
         format!(
             "the mount with the accessor {} has seal_wrap_mode=envelope and has finished converting",

@@ -190,6 +190,16 @@ pub trait Store: Send + Sync + 'static {
     /// that there is none, or that it is in flight on this very node.
     async fn outcome(&self, request_id: [u8; 16]) -> Result<Option<Remembered>, StoreError>;
 
+    /// The log indexes and answers of up to `limit` remembered batches after `index`, in order. An answer may be empty.
+    async fn responses_after(
+        &self,
+        index: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        let _ = (index, limit);
+        Ok(Vec::new())
+    }
+
     /// Log index of the last write of `key`, without reading its value.
     async fn mod_index(&self, key: &[u8]) -> Result<Option<u64>, StoreError> {
         Ok(self.get(key).await?.map(|stored| stored.mod_index))

@@ -23,3 +23,4 @@ pub(crate) mod seal_report;
 pub mod token;
 pub mod usage;
 pub(crate) mod web;
+pub(crate) mod wrapped;

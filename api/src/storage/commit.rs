@@ -10,7 +10,7 @@ use std::{
 
 use zeroize::Zeroizing;
 
-use super::{Batch, Encrypted, Storage, StorageError, encrypt};
+use super::{Batch, Encrypted, Layer, Storage, StorageError, encrypt};
 use crate::ports::{Committed, Expect, Remembered, RequestId, StoreError, StoredBatch, Timer};
 
 static PUT: Timer = Timer::new(
@@ -94,8 +94,8 @@ impl Storage {
         request_id: &RequestId,
         deadline: Instant,
     ) -> Result<u64, StorageError> {
-        let committed = self.commit_once(batch, request_id, &[], deadline).await?;
-        Ok(committed.index)
+        let committed = self.commit_response(batch, request_id, &[], Layer::Barrier, deadline);
+        Ok(committed.await?.index)
     }
 
     /// As [`Storage::commit`], for batches that the server sizes itself: rewrap, expiry, and removal of many entries. They may exceed
@@ -131,20 +131,17 @@ impl Storage {
         answer: &[u8],
         deadline: Instant,
     ) -> Result<(u64, Option<Zeroizing<Vec<u8>>>), StorageError> {
-        let committed = self
-            .commit_once(batch, request_id, answer, deadline)
-            .await?;
-        let first = match committed.first {
-            Some(stored) => Some(self.open_answer(request_id, &stored).await?),
-            None => None,
-        };
+        let committed = self.commit_response(batch, request_id, answer, Layer::Barrier, deadline);
+        let committed = committed.await?;
+        let first = self.first_response(request_id, committed.first).await?;
         Ok((committed.index, first))
     }
 
     /// What came of the command that is named `request_id`, as far as this node has applied; see [`crate::ports::Store::outcome`].
     ///
     /// # Errors
-    /// `Unknown`: it was applied, and its answer cannot be read any more; see [`Storage::commit_with`].
+    /// `Unknown`: it was applied, and its answer cannot be read any more; see [`Storage::commit_with`]. `HsmUnavailable`: it was
+    /// applied, and its answer is seal-wrapped.
     pub async fn outcome(
         &self,
         request_id: &RequestId,
@@ -152,31 +149,20 @@ impl Storage {
         Ok(match self.store.outcome(request_id.bytes()).await? {
             Some(Remembered::Applied { index, answer }) => Some(Remembered::Applied {
                 index,
-                answer: self.open_answer(request_id, &answer).await?,
+                answer: self.decrypt_response(request_id, &answer).await?,
             }),
             Some(Remembered::CheckFailed) => Some(Remembered::CheckFailed),
             None => None,
         })
     }
 
-    async fn open_answer(
-        &self,
-        request_id: &RequestId,
-        stored: &[u8],
-    ) -> Result<Zeroizing<Vec<u8>>, StorageError> {
-        if stored.is_empty() {
-            return Ok(Zeroizing::default());
-        }
-        let opened = self.decrypt(&answer_path(request_id), stored).await;
-        // Requests are remembered through a restore, which may have brought other keys, and longer than a key that was retired.
-        opened.map_err(|_unreadable| StoreError::Unknown.into())
-    }
-
-    async fn commit_once(
+    /// As [`Storage::commit_with`], for an `answer` that gets `layer`. The first answer is returned for [`Storage::first_response`].
+    pub(crate) async fn commit_response(
         &self,
         mut batch: Batch,
         request_id: &RequestId,
         answer: &[u8],
+        layer: Layer,
         deadline: Instant,
     ) -> Result<Committed, StorageError> {
         let began = Instant::now();
@@ -197,7 +183,7 @@ impl Storage {
             unwrapped,
         } = encrypted;
         if !answer.is_empty() {
-            let sealed = self.barrier.encrypt(&answer_path(request_id), answer)?;
+            let sealed = self.encrypt_response(request_id, answer, layer).await?;
             batch.answer = sealed.into();
         }
         if !(batch.puts.is_empty() && batch.deletes.is_empty() && batch.answer.is_empty()) {
@@ -259,9 +245,4 @@ impl Storage {
         }
         committed
     }
-}
-
-/// What the answer of a command is bound to; nothing is stored there.
-fn answer_path(request_id: &RequestId) -> String {
-    format!("answers/{request_id}")
 }

@@ -21,6 +21,7 @@ mod list;
 mod local;
 mod pages;
 mod reencrypt;
+mod responses;
 
 use std::{
     sync::{
@@ -290,7 +291,7 @@ impl Storage {
     }
 
     /// The form of a mount's value.
-    fn layer_of(&self, stored: &[u8]) -> Layer {
+    pub(crate) fn layer_of(&self, stored: &[u8]) -> Layer {
         match self.wrap.wrapped_by(stored) {
             None => Layer::Barrier,
             Some(_) if self.wrap.is_direct(stored) => Layer::Direct { cached: true },

@@ -22,6 +22,7 @@ use crate::{
         namespaces::{self, Namespace},
         rights::Caller,
         token::{Issued, Remembered, TokenEntry},
+        wrapped::Origin,
     },
     storage::Batch,
 };
@@ -67,6 +68,8 @@ pub(crate) struct Made {
     pub(crate) token: Option<(String, Box<TokenEntry>)>,
     /// An answer that shall be wrapped instead of this one.
     pub(crate) rewrapped: Option<Rewrapped>,
+    /// The mount that produced the response, if it was wrapped before.
+    pub(crate) origin: Option<Origin>,
     /// A `wrap_info` that is returned as it is, with nothing stored behind it.
     pub(crate) wrap_info: Option<Box<Wrapped>>,
     /// A response with a streamed body, which is returned instead of the handler's.
@@ -143,6 +146,11 @@ impl Sys {
     /// The request changes the entry of the token with this id.
     pub(crate) fn changes_token(&self, id: &str, entry: &TokenEntry) {
         self.made().token = Some((id.to_owned(), Box::new(entry.clone())));
+    }
+
+    /// The response is one that `origin` has produced earlier.
+    pub(crate) fn passes_on(&self, origin: Origin) {
+        self.made().origin = Some(origin);
     }
 
     /// Has an earlier answer wrapped, as it was.

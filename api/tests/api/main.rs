@@ -43,6 +43,7 @@ mod seal_report;
 mod snapshot;
 mod snapshot_buckets;
 mod stages;
+mod stored_responses;
 mod support;
 mod sys;
 mod token_limits;

@@ -94,6 +94,32 @@ fn the_report_shows_each_seal_and_a_value_that_one_has_not_wrapped() {
     report(&cluster, 0);
 }
 
+#[test]
+fn stored_responses_have_the_layer_of_their_mount_and_are_counted() {
+    let cluster = Cluster::initialized(1, BINARY);
+    let client = cluster.client(1);
+    let mount = json!({ "type": "totp", "seal_wrap_mode": "direct-uncached" });
+    let _ = client.put("sys/mounts/totp", &mount).expect(204);
+    let key = json!({ "generate": true, "issuer": "a", "account_name": "b" });
+    for name in 0..4 {
+        let _ = client.put(&format!("totp/keys/{name}"), &key).expect(200);
+    }
+    let read = ["read", "-wrap-ttl=1h", "-format=json", "totp/code/0"];
+    let wrapped = cluster.strongroom(1, &read).ok().json();
+
+    let report = report(&cluster, 0);
+    let group = &find(&report, "mounts", "path", "cubbyhole/")["groups"][0];
+    let counted = json!([group["contents"], group["layer"], group["values"]]);
+    assert_eq!(counted, json!(["wrapped responses", "direct", 1]));
+    let mut parameters = report["parameters"].as_array().unwrap().iter();
+    let replays =
+        parameters.find(|it| it["class"] == "request_responses" && it["layer"] == "direct");
+    assert_eq!(replays.unwrap()["values"], 5);
+
+    let token = json!({ "token": wrapped["wrap_info"]["token"] });
+    let _ = client.put("sys/wrapping/unwrap", &token).expect(200);
+}
+
 /// One node, initialized with this seal. An HSM generates its own keys.
 fn with_seal(seal: impl Fn(&NodeConfig) -> String) -> Cluster {
     let mut cluster = Cluster::prepare(&Options {

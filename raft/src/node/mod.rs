@@ -380,6 +380,18 @@ impl Raft {
         self.0.reads.outcome(request).await
     }
 
+    /// The log indexes and [answers](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
+    ///
+    /// # Errors
+    /// Those of [`State::outcome`].
+    pub async fn answers_after(
+        &self,
+        index: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Bytes)>, StateError> {
+        self.0.reads.answers_after(index, limit).await
+    }
+
     /// Local reads of the state.
     #[must_use]
     pub fn state(&self) -> Arc<State> {

@@ -67,6 +67,16 @@ impl Reads {
         self.handed_over(move |state| state.outcome(&request)).await
     }
 
+    /// See [`State::answers_after`].
+    pub(crate) async fn answers_after(
+        &self,
+        index: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Bytes)>, StateError> {
+        self.scan(move |state| state.answers_after(index, limit))
+            .await
+    }
+
     /// See [`State::keys_at`].
     pub(crate) async fn keys_at(
         &self,

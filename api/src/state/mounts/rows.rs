@@ -154,7 +154,9 @@ impl Rows for MountRows<'_> {
         let changed = self.mount.seal_wrap_changed;
         let is_required = changed.is_none_or(|it| it.always_wrapped);
         let layer = Some(self.layer(wrapped)).filter(|it| is_required && *it != Layer::Barrier);
-        let (path, is_cached) = (self.at(path), self.wrapped.is_cached());
+        // A cubbyhole may hold the wrapped response of an uncached mount.
+        let is_cached = self.wrapped.is_cached() && self.mount.kind != "cubbyhole";
+        let path = self.at(path);
         let key = self.storage.stored_key(&path)?;
         let found = match self.storage.read_with(&path, &key, layer, is_cached).await {
             Err(StorageError::Barrier(BarrierError::Damaged)) if layer.is_some() => {

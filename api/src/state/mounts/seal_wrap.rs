@@ -183,7 +183,7 @@ impl Mount {
     }
 
     /// Its entry, which determines the layer of its secrets.
-    pub(super) fn layer_source(&self) -> LayerSource {
+    pub(crate) fn layer_source(&self) -> LayerSource {
         LayerSource {
             path: self.stored_path(),
             written_at: self.written_at,

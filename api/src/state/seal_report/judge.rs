@@ -145,6 +145,25 @@ impl Judge<'_> {
         group
     }
 
+    /// A group that is never a finding: nothing records which layer its values should have, and no rewrap renews their keys.
+    pub(super) fn describe(
+        &self,
+        contents: &'static str,
+        header: ValueHeader,
+        values: u64,
+    ) -> Group {
+        let mut apart = Judge {
+            keys: self.keys,
+            findings: Vec::new(),
+        };
+        let group = apart.group("", contents, Layer::Barrier, (header, values));
+        Group {
+            required_layer: group.layer,
+            ok: true,
+            ..group
+        }
+    }
+
     fn encryption_keys(&self) -> impl Iterator<Item = &ReportedKey> {
         let keys = self.keys.iter();
         keys.filter(|key| key.usage == ReportedKey::ENCRYPTION)

@@ -3,7 +3,7 @@
 //! In: the mount table, the headers of stored values, the seal keys. Out: the report, in pages whose lists are concatenated.
 //!
 //! Invariants
-//! - No value is decrypted, and no name below a mount is reported.
+//! - No secret is decrypted, and no name below a mount is reported.
 //! - A mount is in exactly one page, with its complete counts.
 //! - What a value should have follows from its path and its mount's settings, never from its header or from `disable_sealwrap`.
 
@@ -20,7 +20,7 @@ use strongroom_kit::fips;
 pub(crate) use self::scan::{Budget, Position};
 use self::{
     judge::{Finding, Group, Judge, layer_name},
-    scan::{Class, Tally},
+    scan::{Class, REPLAYS, Tally},
     secrets::Secrets,
 };
 use super::mounts::{
@@ -34,6 +34,8 @@ use crate::{
 
 /// The folder of the mount table and other settings that belong to no mount.
 const CORE: &str = "core";
+/// The contents of a cubbyhole that its token has not written.
+const WRAPPED: &str = "wrapped responses";
 /// Bounds the size of a response.
 const MOUNTS_PER_PAGE: usize = 500;
 
@@ -63,7 +65,7 @@ pub(crate) struct Page {
 /// A class of critical security parameter, or the part of it that has the same protection.
 #[derive(Serialize, JsonSchema)]
 struct Parameter {
-    /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens` or `tokens`.
+    /// The class, such as `root_key`, `keyring`, `recovery_key`, `cluster_ca`, `root_tokens`, `tokens` or `request_responses`.
     class: &'static str,
     #[serde(flatten)]
     group: Group,
@@ -101,7 +103,7 @@ struct Algorithm {
 
 /// What a page has counted: the finished folders, and where to continue.
 pub(crate) struct Counted<'t> {
-    /// Without a mount: [`CORE`].
+    /// Without a mount: [`CORE`] or [`REPLAYS`].
     finished: Vec<(Option<&'t Mount>, Tally)>,
     next: Option<Position>,
     default_mode: Mode,
@@ -121,7 +123,7 @@ pub(crate) async fn count<'t>(
     mut from: Position,
     mut budget: Budget,
 ) -> Result<Counted<'t>, StorageError> {
-    let mut folders = BTreeMap::from([(CORE.to_owned(), None)]);
+    let mut folders = BTreeMap::from([(CORE.to_owned(), None), (REPLAYS.to_owned(), None)]);
     for mount in table.mounts.values() {
         // The token store shares the folder of `sys/`; its own has nothing.
         let folder = match mount.kind.as_str() {
@@ -136,11 +138,10 @@ pub(crate) async fn count<'t>(
             true => std::mem::take(&mut from),
             false => Position::start_of(folder),
         };
-        let secrets = Secrets::of(mount.map_or("", |mount| &mount.kind));
         let has_room = finished.is_empty() || (finished.len() < MOUNTS_PER_PAGE && budget.spend());
         if !has_room
             || !position
-                .count(storage, secrets, header, &mut budget)
+                .count(storage, table, mount, header, &mut budget)
                 .await?
         {
             next = Some(position);
@@ -229,6 +230,16 @@ impl Page {
                 Class::Token => (Some("tokens"), "other tokens", Layer::Barrier),
                 Class::Secret => (None, secrets.name(), required),
                 Class::Other | Class::Unnamed => (None, "other data", Layer::Barrier),
+                Class::WrappedBarrier => (None, WRAPPED, Layer::Barrier),
+                Class::WrappedEnvelope => (None, WRAPPED, Layer::SealWrapped),
+                Class::WrappedDirect => (None, WRAPPED, Layer::Direct { cached: false }),
+                Class::Replay => {
+                    self.parameters.push(Parameter {
+                        class: "request_responses",
+                        group: judge.describe("responses stored for retries", header, values),
+                    });
+                    continue;
+                }
             };
             let (subject, contents) = match (class, mount) {
                 (Some(class), _) => (class, contents),

@@ -8,8 +8,11 @@ use strongroom_kit::Failure;
 use super::secrets::{Secrets, is_in};
 use crate::{
     ports::{Outer, ValueHeader},
-    state::token,
-    storage::{Storage, StorageError},
+    state::{
+        mounts::{Mount, MountTable},
+        token, wrapped,
+    },
+    storage::{Layer, Storage, StorageError},
 };
 
 /// Stored keys that are in memory at once. Values are read one at a time.
@@ -25,7 +28,18 @@ pub(super) enum Class {
     Other,
     /// Its name does not decrypt.
     Unnamed,
+    /// A wrapped response that needs only the barrier.
+    WrappedBarrier,
+    /// A wrapped response that needs an envelope.
+    WrappedEnvelope,
+    /// A wrapped response that needs direct seal wrap.
+    WrappedDirect,
+    /// A response that is stored for a retry. It has no path.
+    Replay,
 }
+
+/// Stands for a folder in a [`Position`]: the responses that are stored for retries.
+pub(super) const REPLAYS: &str = "replays";
 
 /// Numbers of values.
 pub(super) type Tally = BTreeMap<(Class, ValueHeader), u64>;
@@ -49,7 +63,8 @@ impl Budget {
 pub(crate) struct Position {
     /// The folder that is being counted. Those that sort before it are done.
     pub(super) folder: String,
-    /// The last stored key that was counted, which is an encrypted name. Empty at the start of a folder.
+    /// The last stored key that was counted, which is an encrypted name. Empty at the start of a folder. In [`REPLAYS`], a log
+    /// index in decimal.
     pub(super) after: Vec<u8>,
     pub(super) tally: Tally,
 }
@@ -69,10 +84,16 @@ impl Position {
     pub(super) async fn count(
         &mut self,
         storage: &Storage,
-        secrets: Secrets,
+        table: &MountTable,
+        mount: Option<&Mount>,
         header: &(dyn Fn(&[u8]) -> ValueHeader + Sync),
         budget: &mut Budget,
     ) -> Result<bool, StorageError> {
+        if self.folder == REPLAYS {
+            return self.count_replays(storage, header, budget).await;
+        }
+        let secrets = Secrets::of(mount.map_or("", |mount| &mount.kind));
+        let cubbyhole = mount.filter(|mount| mount.kind == "cubbyhole");
         loop {
             let after = Some(self.after.as_slice()).filter(|key| !key.is_empty());
             let keys = storage.keys_after(&self.folder, after, KEYS_AT_ONCE);
@@ -80,7 +101,13 @@ impl Position {
             for key in &keys {
                 if let Some(value) = storage.stored_value(key).await? {
                     let path = storage.barrier().path(key).ok().flatten();
-                    let class = path.map_or(Class::Unnamed, |path| self.class(&path, secrets));
+                    let class = match (path, cubbyhole) {
+                        (None, _) => Class::Unnamed,
+                        (Some(path), None) => self.class(&path, secrets),
+                        (Some(path), Some(cubbyhole)) => {
+                            cubbyhole_class(storage, table, cubbyhole, &path, &value).await?
+                        }
+                    };
                     *self.tally.entry((class, header(&value))).or_default() += 1;
                 }
                 self.after.clear();
@@ -93,6 +120,36 @@ impl Position {
                 return Ok(true);
             }
             tokio::task::yield_now().await;
+        }
+    }
+
+    async fn count_replays(
+        &mut self,
+        storage: &Storage,
+        header: &(dyn Fn(&[u8]) -> ValueHeader + Sync),
+        budget: &mut Budget,
+    ) -> Result<bool, StorageError> {
+        loop {
+            let after = String::from_utf8_lossy(&self.after).parse().unwrap_or(0);
+            let found = storage.responses_after(after, KEYS_AT_ONCE).await?;
+            for (index, stored) in &found {
+                self.after = index.to_string().into_bytes();
+                if !stored.is_empty() {
+                    *self
+                        .tally
+                        .entry((Class::Replay, header(stored)))
+                        .or_default() += 1;
+                    if !budget.spend() {
+                        return Ok(false);
+                    }
+                }
+            }
+            if found.len() < KEYS_AT_ONCE {
+                return Ok(true);
+            }
+            if Instant::now() >= budget.until {
+                return Ok(false);
+            }
         }
     }
 
@@ -135,7 +192,10 @@ impl Position {
 
     fn parse(body: &str) -> Option<Self> {
         use {Class as C, Outer as O};
-        let classes = [C::RootToken, C::Token, C::Secret, C::Other, C::Unnamed];
+        #[rustfmt::skip]
+        let classes = [
+            C::RootToken, C::Token, C::Secret, C::Other, C::Unnamed, C::WrappedBarrier, C::WrappedEnvelope, C::WrappedDirect, C::Replay,
+        ];
         #[rustfmt::skip]
         let outers = [O::Unrecognized, O::Barrier, O::Envelope, O::EnvelopeOnly, O::Whole, O::Direct];
         let (json, after) = body.split_once('.')?;
@@ -157,6 +217,25 @@ impl Position {
             tally,
         })
     }
+}
+
+/// A wrapped response needs the layer of the mount that produced it. Once that or its token is gone, it needs the one that it has.
+async fn cubbyhole_class(
+    storage: &Storage,
+    table: &MountTable,
+    cubbyhole: &Mount,
+    path: &str,
+    stored: &[u8],
+) -> Result<Class, StorageError> {
+    let token = wrapped::token_of(storage, cubbyhole, path).await?;
+    let producer = token.as_ref().and_then(|it| wrapped::producer(table, it));
+    let required = producer.map_or_else(|| storage.layer_of(stored), Mount::data_layer);
+    Ok(match required {
+        Layer::Barrier if token.is_none() => Class::Secret,
+        Layer::Barrier => Class::WrappedBarrier,
+        Layer::SealWrapped | Layer::HsmSealed => Class::WrappedEnvelope,
+        Layer::Direct { .. } => Class::WrappedDirect,
+    })
 }
 
 /// It guards against mistakes, not against the caller, who could as well alter the report.

@@ -68,7 +68,7 @@ pub struct TokenEntry {
     /// Token role it was made by.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub role: String,
-    /// What the auth method wants to know when it is renewed.
+    /// What the auth method wants to know when it is renewed. Of a wrapping token: which mount produced its response.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub internal: BTreeMap<String, String>,
     /// Of an imported token: the group aliases of its login. A renewal keeps the entity in their groups, but adds it to none.

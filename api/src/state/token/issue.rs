@@ -272,16 +272,18 @@ pub(crate) fn networks(texts: &[String]) -> Result<Vec<ipnet::IpNet>, ApiError> 
     })
 }
 
-/// A token that is good for nothing but reading what is wrapped in it, once.
+/// A token that is good for nothing but reading what is wrapped in it, once. `origin`: the UUID of the mount that produced that.
 pub(crate) fn wrapping(
     storage: &Storage,
     namespace: &Namespace,
     path: &str,
+    origin: &str,
     ttl: u64,
     now_ms: u64,
     batch: &mut Batch,
 ) -> Result<Issued, ApiError> {
     let mut entry = TokenEntry {
+        internal: [(super::ORIGIN.to_owned(), origin.to_owned())].into(),
         policies: vec![WRAPPING_POLICY.to_owned()],
         namespace: namespace.clone(),
         path: path.to_owned(),

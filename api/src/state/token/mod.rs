@@ -47,6 +47,8 @@ pub const ROOT_POLICY: &str = "root";
 pub(crate) const DEFAULT_POLICY: &str = "default";
 /// The policy of tokens that answers are wrapped in.
 pub(crate) const WRAPPING_POLICY: &str = "response-wrapping";
+/// In [`TokenEntry::internal`] of a wrapping token: the UUID of the mount that produced its response.
+pub(super) const ORIGIN: &str = "mount";
 pub(super) const ENTRY_VERSION: u32 = 1;
 /// The path of root tokens from `init` and `generate-root`. They have no lease, so that no revocation by prefix locks operators out.
 const ROOT_TOKEN_PATH: &str = "auth/token/root";

@@ -13,13 +13,14 @@ use zeroize::Zeroizing;
 
 use crate::{
     ports::Expect,
-    state::{mounts::MountRows, rights::Caller, token},
+    state::{
+        rights::Caller,
+        token,
+        wrapped::{self, Origin},
+    },
     storage::Batch,
     sys::{At, Sys},
 };
-
-/// Name of the answer in the token's cubbyhole.
-pub(crate) const RESPONSE: &str = "response";
 
 #[rustfmt::skip]
 pub(in crate::sys) fn endpoints() -> Vec<Endpoint<Sys>> {
@@ -73,7 +74,7 @@ async fn wrapping_token(cx: At<'_>, asked: &Asked) -> Result<Caller, Failure> {
         token => token,
     };
     let holder = cx.engine.holder(token, cx.request.now_ms).await?;
-    let is_wrapping = |holder: &Caller| holder.known.entry.policies == [token::WRAPPING_POLICY];
+    let is_wrapping = |holder: &Caller| wrapped::is_wrapping_token(&holder.known.entry);
     holder.filter(is_wrapping).ok_or_else(invalid)
 }
 
@@ -86,14 +87,12 @@ async fn take(cx: At<'_>, holder: &Caller) -> Result<Text, Failure> {
         .of(&cx.engine.namespace)
         .get("cubbyhole/")
         .ok_or_else(invalid)?;
-    let rows = MountRows::new(storage, cubbyhole);
-    let (known, barrier) = (&holder.known, storage.barrier());
-    let owner = token::owner(barrier, &known.entry.accessor);
-    let path = rows.at(&format!("{owner}/{RESPONSE}"));
-    let found = storage
-        .get(&path, rows.layer(true))
-        .await?
-        .ok_or_else(invalid)?;
+    let known = &holder.known;
+    let path = wrapped::path(storage, cubbyhole, &known.entry);
+    let origin = Origin::of_wrapped(storage, &mounts, &known.entry, &path).await?;
+    let key = storage.stored_key(&path)?;
+    let found = storage.read_with(&path, &key, None, false).await?;
+    let found = found.ok_or_else(invalid)?;
     let wrapped: Wrapped = strongroom_kit::record::decode(&found.value)
         .map_err(|_| Failure::Internal("the stored wrapped response is malformed".to_owned()))?;
     let mut batch = Batch::default();
@@ -107,6 +106,7 @@ async fn take(cx: At<'_>, holder: &Caller) -> Result<Text, Failure> {
         cx.engine.changes_rights();
     }
     cx.engine.commits(batch);
+    cx.engine.passes_on(origin);
     Ok(Zeroizing::new(
         wrapped.response.reveal().as_bytes().to_vec(),
     ))

@@ -143,6 +143,17 @@ impl Store for StorePort {
         }))
     }
 
+    async fn responses_after(
+        &self,
+        index: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Bytes)>, StoreError> {
+        self.raft
+            .answers_after(index, limit)
+            .await
+            .map_err(state_error)
+    }
+
     async fn commit(&self, batch: StoredBatch, deadline: Instant) -> Result<Committed, StoreError> {
         let propose = async |command| self.raft.propose(command, deadline).await;
         self.propose(batch, propose).await

@@ -235,6 +235,17 @@ impl State {
         Ok(found.filter(|first| !apply::is_forgotten(first.index, next)))
     }
 
+    /// The log indexes and [answers](crate::Command::answer) of up to `limit` commands after `index` whose outcomes are stored.
+    pub(crate) fn answers_after(
+        &self,
+        index: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Bytes)>, StateError> {
+        let live = self.live.load();
+        let generation = live.as_ref().ok_or(StateError::Closed)?;
+        Ok(generation.watched(|| outcomes::answers_after(&generation.db, index, limit))?)
+    }
+
     /// The log index of the last write of `key`: without its value, however large.
     ///
     /// # Errors

@@ -180,6 +180,37 @@ fn get_at(db: &DB, request: &[u8; ID], index: u64) -> io::Result<Option<Applied>
     }))
 }
 
+/// The log indexes and answers of up to `limit` commands after `index`, also of those that are forgotten but not yet removed.
+pub(super) fn answers_after(db: &DB, index: u64, limit: usize) -> io::Result<Vec<(u64, Bytes)>> {
+    let meta = cf(db, CF_META)?;
+    let row = |key| db.get_pinned_cf(meta, key).map_err(io::Error::other);
+    let mut rows = runs_from(db, index.saturating_add(1), rocks::once())?;
+    let mut found = Vec::new();
+    while found.len() < limit
+        && let Some((key, records)) = rows.item()
+    {
+        let (indexes, records) = run(key, records)?;
+        let answers = row(keys::answers_at(*indexes.end()))?;
+        // Earlier builds wrote runs of one command.
+        let single = match (&answers, records) {
+            (None, [_]) => row(keys::answer_at(*indexes.end()))?,
+            _ => None,
+        };
+        for (position, at) in indexes.enumerate().filter(|(_, at)| *at > index) {
+            let answer = match &answers {
+                Some(answers) => nth_answer(answers, position)
+                    .ok_or_else(|| damaged("a stored response to a deduplicated request"))?,
+                None => single.as_deref().unwrap_or_default(),
+            };
+            found.push((at, Bytes::copy_from_slice(answer)));
+        }
+        rows.next();
+    }
+    rows.status().map_err(io::Error::other)?;
+    found.truncate(limit);
+    Ok(found)
+}
+
 /// `answers`: `length u32 BE | answer` for each command of a run.
 fn nth_answer(mut answers: &[u8], position: usize) -> Option<&[u8]> {
     let mut each = std::iter::from_fn(|| {
@@ -334,6 +365,9 @@ mod tests {
                 prop_assert_eq!(get(&db, &id(index), &[index + 1, index, 0]).unwrap(), want);
                 prop_assert_eq!(get(&db, &id(index + 1), &[index]).unwrap(), None);
             }
+            let later = all.iter().filter(|applied| applied.index > from).take(70);
+            let later = later.map(|applied| (applied.index, applied.first_answer.clone().unwrap()));
+            prop_assert_eq!(answers_after(&db, from, 70).unwrap(), later.collect::<Vec<_>>());
             let indexes = all.iter().map(|applied| applied.index);
             let wanted = indexes.filter(|index| (from..=180).contains(index));
             prop_assert_eq!(loaded(&db, from, 180), wanted.collect::<Vec<_>>());

@@ -1,0 +1,123 @@
+//! Where a wrapped response is stored, and which layer it has: that of the mount that produced it.
+//!
+//! Invariants
+//! - The wrapping token names that mount by its UUID, because the creation path may be one that only passed the response on, such as
+//!   `sys/mfa/validate`. For a token that does not, the creation path decides.
+//! - A wrapped response is read in whichever layer it has, and without the cache. Requiring a layer would not stop a forger who has the
+//!   barrier key, because the token has only the barrier.
+
+use strongroom_kit::{Feature, record};
+
+use super::{
+    mounts::{Mount, MountTable},
+    token::{self, TokenEntry},
+};
+use crate::storage::{Layer, Storage, StorageError};
+
+/// The name of the response in the token's cubbyhole.
+const RESPONSE: &str = "response";
+const UNCACHED: Layer = Layer::Direct { cached: false };
+
+/// The mount that produced a response.
+pub(crate) struct Origin {
+    /// Its UUID. The mount may have been disabled since.
+    pub(crate) mount: String,
+    /// The layer that copies of the response should have.
+    pub(crate) layer: Layer,
+}
+
+impl Origin {
+    pub(crate) fn of(mount: &Mount) -> Self {
+        Self {
+            mount: mount.uuid.clone(),
+            layer: mount.data_layer(),
+        }
+    }
+
+    /// Of the response at `path`, which belongs to the wrapping token `entry`. If its mount is gone, it keeps the layer that it has.
+    pub(crate) async fn of_wrapped(
+        storage: &Storage,
+        table: &MountTable,
+        entry: &TokenEntry,
+        path: &str,
+    ) -> Result<Self, StorageError> {
+        if let Some(mount) = producer(table, entry) {
+            return Ok(Self::of(mount));
+        }
+        let stored = storage.stored_value(&storage.stored_key(path)?).await?;
+        let layer = match stored.map_or(Layer::Barrier, |stored| storage.layer_of(&stored)) {
+            Layer::Direct { .. } if storage.direct_refusal().is_some() => Layer::SealWrapped,
+            Layer::Direct { .. } => UNCACHED,
+            layer @ (Layer::Barrier | Layer::SealWrapped | Layer::HsmSealed) => layer,
+        };
+        Ok(Self {
+            mount: String::new(),
+            layer,
+        })
+    }
+}
+
+/// Whether wrapped responses may have seal wrap. Earlier versions unwrap only those without it.
+pub(crate) fn may_have_seal_wrap(storage: &Storage) -> bool {
+    storage.feature_level() >= Feature::SealWrappedResponses.level()
+}
+
+/// The layer in which to write a wrapped response that should have `required`.
+pub(crate) fn layer(storage: &Storage, required: Layer) -> Layer {
+    if !may_have_seal_wrap(storage) {
+        Layer::Barrier
+    } else if required.is_direct() {
+        UNCACHED
+    } else {
+        required
+    }
+}
+
+pub(crate) fn is_wrapping_token(entry: &TokenEntry) -> bool {
+    entry.policies == [token::WRAPPING_POLICY]
+}
+
+/// The mount that produced the response of the wrapping token `entry`, if it still exists.
+pub(crate) fn producer<'t>(table: &'t MountTable, entry: &TokenEntry) -> Option<&'t Mount> {
+    let mount = match entry.internal.get(token::ORIGIN) {
+        Some(uuid) => table.with_uuid(uuid),
+        None => table.route(&entry.path).map(|(mount, _)| mount),
+    };
+    mount.map(|mount| &**mount)
+}
+
+/// The path of the response of the wrapping token `entry`.
+pub(crate) fn path(storage: &Storage, cubbyhole: &Mount, entry: &TokenEntry) -> String {
+    let owner = token::owner(storage.barrier(), &entry.accessor);
+    format!("{}/{owner}/{RESPONSE}", cubbyhole.folder())
+}
+
+/// The wrapping token whose response is at `path`, if there is one and it can be read.
+pub(crate) async fn token_of(
+    storage: &Storage,
+    cubbyhole: &Mount,
+    path: &str,
+) -> Result<Option<TokenEntry>, StorageError> {
+    let inside = path.strip_prefix(&cubbyhole.folder());
+    let Some((owner, RESPONSE)) = inside.and_then(|it| it.strip_prefix('/')?.split_once('/'))
+    else {
+        return Ok(None);
+    };
+    let accessor = format!("{}/{owner}", token::ACCESSORS);
+    let Some(id) = readable(storage, &cubbyhole.namespace.stored(accessor)).await? else {
+        return Ok(None);
+    };
+    let at = format!("{}/{}", token::ORDINARY, String::from_utf8_lossy(&id));
+    let stored = readable(storage, &at).await?;
+    let entry = stored.and_then(|stored| record::decode(&stored).ok());
+    Ok(entry.filter(is_wrapping_token))
+}
+
+/// A damaged token must not stop the report or a conversion.
+async fn readable(storage: &Storage, path: &str) -> Result<Option<Vec<u8>>, StorageError> {
+    match storage.get(path, Layer::Barrier).await {
+        Ok(entry) => Ok(entry.map(|entry| entry.value.to_vec())),
+        Err(StorageError::Barrier(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

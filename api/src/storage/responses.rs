@@ -1,0 +1,92 @@
+//! The response that is stored with a command, for a retry of its request.
+//!
+//! It lies outside the key space: no rewrap, snapshot or replication covers it, and it is never cached. A response that cannot be
+//! decrypted makes the outcome of a retry unknown, and never lets the request be applied again. That is also how a version that expects
+//! only the barrier treats a seal-wrapped one, so these need no feature level.
+
+use bytes::Bytes;
+use zeroize::Zeroizing;
+
+use super::{Layer, Storage, StorageError};
+use crate::ports::{BarrierError, RequestId, StoreError};
+
+/// The longest response that a command can carry, in bytes.
+const MAX_STORED: usize = 32 << 10;
+/// Replaces a response that could not get its layer. It is too short to be decoded as one.
+const OMITTED: [u8; 1] = [0xff];
+
+impl Storage {
+    /// Encrypts `response` in `layer`, or omits it if that fails: a request does not fail for the sake of its retry. The exception is
+    /// an uncached layer, whose secrets are not returned without the HSM.
+    pub(super) async fn encrypt_response(
+        &self,
+        request_id: &RequestId,
+        response: &[u8],
+        layer: Layer,
+    ) -> Result<Vec<u8>, BarrierError> {
+        let path = answer_path(request_id);
+        let ciphertext = self.barrier.encrypt(&path, response)?;
+        let wrapped = match layer {
+            Layer::Barrier => return Ok(ciphertext),
+            Layer::SealWrapped | Layer::HsmSealed => self.wrap.wrap(&path, &ciphertext).await,
+            Layer::Direct { .. } => self.wrap.wrap_direct(&path, &ciphertext).await,
+        };
+        match wrapped {
+            Ok(wrapped) if wrapped.len() <= MAX_STORED => Ok(wrapped),
+            Err(error) if !layer.is_cached() => Err(error),
+            Ok(_) | Err(_) => self.barrier.encrypt(&path, &OMITTED),
+        }
+    }
+
+    /// Decrypts the response of the command `request_id`, in whichever layer it has.
+    ///
+    /// # Errors
+    /// `HsmUnavailable`; `Unknown` if its keys are gone: responses are kept through a restore, and longer than a retired key.
+    pub(super) async fn decrypt_response(
+        &self,
+        request_id: &RequestId,
+        stored: &Bytes,
+    ) -> Result<Zeroizing<Vec<u8>>, StorageError> {
+        if stored.is_empty() {
+            return Ok(Zeroizing::default());
+        }
+        let path = answer_path(request_id);
+        let ciphertext = match Box::pin(self.unwrap(&path, stored, self.layer_of(stored))).await {
+            Ok(ciphertext) => ciphertext,
+            Err(error @ BarrierError::HsmUnavailable(_)) if !self.wrap.lacks_key_for(stored) => {
+                return Err(error.into());
+            }
+            Err(_) => return Err(StoreError::Unknown.into()),
+        };
+        let opened = self.decrypt(&path, &ciphertext).await;
+        opened.map_err(|_unreadable| StoreError::Unknown.into())
+    }
+
+    /// Decrypts [`Committed::first`](crate::ports::Committed::first). Every error is `Unknown`: any other would claim that the command
+    /// was not applied.
+    pub(crate) async fn first_response(
+        &self,
+        request_id: &RequestId,
+        stored: Option<Bytes>,
+    ) -> Result<Option<Zeroizing<Vec<u8>>>, StorageError> {
+        let Some(stored) = stored else {
+            return Ok(None);
+        };
+        let opened = self.decrypt_response(request_id, &stored).await;
+        Ok(Some(opened.map_err(|_| StoreError::Unknown)?))
+    }
+
+    /// See [`Store::responses_after`](crate::ports::Store::responses_after).
+    pub(crate) async fn responses_after(
+        &self,
+        index: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Bytes)>, StorageError> {
+        Ok(self.store.responses_after(index, limit).await?)
+    }
+}
+
+/// What the answer of a command is bound to; nothing is stored there.
+fn answer_path(request_id: &RequestId) -> String {
+    format!("answers/{request_id}")
+}
