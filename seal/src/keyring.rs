@@ -188,6 +188,13 @@ impl Keyring {
         }
     }
 
+    /// Whether both keyrings descend from the same initialization, through rotations, restores or replication.
+    #[must_use]
+    pub fn has_same_origin(&self, other: &Self) -> bool {
+        crate::constant_time_eq(&*self.name_key, &*other.name_key)
+            && crate::constant_time_eq(&*self.hmac_key, &*other.hmac_key)
+    }
+
     /// Adds the terms of `primary` that this keyring lacks. `false`, without a change: the two have diverged, so that one cannot read
     /// what the other writes.
     #[must_use]
@@ -197,8 +204,7 @@ impl Keyring {
             let own = self.keys.iter().find(|own| own.term == theirs.term);
             own.is_none_or(|own| same(&*own.key, &*theirs.key))
         };
-        let continues = same(&*self.name_key, &*primary.name_key)
-            && same(&*self.hmac_key, &*primary.hmac_key)
+        let continues = self.has_same_origin(&primary)
             && self.active_term() <= primary.active_term()
             && primary.keys.iter().all(agrees);
         if continues {

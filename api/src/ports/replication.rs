@@ -72,6 +72,27 @@ pub enum DrConnection {
     Pending,
 }
 
+/// What can open a cluster's data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum DrSealProtection {
+    /// The cluster has not reported it.
+    #[default]
+    Unknown,
+    /// Only keys in HSMs.
+    Hsm,
+    /// Keys in HSMs, or the break-glass shares.
+    BreakGlass,
+    /// At least one seal is not an HSM.
+    Software,
+}
+
+impl DrSealProtection {
+    fn is_unknown(&self) -> bool {
+        *self == Self::Unknown
+    }
+}
+
 /// A secondary as its primary sees it, or the primary as a secondary sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -91,6 +112,12 @@ pub struct DrPeer {
     pub last_remote_wal: u64,
     /// The age of the oldest change that the secondary has not confirmed, in milliseconds.
     pub lag_ms: u64,
+    /// What can open the secondary's data, as it last reported to this cluster's leader. Omitted if unknown, and for a primary.
+    #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
+    pub seal_protection: DrSealProtection,
+    /// Whether the secondary's data can be opened without an HSM in a way that this cluster's cannot. Omitted if false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_weaker_seal: bool,
 }
 
 /// The status of DR replication.
@@ -138,6 +165,9 @@ pub struct DrStatus {
     pub former_primary_unconfirmed: bool,
     /// Why replication is not making progress. Empty if it is.
     pub last_error: String,
+    /// What can open this cluster's data.
+    #[serde(skip_serializing_if = "DrSealProtection::is_unknown")]
+    pub seal_protection: DrSealProtection,
 }
 
 /// What an activation token is issued for.
@@ -150,7 +180,7 @@ pub struct SecondaryTokenRequest {
     pub ttl: u64,
     /// What [`DrReplication::generate_public_key`] returned on the secondary; empty: the token contains a private key.
     pub public_key: String,
-    /// Whether a primary with an HSM may send its data to a secondary without one.
+    /// Whether a primary with an HSM may send its data to a secondary without one, or with a break-glass key.
     pub allow_without_hsm: bool,
 }
 

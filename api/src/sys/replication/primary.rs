@@ -76,7 +76,7 @@ struct TokenRequest {
     /// The key from `sys/replication/dr/secondary/generate-public-key` on the secondary. With it, only that cluster can use the activation
     /// token, which is returned in `data.token` instead of `wrap_info.token`.
     secondary_public_key: String,
-    /// Whether a primary with an HSM may send its data to a secondary without one.
+    /// Whether a primary with an HSM may send its data to a secondary without one, or with a break-glass key.
     allow_without_hsm: bool,
 }
 

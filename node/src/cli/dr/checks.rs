@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use http::StatusCode;
 use serde_json::{Value, json};
-use strongroom_api::ports::replication::{DrConnection, DrMode, DrState, DrStatus};
+use strongroom_api::ports::replication::{
+    DrConnection, DrMode, DrSealProtection, DrState, DrStatus,
+};
 use url::Url;
 
 use super::{
@@ -267,6 +269,17 @@ impl Findings {
             ),
             (Ok(_), Ok(_)) => {}
             (Err(error), _) | (_, Err(error)) => self.problems.push(error.to_string()),
+        }
+    }
+
+    /// As [`Findings::hsm`], for a break-glass key. A secondary that does not report its seal is assumed to have none.
+    pub(super) fn break_glass(&mut self, old: &DrStatus, new: &DrStatus) {
+        use DrSealProtection::{BreakGlass, Hsm, Unknown};
+        if old.seal_protection == BreakGlass && matches!(new.seal_protection, Hsm | Unknown) {
+            self.problem(
+                "the primary has a break-glass key and the secondary reports none, so the primary could not follow it after the \
+                 switchover; to allow that, pass -allow-without-hsm",
+            );
         }
     }
 

@@ -259,6 +259,7 @@ impl Session<'_, '_> {
             ));
         }
         if !self.flags.allow_without_hsm {
+            findings.break_glass(old, new);
             findings.hsm(
                 (&mut self.old, Some(reader.as_str())),
                 (&mut self.new, accepted),

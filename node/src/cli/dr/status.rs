@@ -20,6 +20,7 @@ const SUMMARY: &[(&str, &str)] = &[
     ("State", "state"),
     ("Replication Set", "cluster_id"),
     ("Epoch", "epoch"),
+    ("Seal Protection", "seal_protection"),
     ("Last WAL", "last_wal"),
     ("Lag (ms)", "lag_ms"),
 ];
@@ -38,6 +39,7 @@ const OF_PEER: &[(&str, &str)] = &[
     ("Last Heartbeat", "last_heartbeat"),
     ("Last Remote WAL", "last_remote_wal"),
     ("Lag (ms)", "lag_ms"),
+    ("Seal Protection", "seal_protection"),
 ];
 
 /// `operator dr status`.
@@ -72,6 +74,12 @@ impl Run for Status {
             cx.complain(
                 "Warning: the former primary has not confirmed that it has stopped serving clients.",
             );
+        }
+        for peer in status.secondaries.iter().filter(|it| it.has_weaker_seal) {
+            cx.complain(&format!(
+                "Warning: the secondary {:?} has a weaker seal than this cluster: its data can be opened without an HSM.",
+                peer.node_id
+            ));
         }
         let problems = problems(&status);
         if problems.is_empty() {

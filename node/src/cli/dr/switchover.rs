@@ -59,7 +59,7 @@ pub(crate) struct Switchover {
     /// Cluster address at which secondaries reach the new primary [default: the cluster_addr of each of its nodes].
     #[arg(long, value_name = "ADDRESS", value_parser = cluster_address)]
     pub(super) primary_cluster_addr: Option<String>,
-    /// Let a new primary with an HSM send its data to a former primary without one.
+    /// Let a new primary with an HSM send its data to a former primary without one, or with a break-glass key.
     #[arg(long)]
     pub(super) allow_without_hsm: bool,
 }

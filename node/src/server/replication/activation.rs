@@ -3,15 +3,20 @@
 use std::time::{Duration, Instant};
 
 use strongroom_api::ports::{ClusterError, replication::DrMode};
+use strongroom_kit::Feature;
 
 use super::{
     credentials::{self, ActivationToken},
     dial::{self, MAX_ADDRESSES, host_and_port},
+    membership::{MembershipError, Proof, is_current_primary},
     operations::{Operation, require},
     position::{self, Position},
-    wire::{Point, Purpose, Stop},
+    wire::{Hello, Point, Purpose, Stop},
 };
-use crate::server::{keys::replication::ReplicationState, process::options::cluster_uuid};
+use crate::server::{
+    keys::replication::{ReplicationState, Upstream},
+    process::options::cluster_uuid,
+};
 
 /// How long an activation waits for the primary's leader.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -71,6 +76,40 @@ impl Operation<'_> {
         }
     }
 
+    /// Has the primary of a redeemed token prove its membership. `None`: this cluster already follows it.
+    async fn request_proof(&self, upstream: &Upstream) -> Result<Option<Proof>, ClusterError> {
+        let state = self.served.keys.replication();
+        if is_current_primary(&state, upstream) {
+            return Ok(None);
+        }
+        let position = Position::load(&self.running.raft).await;
+        let position = position.map_err(ClusterError::Unavailable)?;
+        let (shared, purpose) = (self.shared, Purpose::Replicate);
+        let mut hello = Hello {
+            // Without it, the primary would start a full copy.
+            position: position.map(|position| position.point),
+            ..dial::hello(shared, &self.running, upstream, purpose, state.epoch)
+        };
+        let until = self.deadline.min(Instant::now() + PATIENCE);
+        let why = loop {
+            let request = Box::pin(Proof::request(upstream, &hello));
+            match tokio::time::timeout_at(self.deadline.into(), request).await {
+                Ok(Ok(proof)) => return Ok(Some(proof)),
+                Ok(Err(Stop::NeedsFullCopy(_))) if !hello.wants_full_copy => {
+                    hello.wants_full_copy = true;
+                }
+                Ok(Err(Stop::Failed(_))) if Instant::now() < until => {
+                    tokio::time::sleep(REDIAL).await;
+                }
+                Ok(Err(stop)) => break stop.why().to_owned(),
+                Err(_elapsed) => break "the request timed out".to_owned(),
+            }
+        };
+        Err(ClusterError::Refused(format!(
+            "the primary has not proved that it has this cluster's data: {why}; use a new activation token"
+        )))
+    }
+
     fn check_token(
         &self,
         text: &str,
@@ -82,7 +121,7 @@ impl Operation<'_> {
         if token.upstream.primary_id == cluster_uuid(&self.running.cluster_id) {
             return Err("the activation token was issued by this cluster".to_owned());
         } else if mode == DrMode::Secondary && token.set_id != state.set_id {
-            return Err("the activation token is from a primary of another replication set; disable this secondary first".to_owned());
+            return Err(MembershipError::OtherSet.to_string());
         } else if token.epoch < state.epoch {
             return Err(format!(
                 "the activation token is from a primary at epoch {}, and this cluster has followed epoch {}",
@@ -130,6 +169,9 @@ impl Operation<'_> {
             return self.update_addresses(&addresses).await;
         }
         let token = self.redeem(token, DrMode::Secondary, &addresses).await?;
+        let proof = self.request_proof(&token.upstream).await?;
+        let level = self.served.core.storage().feature_level();
+        let accepts_old_primary = Feature::ReplicationGuards.require(level).is_err();
         // The position of a secondary that is receiving changes is not final, and must not be a condition.
         let position = Position::load(&self.running.raft)
             .await
@@ -143,7 +185,17 @@ impl Operation<'_> {
             let put = position::put(&point, self.running.raft.state().last_restore());
             ops = vec![position.unchanged(), put.map_err(ClusterError::Failed)?];
         }
-        self.change(DrMode::Secondary, |state, _| {
+        self.change(DrMode::Secondary, |state, keyring| {
+            // Against the keys that this change is conditional on: a full copy may have replaced them during the request.
+            let verified = match &proof {
+                Some(proof) => proof.verify(state, keyring, accepts_old_primary),
+                None if is_current_primary(state, &token.upstream) => Ok(()),
+                None => Err(MembershipError::PrimaryChanged),
+            };
+            verified.map_err(|error| {
+                tracing::warn!(%error, "refused a new DR primary");
+                error.to_string()
+            })?;
             let primary = state
                 .upstream
                 .as_ref()

@@ -10,12 +10,13 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use rustls::ClientConfig;
-use strongroom_seal::config::SealConfig;
+use strongroom_api::ports::replication::DrSealProtection;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
     credentials::{self, PRIMARY_NAME},
+    protection::{self, has_hsm},
     wire::{self, Addresses, Down, DownMessage, Hello, Purpose, Stop, Welcome},
 };
 use crate::server::{
@@ -50,11 +51,6 @@ pub(crate) fn host_and_port(address: &str) -> Result<String, String> {
     }
 }
 
-/// Whether only keys in HSMs open the cluster's data.
-pub(super) fn has_hsm(config: &SealConfig) -> bool {
-    config.active_parts().all(|part| part.kept.is_none())
-}
-
 /// Ends a session after a seal migration to or from an HSM: the primary must decide again whether the secondary's seal is acceptable.
 pub(super) fn check_seal(running: &Running, had_hsm: bool) -> Result<(), &'static str> {
     if has_hsm(&running.bundle.load().config) == had_hsm {
@@ -79,12 +75,16 @@ pub(super) fn hello(
     purpose: Purpose,
     epoch: u64,
 ) -> Hello {
+    let seal = protection::of(&running.bundle.load().config);
+    let has_break_glass = seal == DrSealProtection::BreakGlass;
     Hello {
         purpose: purpose.into(),
         secret: upstream.secret.reveal().to_owned(),
         cluster_id: cluster_uuid(&running.cluster_id),
         epoch,
-        has_hsm: has_hsm(&running.bundle.load().config),
+        // A primary of version 0.2.0 reads only this field, and then requires `allow_without_hsm` for a break-glass key too.
+        has_hsm: seal == DrSealProtection::Hsm || (has_break_glass && purpose != Purpose::Activate),
+        has_hsm_and_break_glass: Some(has_break_glass),
         node: Some(own_addresses(shared)),
         position: None,
         wants_full_copy: false,

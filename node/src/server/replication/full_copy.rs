@@ -196,11 +196,12 @@ impl<'c> FullCopy<'c> {
             return Err(NOT_FOLLOWING.to_owned());
         }
         self.keys.note(&mut state);
-        if is_first {
+        let keyring = self.keys.keyring()?;
+        if is_first || !keyring.has_same_origin(&own) {
             // The shares of the replaced data have generated them.
             state.operation_tokens.clear();
         }
-        let mut keyring = self.keys.keyring()?.with_ca_of(&own);
+        let mut keyring = keyring.with_ca_of(&own);
         state.store(&mut keyring).map_err(failed)?;
         puts.push((
             KEYRING,

@@ -5,6 +5,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use strongroom_api::ports::replication::DrSealProtection;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +27,8 @@ pub(crate) struct Links {
 #[derive(Clone, Default)]
 pub(super) struct Downlink {
     pub(super) node: Addresses,
+    /// What it last reported, even if it was refused for that.
+    pub(super) seal: DrSealProtection,
     /// Cancelled when the last session has ended, or to end it.
     pub(super) session: Option<CancellationToken>,
     /// When its last message came, milliseconds since the Unix epoch; 0: never.

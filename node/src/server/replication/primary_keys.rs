@@ -74,6 +74,7 @@ pub(super) async fn export(
         addresses: addresses.to_vec(),
         index: bundle.keyring_at,
         is_demoted: state.is_secondary(),
+        set_id: state.set_id,
     };
     Ok((keys, terms))
 }

@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use super::{
     dial,
     position::{self, Position},
-    primary_keys,
+    primary_keys, protection,
     rows::{Layers, LocalKeys, OpenError, key_of, size_of},
     source::known,
     wire::{BATCH_BYTES, Changes, Copied, Down, HEARTBEAT, Point, Rows, Stop},
@@ -99,7 +99,7 @@ impl<'s> Sender<'s> {
             queue,
             sent: Sent::default(),
             terms: Vec::new(),
-            has_hsm: dial::has_hsm(&running.bundle.load().config),
+            has_hsm: protection::has_hsm(&running.bundle.load().config),
         })
     }
 

@@ -14,10 +14,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     credentials::fingerprint,
-    dial::{has_hsm, own_addresses},
+    dial::own_addresses,
     measure,
     operations::Operation,
     position::{self, Position, Relation},
+    protection,
     send::{self, Sender},
     state_change::{change, served},
     takeover,
@@ -129,11 +130,19 @@ async fn respond(
         );
         return Err(Stop::Refused(USED.to_owned()));
     }
-    let is_weaker = has_hsm(&running.bundle.load().config) && !hello.has_hsm;
-    let wants_data = matches!(purpose, Purpose::Activate | Purpose::Replicate);
-    if wants_data && is_weaker && !known.allow_without_hsm {
-        let why = "the primary's keys are in an HSM, and this cluster's are not; use an activation token with allow_without_hsm=true";
-        return Err(Stop::Refused(why.to_owned()));
+    let seal = protection::reported(hello);
+    running
+        .links
+        .secondary(certificate, |link| link.seal = seal);
+    if matches!(purpose, Purpose::Activate | Purpose::Replicate) && !known.allow_without_hsm {
+        let config = &running.bundle.load().config;
+        protection::check(seal, protection::of(config), purpose, config.level()).map_err(
+            |why| {
+                Stop::Refused(format!(
+                    "{why}; use an activation token with allow_without_hsm=true"
+                ))
+            },
+        )?;
     }
     let deadline = Instant::now() + STEP;
     match purpose {

@@ -7,6 +7,7 @@ use strongroom_api::ports::replication::{DrConnection, DrMode, DrPeer, DrState, 
 use super::{
     links::Uplink,
     position::{self, Position},
+    protection,
     state_change::served,
     wire::{Addresses, HEARTBEAT},
 };
@@ -78,6 +79,7 @@ pub(super) async fn of(running: &Running, served: &Served) -> Result<DrStatus, S
     status.mode = state.mode;
     status.cluster_id.clone_from(&state.set_id);
     status.epoch = state.epoch;
+    status.seal_protection = protection::of(&running.bundle.load().config);
     status.last_wal = running.raft.state().applied();
     status.former_primary_unconfirmed = state.former.is_some();
     if let Some(authority) = &state.authority {
@@ -132,6 +134,8 @@ fn add_secondaries(status: &mut DrStatus, running: &Running, authority: &Authori
             .unwrap_or_default();
         let mut peer = peer(link.node.clone(), link.is_connected(), link.heard_ms);
         peer.node_id.clone_from(id);
+        peer.seal_protection = link.seal;
+        peer.has_weaker_seal = protection::is_weaker(link.seal, status.seal_protection);
         peer.last_remote_wal = link.confirmed;
         peer.lag_ms = link
             .behind

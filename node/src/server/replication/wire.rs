@@ -91,6 +91,9 @@ pub(super) struct Hello {
     pub(super) position: Option<Point>,
     #[prost(bool, tag = "8")]
     pub(super) wants_full_copy: bool,
+    /// Takes precedence over `has_hsm`. `None` from version 0.2.0.
+    #[prost(bool, optional, tag = "9")]
+    pub(super) has_hsm_and_break_glass: Option<bool>,
 }
 
 /// The secondary has handled a message.
@@ -143,6 +146,9 @@ pub(super) struct Keys {
     /// The primary's changes will end with a final point.
     #[prost(bool, tag = "10")]
     pub(super) is_demoted: bool,
+    /// The primary's replication set. Empty from version 0.2.0.
+    #[prost(string, tag = "11")]
+    pub(super) set_id: String,
 }
 
 /// What a row does, and the layer that its value had on the primary.

@@ -42,7 +42,7 @@ pub(crate) async fn in_cluster(
     candidate: &Candidate,
     force: bool,
 ) -> Result<Checked, SnapshotError> {
-    let (conditions, current, own_keyring) = current_keys(shared, running).await?;
+    let (conditions, current, mut own_keyring) = current_keys(shared, running).await?;
     check_replication(&own_keyring, candidate)?;
     let needs = candidate.wrappings();
     let hsm = match key_proof::prove(shared, &candidate.bundle, &needs).await {
@@ -63,6 +63,7 @@ pub(crate) async fn in_cluster(
         let verifier = if is_own_key { &hsm } else { &shared.hsm };
         candidate.check_seal(verifier).await?;
     }
+    let revocation = revoke_foreign_secondaries(&mut own_keyring, candidate, &hsm).await?;
     let keyring = candidate.wrap_keyring(&hsm, &own_keyring).await?;
     let request = request(&candidate.bundle_with(&keyring), candidate)?;
     let members = member_proofs::ask(running, &request, &[]).await;
@@ -71,6 +72,7 @@ pub(crate) async fn in_cluster(
         needs_only_active_key: needs_only_active_key(candidate, &current),
     };
     let mut warnings = member_proofs::decide(&members, allowance)?;
+    warnings.extend(revocation);
     warnings.extend(key_warning(&candidate.bundle.config, &current));
     warnings.extend(seal_warning(&hsm, &candidate.bundle.config));
     Ok(Checked {
@@ -95,6 +97,35 @@ fn check_replication(own: &Keyring, candidate: &Candidate) -> Result<(), Snapsho
         }
         DrMode::Primary | DrMode::Disabled => Ok(()),
     }
+}
+
+/// A secondary was admitted to the cluster's own data. If the snapshot has another cluster's, removes all secondaries and activation tokens
+/// from `own`, and returns a warning.
+async fn revoke_foreign_secondaries(
+    own: &mut Keyring,
+    candidate: &Candidate,
+    hsm: &Hsm,
+) -> Result<Option<String>, SnapshotError> {
+    let mut state = ReplicationState::or_fenced(own);
+    let authority = state.authority.as_mut();
+    let Some(authority) = authority.filter(|it| !it.secondaries.is_empty()) else {
+        return Ok(None);
+    };
+    let restored = candidate.bundle.open(hsm).await;
+    let restored = restored.map_err(|error| unavailable(chain(&error)))?;
+    if restored.has_same_origin(own) {
+        return Ok(None);
+    }
+    let revoked: Vec<_> = std::mem::take(&mut authority.secondaries)
+        .into_keys()
+        .collect();
+    state
+        .store(own)
+        .map_err(|error| unavailable(chain(&error)))?;
+    Ok(Some(format!(
+        "the snapshot has the data of another cluster, so the restore revokes these DR secondaries: {}",
+        revoked.join(", ")
+    )))
 }
 
 /// Has a node that is in no cluster prove that it opens the snapshot. Returns a handle that works by the snapshot's keys.

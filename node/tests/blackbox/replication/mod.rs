@@ -9,6 +9,7 @@ mod seals;
 mod secondary;
 mod storage;
 mod switchover;
+mod trust;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
