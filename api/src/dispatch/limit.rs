@@ -10,7 +10,7 @@ use super::{
     trail::{Subject, Trail},
 };
 use crate::{
-    message::error::ApiError,
+    message::{error::ApiError, hsm_outage},
     state::{
         core::Core,
         mounts::{Mount, MountRows, MountTable},
@@ -27,9 +27,9 @@ pub(crate) async fn limit(
 ) -> Result<(), ApiError> {
     let mounts = match facts.runs {
         // It may be refused before anything else reads the table.
-        _ if api.caller.is_none() => core.mounts().current(core.storage()).await?,
+        _ if api.caller.is_none() => current_mounts(core).await?,
         // On its way to another node: nobody else here looks whether something has changed.
-        Where::Leader => core.mounts().current(core.storage()).await?,
+        Where::Leader => current_mounts(core).await?,
         // That is done when it is carried out.
         Where::Here | Where::Anywhere => core.mounts().known(),
     };
@@ -88,6 +88,15 @@ pub(crate) async fn limit(
         }
     }
     Err(refusal)
+}
+
+/// The last known table serves a node whose HSM cannot decrypt the current one's key: another node will execute the request.
+async fn current_mounts(core: &Core) -> Result<Arc<MountTable>, ApiError> {
+    let current = core.mounts().current(core.storage()).await;
+    match current.map_err(ApiError::from) {
+        Err(error) if hsm_outage::take_retryable(&error) => Ok(core.mounts().known()),
+        current => current,
+    }
 }
 
 /// The role that a login is for.

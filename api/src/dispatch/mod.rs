@@ -22,6 +22,7 @@ mod boundary;
 mod commit;
 mod conditional;
 mod context;
+pub(crate) mod failover;
 mod handle;
 mod import;
 mod limit;
@@ -78,10 +79,16 @@ pub(crate) async fn execute(
         Decision::Allowed(authorized) => authorized,
         Decision::Refused(refused) => return Box::pin(audit::refusal(refused)).await,
     };
+    failover::before(&authorized).await?;
     let audited = audit::request(&authorized).await?;
     let outcome = match authorized.work {
         Work::Handle(target) => run(&audited, target).await,
         Work::Replay(replay) => replay.outcome(),
+    };
+    // Before the response record, which is left to the node that executes the request.
+    let outcome = match outcome {
+        Err(error) => Err(failover::after(&**node, api, error).await),
+        Ok(outcome) => Ok(outcome),
     };
     audited.finish(outcome).await
 }
@@ -93,7 +100,11 @@ async fn run(audited: &Audited<'_>, target: Target<'_>) -> Result<Outcome, ApiEr
     let guarded = handle::guarded_storage(audited)?;
     let execution = Execution::new(audited, target, &token_use, guarded.as_ref());
     let mut issuing = began;
-    let outcome = match execution.handle().await {
+    let handled = execution.handle().await;
+    if let Some(row) = target.row {
+        failover::note_effects(row, handled.is_ok() || execution.early.has_committed());
+    }
+    let outcome = match handled {
         Ok(handled) => {
             // Checking credentials is no part of creating a token.
             if target.mount.is_auth() {

@@ -4,6 +4,7 @@
 //! - Without a valid token a request gets little: a small body, a short time for it, few places of which one may be taken away again
 //!   ([`Places`](crate::places::Places)); and the end of it is 403, unless the endpoint needs no token.
 //! - A valid token is never refused because this node lags: who is not known here is looked for again after a linearizable barrier.
+//! - Nor because this node has lost its HSM: the request is admitted, and the node that executes it decides.
 //! - This opens no door: the node that carries the request out looks the token up again at that moment.
 
 use std::{
@@ -28,10 +29,11 @@ use super::{
     snapshot::drain,
 };
 use crate::{
-    dispatch::{self, Facts},
+    dispatch::{self, Facts, failover},
     message::{
         client::ClientAddr,
         error::{ApiError, invalid_token},
+        hsm_outage,
     },
     ports::Stream,
     state::{core::Core, mounts::AUTH, namespaces, token::Remembered},
@@ -162,6 +164,7 @@ impl Server {
     async fn look_up(&self, asks: Asks<'_>, until: Instant) -> Result<Admitted<'_>, ApiError> {
         let limits = &self.settings.limits;
         let place = limits.unauthenticated(asks.client.ip(), false)?;
+        let mut is_at_token = false;
         let looked = place.hold(async {
             let core = self.core_in_time(until).await?;
             let (tokens, storage) = (core.tokens(), core.storage());
@@ -196,6 +199,7 @@ impl Server {
                     namespaces::not_found()
                 });
             };
+            is_at_token = true;
             let found = self.living(tokens.lookup(storage, token).await?);
             if found.is_some() {
                 return Ok((core, found));
@@ -228,7 +232,27 @@ impl Server {
                 found => Ok((core, found)),
             }
         });
-        match looked.await.map_err(|_| TOO_MANY_UNAUTHENTICATED)?? {
+        let looked = looked.await.map_err(|_| TOO_MANY_UNAUTHENTICATED)?;
+        let looked = match looked {
+            Err(error)
+                if hsm_outage::take_retryable(&error)
+                    && !failover::is_node_local(asks.operation, asks.path, asks.headers) =>
+            {
+                let core = self.node.core().ok_or(error)?;
+                if is_at_token {
+                    // Only a stored entry is decrypted, so the token was issued by this cluster.
+                    return Ok(Admitted {
+                        core: Some(core),
+                        caller: None,
+                        room: Room::Known(limits.pool(self.from_follower).enter()?),
+                        held: true,
+                    });
+                }
+                (core, None)
+            }
+            looked => looked?,
+        };
+        match looked {
             (core, Some(caller)) => self.known(core, caller, &asks, true),
             (core, None) => Ok(Admitted {
                 core: Some(core),

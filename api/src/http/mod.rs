@@ -3,6 +3,7 @@
 //! Invariants
 //! - Reads are answered here after a linearizable barrier, unless the client asks for a stale one; what may write is carried out by the leader only.
 //! - A request that a follower sent is never sent on again.
+//! - A request that [needs an HSM](crate::dispatch::failover) which this node has lost goes to the leader, or waits for the next one.
 //! - Nothing of a body is read before the token is known, but for the few endpoints that need none ([`admit`]).
 //! - No answer comes from the state of a leader that has been deposed, whether it knows that or not.
 //! - Every request ends by its deadline; a panic in a handler is a 500, never the end of the process.
@@ -69,7 +70,7 @@ pub use crate::message::{
 use crate::{
     message::{
         error::{ApiError, OverHttp as _},
-        in_flight,
+        hsm_outage, in_flight,
         label::Label,
         response::Answer,
     },
@@ -174,7 +175,8 @@ impl Service {
         });
         let shows_wrapping_token = sys::access::wrapping::is_shown(&request);
         // Large: polled where it is made, not moved from one adapter into the next.
-        let mut work = pin!(self.work(request, connection, deadline, Arc::clone(&label)));
+        let work = pin!(self.work(request, connection, deadline, Arc::clone(&label)));
+        let mut work = pin!(hsm_outage::scope(work));
         let mut listed = None;
         let caught = poll_fn(|context| {
             let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(context)));

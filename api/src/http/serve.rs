@@ -16,10 +16,11 @@ use super::{
     timeouts::hold,
 };
 use crate::{
-    dispatch::{self, ApiRequest, Facts, Mode, secondary},
+    dispatch::{self, ApiRequest, Facts, Mode, failover, secondary},
     message::{
         error::{ApiError, is_unauthenticated},
         headers::{CONSISTENCY, OWN_ID, VAULT_INDEX},
+        hsm_outage,
         response::Answer,
     },
     state::{core::Core, namespaces},
@@ -130,7 +131,12 @@ impl Server {
             // A secondary admits every request without a caller.
             && !core.storage().barrier().dr_role().is_secondary();
         let here = !is_over && (only_reads || (wanted.stale && !api.operation.is_write()));
-        let leaders = if here && !wanted.stale && !self.from_follower && self.node.falls_behind() {
+        let leaders = if here
+            && !wanted.stale
+            && !self.from_follower
+            && self.node.falls_behind()
+            && !failover::is_node_local(api.operation, &api.path, &api.headers)
+        {
             Box::pin(self.read_at_leader(&api, &body)).await
         } else {
             // Was not asked.
@@ -143,13 +149,13 @@ impl Server {
             let fresh = read(core, &wanted, hold(deadline)).await?;
             match self.execute(core, &api, Mode::Execute).await {
                 // What looks like a read writes something (uses of a token, a wrapped answer), and could not: on its way as a write it
-                // goes on.
+                // goes on. So does a read that needs this node's lost HSM.
                 Err(
                     error @ (ApiError::NotLeader
                     | ApiError::NoLeader
                     | ApiError::Overtaken
                     | ApiError::OutcomeUnknown),
-                ) if only_reads || api.wrap_ttl.is_some() => {
+                ) if only_reads || api.wrap_ttl.is_some() || hsm_outage::was_rerouted() => {
                     perhaps_applied |=
                         matches!(error, ApiError::OutcomeUnknown) || api.request_id.take_changed();
                     if matches!(error, ApiError::Overtaken) {
@@ -211,7 +217,11 @@ impl Server {
         api: &ApiRequest,
         mode: Mode<'_>,
     ) -> Result<Answer, ApiError> {
-        let done = Box::pin(dispatch::execute(&self.node, core, api, mode)).await?;
-        Ok(done.answer)
+        match Box::pin(dispatch::execute(&self.node, core, api, mode)).await {
+            Ok(done) => Ok(done.answer),
+            Err(error) if matches!(mode, Mode::Reject(_)) => Err(error),
+            // The stages before the handler use the HSM too: for a root token, or for new keys.
+            Err(error) => Err(failover::after(&*self.node, api, error).await),
+        }
     }
 }

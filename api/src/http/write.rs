@@ -16,9 +16,10 @@ use super::{
     timeouts::{PAUSE, before, hold},
 };
 use crate::{
-    dispatch::{ApiRequest, Facts, Mode, Replay},
+    dispatch::{ApiRequest, Facts, Mode, Replay, failover},
     message::{
         error::{ApiError, OverHttp as _},
+        hsm_outage,
         response::Answer,
     },
     ports::{Remembered, RequestId, Role},
@@ -51,6 +52,7 @@ impl Server {
             && facts.runs == Where::Anywhere
             && matches!(self.node.role(), Role::Follower { .. })
             && !self.node.falls_behind()
+            && !hsm_outage::was_rerouted()
         {
             match here::attempt(&self.node, core, &api).await {
                 Here::Answered(answer) => return Ok(answer),
@@ -72,7 +74,11 @@ impl Server {
             api.is_retry |= perhaps_applied;
             first &= matches!(role, Role::Leader);
             let outcome = match role {
-                Role::Leader => self.lead(core, &mut api, facts, perhaps_applied).await,
+                Role::Leader => match self.lead(core, &mut api, facts, perhaps_applied).await {
+                    Ok(answer) => Ok(answer),
+                    // Reading an earlier copy's response may need the HSM.
+                    Err(error) => Err(failover::after(&*self.node, &api, error).await),
+                },
                 Role::Follower { .. } | Role::NoLeader if self.from_follower => {
                     Err(ApiError::NotLeader)
                 }
@@ -165,7 +171,9 @@ impl Server {
             }
             let mounts_version = core.mounts().known().version;
             let mode = replay.as_ref().map_or(Mode::Execute, Mode::Replay);
+            let was_rerouted = hsm_outage::was_rerouted();
             let outcome = self.execute(core, api, mode).await;
+            let is_rerouted = !was_rerouted && hsm_outage::was_rerouted();
             let changed = api.request_id.take_changed();
             let status = match &outcome {
                 Ok(answer) => answer.status,
@@ -186,6 +194,15 @@ impl Server {
                     if facts.is_engine && attempt > 0 && has_changed && mounts_turn.is_none() {
                         mounts_turn = Some(core.mounts().turn().await);
                     }
+                    continue;
+                }
+                // The HSM is back. A follower would not know that the one retry for this case has been used.
+                Err(ApiError::NotLeader)
+                    if is_rerouted
+                        && !changed
+                        && self.node.role() == Role::Leader
+                        && storage.leading_term() == Some(term) =>
+                {
                     continue;
                 }
                 // The next leader must know that this copy is a retry, or it takes another use.

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::{
     headers::{NOT_LEADER, NOTHING_DONE, UNKNOWN},
+    hsm_outage,
     response::Answer,
 };
 use crate::{
@@ -143,7 +144,7 @@ impl From<BarrierError> for ApiError {
     fn from(error: BarrierError) -> Self {
         match error {
             BarrierError::Path(why) => Self::BadRequest(why.to_owned()),
-            BarrierError::HsmUnavailable(_) => Self::Unavailable(error.to_string()),
+            BarrierError::HsmUnavailable(_) => hsm_outage::error(error.to_string()),
             BarrierError::Exhausted => Self::Unavailable(error.to_string()),
             BarrierError::Damaged
             | BarrierError::UnknownTerm(_)

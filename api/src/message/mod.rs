@@ -4,6 +4,7 @@ pub(crate) mod client;
 pub mod error;
 pub(crate) mod fields;
 pub(crate) mod headers;
+pub(crate) mod hsm_outage;
 pub(crate) mod in_flight;
 pub(crate) mod label;
 pub(crate) mod path;

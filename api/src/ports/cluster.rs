@@ -17,6 +17,18 @@ pub enum Role {
     NoLeader,
 }
 
+/// What has come of asking a leader to make way for a node whose seal works.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SealFailover {
+    /// This node does not lead any more.
+    OtherLeader,
+    /// Its own seal works, so it stays the leader.
+    SealWorks,
+    /// No other node can take over.
+    Impossible,
+}
+
 /// The leader of the cluster, as seen by this node.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[allow(missing_docs)]

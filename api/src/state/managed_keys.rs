@@ -18,6 +18,7 @@ use super::{
     core::Core,
     mounts::{Mount, MountRows, MountTable},
 };
+use crate::message::hsm_outage;
 use crate::ports::{Kms, KmsKey, KmsKeyType, KmsPublicKey};
 use crate::storage::Storage;
 
@@ -318,7 +319,7 @@ impl Cipher for InHsm {
 /// The cause names tokens and files, and anybody may ask for a CRL.
 fn unavailable(error: &Failure, test: &str) -> Failure {
     tracing::debug!(%error, "a managed key operation failed");
-    Failure::Unavailable(format!(
+    hsm_outage::error(format!(
         "the managed key is unavailable; write to sys/managed-keys/pkcs11/NAME/test/{test} to see the cause"
     ))
 }

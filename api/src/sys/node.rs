@@ -14,8 +14,8 @@ use crate::{
         AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
         LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, PeerChange, RequestId, Role,
-        SealStatus, Sharing, SnapshotError, StoredBatch, Stream, UnsealError, UnsealStep,
-        UnsealTrial, Vitals, upgrade::FeatureLevels,
+        SealFailover, SealStatus, Sharing, SnapshotError, StoredBatch, Stream, UnsealError,
+        UnsealStep, UnsealTrial, Vitals, upgrade::FeatureLevels,
     },
     state::{autopilot::AutopilotConfig, core::Core},
     storage::StorageError,
@@ -272,6 +272,14 @@ pub trait Node: Send + Sync + 'static {
     /// Whether the node is unsealed, and its seal responds but does not decrypt with the cluster's key. Never calls the seal.
     fn has_failed_seal_proof(&self) -> bool {
         false
+    }
+    /// Whether the seal is known to be unreachable, to have failed its proof, or not to decrypt the newest keys. Cheap.
+    fn has_lost_seal(&self) -> bool {
+        false
+    }
+    /// Checks this leader's seal, and if it does not work, transfers leadership to a node whose seal does. Returns well before `deadline`.
+    async fn fail_over_seal(&self, _deadline: Instant) -> SealFailover {
+        SealFailover::Impossible
     }
     /// Tries it now. Why this node could not unseal itself; `None`: it could.
     async fn try_unseal(&self) -> Option<String> {

@@ -37,7 +37,10 @@ use crate::{
         net::{cluster_tls::NodeIdentity, forward::SharedForwarder},
         replication::links::Links,
         rotation::key_report::BriefSurveys,
-        unsealed::{backup::Flush, log_hold::LogHold, readiness::Readiness, retained::Retained},
+        unsealed::{
+            backup::Flush, log_hold::LogHold, readiness::Readiness, retained::Retained,
+            seal_failover::Failover,
+        },
     },
 };
 
@@ -126,6 +129,7 @@ pub(crate) struct Running {
     pub(crate) links: Links,
     /// There are newer keys than those in use, and they do not open: reads are better answered by others.
     pub(crate) keys_are_old: AtomicBool,
+    pub(crate) seal_failover: Failover,
     pub(crate) forwarder: SharedForwarder,
     pub(crate) gate: JoinGate,
     /// Held for reading while a node is admitted, and for writing while the feature level is raised or a restore is committed.

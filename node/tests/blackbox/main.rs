@@ -32,6 +32,7 @@ mod format0;
 mod forwarding;
 mod health;
 mod hsm;
+mod hsm_failover;
 mod hvac;
 mod import;
 mod init;

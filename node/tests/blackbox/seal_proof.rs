@@ -97,7 +97,7 @@ fn a_leader_with_another_key_loses_no_write_and_is_replaced() {
     fill(&client);
 
     hsms[leader - 1].order(&swap());
-    assert_eq!(try_write(&client, "direct/a", "lost"), 503);
+    write(&client, "direct/a", "elsewhere");
     wait_failed(&cluster, leader);
     let next = wait_for("another leader", TIMEOUT, || {
         cluster.find_leader().filter(|next| *next != leader)
@@ -109,7 +109,7 @@ fn a_leader_with_another_key_loses_no_write_and_is_replaced() {
     assert!(metric(&cluster, leader, "seal_proof_failed") < 1.0);
     write(&client, "direct/c", "after");
     restart_all(&mut cluster);
-    for (path, value) in [("a", "before"), ("b", "during"), ("c", "after")] {
+    for (path, value) in [("a", "elsewhere"), ("b", "during"), ("c", "after")] {
         let stored = read(&cluster.client(1), &format!("direct/{path}"));
         assert_eq!(stored.as_deref(), Some(value));
     }

@@ -7,7 +7,10 @@
 //!   that would have given it out is not committed.
 
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Instant,
 };
 
@@ -44,6 +47,7 @@ pub(crate) struct Early<'a> {
     changes_rights: bool,
     began: Instant,
     announced: Mutex<Option<Found>>,
+    has_committed: AtomicBool,
 }
 
 impl<'a> Early<'a> {
@@ -55,6 +59,7 @@ impl<'a> Early<'a> {
             changes_rights: false,
             began: Instant::now(),
             announced: Mutex::default(),
+            has_committed: AtomicBool::new(false),
         }
     }
 
@@ -110,12 +115,18 @@ impl<'a> Early<'a> {
             .storage
             .commit(batch, &RequestId::random(), self.deadline)
             .await?;
+        self.has_committed.store(true, Ordering::Relaxed);
         *self.announced() = announced.map(|(id, entry)| Found {
             id,
             entry,
             mod_index: index,
         });
         Ok(())
+    }
+
+    /// Whether [`Early::commit`] has written anything, so that the external system may have been changed.
+    pub(crate) fn has_committed(&self) -> bool {
+        self.has_committed.load(Ordering::Relaxed)
     }
 
     /// Deletes the announced lease without revoking it. If that fails, it stays announced.

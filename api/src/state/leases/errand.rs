@@ -8,6 +8,7 @@ use strongroom_kit::{
 
 use super::Early;
 use crate::{
+    message::hsm_outage,
     state::{
         core::Core,
         managed_keys::OfMount,
@@ -92,5 +93,6 @@ pub(crate) async fn run(
             None
         }
     };
+    hsm_outage::forbid_retry();
     Ok((lease, gather(&rows, store.finish())))
 }

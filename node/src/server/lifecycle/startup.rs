@@ -143,6 +143,7 @@ pub(crate) async fn start(
         log_hold: LogHold::default(),
         links: Links::default(),
         keys_are_old: AtomicBool::new(false),
+        seal_failover: seal_failover::Failover::new(),
         forwarder: Arc::new(Forwarder::new(raft.clone())),
         gate: JoinGate::default(),
         admissions: RwLock::default(),

@@ -25,8 +25,8 @@ use strongroom_api::{
         AnswerRequest, AutopilotState, Challenge, ChallengeRequest, ClusterError, ClusterKeys,
         ForwardError, InitError, InitRequest, InitResult, JoinError, JoinGrant, JoinRequest,
         LeaderStatus, Member, MetricsFormat, MonitorFormat, NewShares, Node, PeerChange, Role,
-        SealStatus, Sharing, SnapshotError, StoreError, StoredBatch, Stream, UnsealError,
-        UnsealStep, UnsealTrial, Vitals,
+        SealFailover, SealStatus, Sharing, SnapshotError, StoreError, StoredBatch, Stream,
+        UnsealError, UnsealStep, UnsealTrial, Vitals,
     },
     request_id::RequestId,
     restore::{RestoreOptions, SnapshotReport},
@@ -625,6 +625,18 @@ impl Node for NodePort {
 
     fn has_failed_seal_proof(&self) -> bool {
         self.0.failed_proof().is_some()
+    }
+
+    fn has_lost_seal(&self) -> bool {
+        let running = self.0.running();
+        running.is_some_and(|running| running.seal_failover.is_lost())
+    }
+
+    async fn fail_over_seal(&self, deadline: Instant) -> SealFailover {
+        match self.0.running() {
+            Some(running) => running.seal_failover.request(deadline).await,
+            None => SealFailover::OtherLeader,
+        }
     }
 
     async fn try_unseal(&self) -> Option<String> {

@@ -134,6 +134,23 @@ async fn ask(
     }
 }
 
+/// Has another member's seal open `part` now. If it does, returns the log index of the keys on that member's disk, or 0.
+pub(crate) async fn prove_on(
+    running: &Running,
+    member: u64,
+    part: &SealKey,
+    deadline: Instant,
+) -> Option<u64> {
+    let query = KeyQuery {
+        prove: vec![part.clone()],
+        details_at: None,
+    };
+    let report = member_call::call(&running.forwarder, member, CALL, &query, deadline).await;
+    let report: KeyReport = report.ok()?;
+    let index = report.stored.map_or(0, |stored| stored.index);
+    report.unproven.is_none().then_some(index)
+}
+
 /// Runs one brief survey at a time, because unauthenticated requests cause them.
 #[derive(Default)]
 pub(crate) struct BriefSurveys(Mutex<Option<(Instant, Arc<[Member]>)>>);

@@ -2,10 +2,10 @@
 
 use std::{
     sync::{Arc, atomic::Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use strongroom_raft::{Next, StateError, fail_point};
+use strongroom_raft::{StateError, fail_point};
 
 use crate::server::{
     keys::{
@@ -18,15 +18,11 @@ use crate::server::{
 
 /// How often the state is polled for new keys; `Keys::wanted` ends the wait early.
 const POLL: Duration = Duration::from_millis(250);
-/// Without the newest keys for so long, a leader has another node lead; and again after as long.
-const LEADS_WITHOUT: Duration = Duration::from_secs(10);
-/// Time that this leadership transfer may take.
-const TRANSFER: Duration = Duration::from_secs(3);
 
 /// Follows the keys in the state until a restore replaces all data. Never returns.
 pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
-    // Since when the newest keys do not open, why, and when another node was last asked to lead.
-    let mut trouble: Option<(Instant, String)> = None;
+    // Why the newest keys do not open.
+    let mut trouble: Option<String> = None;
     loop {
         tokio::select! {
             () = keys.wanted.notified() => {}
@@ -41,26 +37,11 @@ pub(crate) async fn follow(shared: &Shared, running: &Running, keys: &Keys) {
             continue;
         };
         running.keys_are_old.store(true, Ordering::Relaxed);
-        let since = match trouble.take() {
-            Some((since, known)) if known == why => since,
-            known => {
-                tracing::error!("{why}");
-                running.trouble.store(Some(Arc::new(why.clone())));
-                known.map_or_else(Instant::now, |(since, _)| since)
-            }
-        };
-        let leads = running.raft.watch().borrow().is_ready_leader;
-        let since = if leads && since.elapsed() > LEADS_WITHOUT {
-            let deadline = Instant::now() + TRANSFER;
-            let handed = running.raft.transfer_leader(Next::Anybody, deadline).await;
-            if let Err(error) = handed {
-                tracing::warn!(error = %chain(&error), "this node cannot decrypt the newest keys, and transferring leadership failed");
-            }
-            Instant::now()
-        } else {
-            since
-        };
-        trouble = Some((since, why));
+        if trouble.as_ref() != Some(&why) {
+            tracing::error!("{why}");
+            running.trouble.store(Some(Arc::new(why.clone())));
+            trouble = Some(why);
+        }
         tokio::time::sleep(POLL).await;
     }
 }

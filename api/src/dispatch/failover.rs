@@ -1,0 +1,97 @@
+//! Gives up a request that needs this node's unavailable HSM, so that a node with an HSM executes it.
+//!
+//! The request ends here with `NotLeader`, and takes the way of any write: a follower forwards it, and a leader transfers leadership
+//! first. Its ID, its token use and its audit records are therefore treated as in any other change of leader.
+//!
+//! Invariants
+//! - A request that may have changed another system is not given up, and neither is one about this node.
+//! - A leader that no node can replace returns the HSM's error, so no request goes round in a circle.
+
+use http::HeaderMap;
+use strongroom_kit::{Operation, Row};
+
+use super::{
+    ApiRequest,
+    authorize::{Authorized, Work},
+};
+use crate::{
+    message::{error::ApiError, headers::CONSISTENCY, hsm_outage},
+    ports::{Role, SealFailover},
+    sys::{self, Node},
+};
+
+/// Prefixes of the reads below `sys/` that describe the node that receives them.
+const LOCAL_READS: [&str; 4] = ["config/state/", "host-info", "in-flight-req", "loggers"];
+
+/// Whether no other node can stand in: the request is about this node, or is streamed.
+pub(crate) fn is_node_local(operation: Operation, path: &str, headers: &HeaderMap) -> bool {
+    let Some(path) = path.strip_prefix("sys/") else {
+        return false;
+    };
+    let row = sys::TABLE.row(operation, path);
+    row.is_ok_and(|row| row.has_effects && row.only_reads)
+        || LOCAL_READS.iter().any(|prefix| path.starts_with(prefix))
+        || (path.starts_with("storage/raft/snapshot") && !path.contains("/snapshot-auto"))
+        // That is how one member asks another for its own report.
+        || (path.starts_with("nodes/") && headers.contains_key(&CONSISTENCY))
+}
+
+/// Gives the request up before its audit record is written, if it is likely to fail.
+pub(super) async fn before(authorized: &Authorized<'_>) -> Result<(), ApiError> {
+    let Work::Handle(target) = authorized.work else {
+        return Ok(());
+    };
+    let Some(row) = target.row else {
+        return Ok(());
+    };
+    let (node, api) = (&**authorized.routed.node, authorized.routed.api);
+    let is_wrapped = !target.mount.was_never_wrapped();
+    let needs_hsm = is_wrapped && !(row.only_reads && target.mount.data_layer().is_cached());
+    // A failure after the other system was changed is final, so an outage that nobody has noticed yet is looked for.
+    let is_at_risk = (needs_hsm && changes_other_system(row))
+        || ((needs_hsm || !row.may_be_repeated) && node.has_lost_seal());
+    if !is_at_risk || is_node_local(api.operation, &api.path, &api.headers) {
+        return Ok(());
+    }
+    if Box::pin(step_aside(node, api)).await == SealFailover::OtherLeader {
+        hsm_outage::mark_rerouted();
+        return Err(ApiError::NotLeader);
+    }
+    Ok(())
+}
+
+/// Records what a handler that has returned may have done. `has_progressed`: it has succeeded, or has committed its intent.
+pub(super) fn note_effects(row: &Row, has_progressed: bool) {
+    if !row.may_be_repeated || (changes_other_system(row) && has_progressed) {
+        hsm_outage::forbid_retry();
+    }
+}
+
+/// `NotLeader` in place of `error`, if the HSM has caused it and another attempt can succeed.
+pub(crate) async fn after(node: &dyn Node, api: &ApiRequest, error: ApiError) -> ApiError {
+    if !hsm_outage::take_retryable(&error) || is_node_local(api.operation, &api.path, &api.headers)
+    {
+        return error;
+    }
+    match Box::pin(step_aside(node, api)).await {
+        SealFailover::Impossible => error,
+        // The outage may have just ended. A second failure has another cause, such as a missing key.
+        SealFailover::SealWorks if hsm_outage::was_rerouted() => error,
+        SealFailover::SealWorks | SealFailover::OtherLeader => {
+            hsm_outage::mark_rerouted();
+            ApiError::NotLeader
+        }
+    }
+}
+
+/// A key rotation has the same flag, but no effect outside its transaction.
+fn changes_other_system(row: &Row) -> bool {
+    row.changes_other_system && row.has_effects
+}
+
+async fn step_aside(node: &dyn Node, api: &ApiRequest) -> SealFailover {
+    match node.role() {
+        Role::Leader => node.fail_over_seal(api.deadline).await,
+        Role::Follower { .. } | Role::NoLeader => SealFailover::OtherLeader,
+    }
+}
