@@ -273,13 +273,14 @@ fn files_of_unknown_origin_are_kept_and_stop_no_other_deletion() {
     let by_date = dir.join("vault-snapshot-20260131.snap");
     save(&cluster, &by_date);
     save(&cluster, &named(1));
+    fs::write(named(0), "a pointer to archived data").unwrap();
     fs::write(named(2), [7; 4096]).unwrap();
     fs::create_dir(named(3)).unwrap();
     symlink(&by_date, named(4)).unwrap();
 
     schedule(&cluster, "daily", &dir, "24h", 1);
     let new = first_snapshot(&cluster, "daily");
-    let kept = BTreeSet::from([by_date, named(2), named(3), named(4), new]);
+    let kept = BTreeSet::from([by_date, named(0), named(2), named(3), named(4), new]);
     assert_eq!(snapshots(&dir), kept);
     let status = data(&cluster, &format!("{AUTO}/status/daily"));
     let error = status["last_snapshot_error"].as_str().unwrap();

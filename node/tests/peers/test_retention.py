@@ -10,7 +10,7 @@ from object_stores import AzureContainer, GcsBucket
 from servers import Refused, wait_for
 from test_awskms import configure, node
 from test_continuous_backup import BACKUP, catch_up, events, start, status, succeeded, write_and_tell_time
-from test_snapshot_buckets import AUTO, Schedule, key_of, old_snapshot, own_server
+from test_snapshot_buckets import AUTO, Schedule, key_of, old_snapshot, own_server, save
 
 DAY = 24 * 3600
 HTML = b"<html><head><title>Maintenance</title></head><body>Back soon</body></html>"
@@ -67,7 +67,7 @@ def vault():
 def test_a_schedule_refuses_an_incomplete_listing(vault, kind, change, error):
     with faulty(kind) as bucket:
         for number in range(3):
-            bucket.put(old_snapshot(number), b"old")
+            bucket.put(old_snapshot(number), save(vault))
         before, bucket.fault = bucket.objects(), changing_listings(change)
         with Schedule(vault, bucket.fields()) as schedule:
             assert error in schedule.failed()
@@ -92,7 +92,7 @@ def test_a_refused_deletion_is_repeated_without_another_snapshot(vault):
     with faulty(S3Bucket) as bucket:
         old = [old_snapshot(number) for number in range(3)]
         for key in old:
-            bucket.put(key, b"old")
+            bucket.put(key, save(vault))
         bucket.fault = lambda request, reply: (403, b"", {}) if request.command == "DELETE" else reply()
         with Schedule(vault, bucket.fields(), interval="24h", retain=3) as schedule:
             failed = schedule.first_attempt()

@@ -123,6 +123,12 @@ def old_snapshot(number):
     return f"site/a/vault-snapshot-{1_600_000_000_000_000_000 + number}.snap"
 
 
+def save(vault):
+    response = requests.get(f"{vault.address}/v1/sys/storage/raft/snapshot", headers={"X-Vault-Token": vault.token}, timeout=120)
+    assert response.ok, response.text
+    return response.content
+
+
 def restore(vault, snapshot):
     vault.write("kv/later", value="written after the snapshot")
     response = requests.post(f"{vault.address}/v1/sys/storage/raft/snapshot", snapshot, headers={"X-Vault-Token": vault.token}, timeout=120)
@@ -165,7 +171,9 @@ def test_retention_reads_every_page_and_deletes_only_its_own_snapshots(vault, bu
     foreign += [f"{folder}vault-snapshot-1.snap" for folder in ["", "site/", "site/ab/", "site/b/", "site/a/below/"]]
     own = [old_snapshot(number) for number in range(5)]
     with ThreadPoolExecutor(4) as pool:
-        list(pool.map(lambda key: bucket.put(key, b"old"), foreign + own))
+        list(pool.map(lambda key: bucket.put(key, b"old"), foreign))
+    for key in own:
+        bucket.put(key, save(vault))
     with Schedule(vault, bucket.fields(proxy.url), retain=3) as schedule:
         key = schedule.saved()
     assert bucket.objects() == sorted([*foreign, *own[-2:], key])
@@ -174,7 +182,7 @@ def test_retention_reads_every_page_and_deletes_only_its_own_snapshots(vault, bu
 
 @pytest.mark.parametrize("outage", ["refused", "503", "cut", "hanging"])
 def test_an_outage_is_reported_blocks_nothing_and_ends_by_itself(vault, bucket, proxy, tmp_path, outage):
-    bucket.put(old_snapshot(0), b"the last good one")
+    bucket.put(old_snapshot(0), save(vault))
     schedule = Schedule(vault, bucket.fields(proxy.url), interval="2s", retain=1)
     local = Schedule(vault, {"storage_type": "local"}, path_prefix=str(tmp_path))
     try:
@@ -293,7 +301,7 @@ def test_other_clouds_write_list_and_delete(vault, kind):
     with kind().serving() as bucket:
         foreign = ["site/a/other-1.snap", "site/a/report", "site/ab/vault-snapshot-1.snap"]
         for key in [*foreign, *map(old_snapshot, range(4))]:
-            bucket.put(key, b"old")
+            bucket.put(key, save(vault))
         with Schedule(vault, bucket.fields(), retain=2) as schedule:
             key = schedule.saved()
             assert bucket.objects() == sorted([*foreign, old_snapshot(3), key])

@@ -23,8 +23,6 @@ use crate::{
 
 /// Enough for `meta.json`, which comes first in a snapshot.
 const HEADER_BYTES: usize = 64 << 10;
-/// One tar block. Any snapshot is longer, also if it is compressed.
-const STUB_BYTES: u64 = 512;
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// After this many failed reads or deletions, the rest is left for the next run.
 const MAX_FAILURES: usize = 10;
@@ -197,7 +195,6 @@ impl ScheduleFiles {
         Ok(match archive::read_meta(&start) {
             Ok(meta) => Content::Snapshot(meta.into()),
             Err(ArchiveError::Foreign) => Content::Foreign,
-            Err(_) if file.size < STUB_BYTES && start.len() as u64 == file.size => Content::Stub,
             Err(error) => Content::Unreadable(chain(&error)),
         })
     }

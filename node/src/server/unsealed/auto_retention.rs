@@ -24,8 +24,6 @@ pub(super) struct SnapshotFile {
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     Snapshot(Origin),
-    /// Too short to be a backup in any format, so only its name can tell whose it is.
-    Stub,
     /// A snapshot of Vault or OpenBao, a link or a directory.
     Foreign,
     /// With the reason.
@@ -85,7 +83,6 @@ impl Retention {
         let origin = match &file.content {
             Content::Unreadable(_) => return Ownership::Unknown,
             Content::Foreign => return Ownership::Foreign,
-            Content::Stub => return self.ownership_by_name(file),
             Content::Snapshot(origin) => origin,
         };
         if origin.cluster_id != self.cluster_id {
@@ -142,7 +139,7 @@ impl SnapshotFile {
     fn position(&self) -> Option<(u64, u64)> {
         match &self.content {
             Content::Snapshot(origin) => Some(origin.position),
-            Content::Stub | Content::Foreign | Content::Unreadable(_) => None,
+            Content::Foreign | Content::Unreadable(_) => None,
         }
     }
 }
@@ -222,7 +219,6 @@ mod tests {
             (49, snapshot("c", 1), [Own, History, Ambiguous]),
             (50, snapshot("c", 1), [Own, Own, Ambiguous]),
             (101, snapshot("c", 1), [Own, History, Ambiguous]),
-            (10, Content::Stub, [Own, History, Ambiguous]),
             (60, Content::Foreign, [Foreign; 3]),
             (60, Content::Unreadable(String::new()), [Unknown; 3]),
         ] {
@@ -244,17 +240,16 @@ mod tests {
             file("clock ahead", 9000, snapshot("c s now", 3)),
             file("clock behind", 1, snapshot("c s now", 7)),
             file("unstamped", 20, snapshot("c", 2)),
-            file("stub", 9999, Content::Stub),
             file("later state", 10, snapshot("c s now", 10)),
             file("other cluster", 40, snapshot("d s now", 8)),
             file("unreadable", 45, Content::Unreadable(String::new())),
         ];
-        let oldest_first = ["stub", "unstamped", "clock ahead", "clock behind"];
-        for (retain, deleted) in [(1, 4), (2, 3), (4, 1), (5, 0), (u32::MAX, 0)] {
+        let oldest_first = ["unstamped", "clock ahead", "clock behind"];
+        for (retain, deleted) in [(1, 3), (2, 2), (3, 1), (4, 0), (u32::MAX, 0)] {
             let found = retention(retain).superseded(&files, "new");
             assert_eq!(found, oldest_first[..deleted], "retain {retain}");
         }
-        for unproven in ["missing", "unreadable", "stub"] {
+        for unproven in ["missing", "unreadable"] {
             assert!(retention(1).superseded(&files, unproven).is_empty());
         }
     }
