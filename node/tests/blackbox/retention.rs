@@ -95,6 +95,14 @@ fn schedule(cluster: &Cluster, name: &str, dir: &Path, interval: &str, retain: u
     assert_eq!(try_schedule(cluster, name, dir, interval, retain), 204);
 }
 
+/// Writes the schedule or the backup configuration at `path` with `retain=1`, which then covers earlier timelines.
+fn delete_earlier_timelines(cluster: &Cluster, path: &str, dir: &Path) {
+    let mut body =
+        json!({"storage_type": "local", "path_prefix": dir, "interval": "1s", "retain": 1});
+    body["delete_earlier_timelines"] = true.into();
+    let _ = cluster.client(1).put(path, &body).expect(204);
+}
+
 fn unschedule(cluster: &Cluster, name: &str) {
     let path = format!("{AUTO}/config/{name}");
     let _ = cluster.client(1).delete(&path).expect(204);
@@ -229,12 +237,17 @@ fn restore_a_lower_retain(cluster: &Cluster) {
     assert_kept(&dir, &history);
     assert_eq!(status["keeps_earlier_timelines"], true);
 
-    schedule(cluster, "often", &dir, "1s", 1);
+    schedule(cluster, "often", &dir, "1s", 2);
+    let status = after_attempts(cluster, "often", 3);
+    assert_kept(&dir, &history);
+    assert_eq!(status["keeps_earlier_timelines"], true);
+
+    delete_earlier_timelines(cluster, &format!("{AUTO}/config/often"), &dir);
     wait_deleted(&dir, &history);
 }
 
 #[test]
-fn a_schedule_keeps_the_files_from_before_a_restore_until_it_is_written_again() {
+fn a_schedule_keeps_the_files_from_before_a_restore_until_it_is_told_to_delete_them() {
     restore_a_lower_retain(&start().0);
 }
 
@@ -365,10 +378,15 @@ fn a_restore_keeps_the_chains_that_it_was_read_from() {
         assert_eq!(read(&cluster.client(1), "kv/a").unwrap(), value);
     }
 
-    configure_backup(&cluster, &dir, 1);
+    configure_backup(&cluster, &dir, 2);
+    assert_eq!(after_retention(&cluster)["keeps_earlier_timelines"], true);
+    assert_kept(&dir, &history);
+
+    delete_earlier_timelines(&cluster, &format!("{BACKUP}/config"), &dir);
     let status = after_retention(&cluster);
-    assert_eq!(status["keeps_earlier_timelines"], false);
     assert_eq!((snapshots(&dir).len(), &status["chains"]), (1, &json!(1)));
+    configure_backup(&cluster, &dir, 2);
+    assert_eq!(after_retention(&cluster)["keeps_earlier_timelines"], false);
 }
 
 #[test]
@@ -393,6 +411,11 @@ fn creating_again_what_a_restore_has_removed_keeps_the_history() {
         let _ = (after_retention(&cluster), first_snapshot(&cluster, "daily"));
     };
     configure();
+    // It names no schedule, like those that are saved below feature level 3.
+    save(
+        &cluster,
+        &dir.join("vault-snapshot-1600000000000000000.snap"),
+    );
     let history = snapshots(&dir);
     restore(&cluster, &file);
     configure();

@@ -174,7 +174,7 @@ def test_retention_reads_every_page_and_deletes_only_its_own_snapshots(vault, bu
         list(pool.map(lambda key: bucket.put(key, b"old"), foreign))
     for key in own:
         bucket.put(key, save(vault))
-    with Schedule(vault, bucket.fields(proxy.url), retain=3) as schedule:
+    with Schedule(vault, bucket.fields(proxy.url), retain=3, delete_earlier_timelines=True) as schedule:
         key = schedule.saved()
     assert bucket.objects() == sorted([*foreign, *own[-2:], key])
     assert any("continuation-token" in request.query for request in proxy.requests)
@@ -183,7 +183,7 @@ def test_retention_reads_every_page_and_deletes_only_its_own_snapshots(vault, bu
 @pytest.mark.parametrize("outage", ["refused", "503", "cut", "hanging"])
 def test_an_outage_is_reported_blocks_nothing_and_ends_by_itself(vault, bucket, proxy, tmp_path, outage):
     bucket.put(old_snapshot(0), save(vault))
-    schedule = Schedule(vault, bucket.fields(proxy.url), interval="2s", retain=1)
+    schedule = Schedule(vault, bucket.fields(proxy.url), interval="2s", retain=1, delete_earlier_timelines=True)
     local = Schedule(vault, {"storage_type": "local"}, path_prefix=str(tmp_path))
     try:
         with proxy.outage(outage):
@@ -302,7 +302,7 @@ def test_other_clouds_write_list_and_delete(vault, kind):
         foreign = ["site/a/other-1.snap", "site/a/report", "site/ab/vault-snapshot-1.snap"]
         for key in [*foreign, *map(old_snapshot, range(4))]:
             bucket.put(key, save(vault))
-        with Schedule(vault, bucket.fields(), retain=2) as schedule:
+        with Schedule(vault, bucket.fields(), retain=2, delete_earlier_timelines=True) as schedule:
             key = schedule.saved()
             assert bucket.objects() == sorted([*foreign, old_snapshot(3), key])
             assert bucket.secret not in f"{vault.read(schedule.path)} {vault.log.read_text()}"

@@ -261,6 +261,8 @@ struct BackupParameters {
     /// The number of chains to keep, from 1 to 1,000. Older ones are deleted.
     #[schemars(extend("type" = "integer", "default" = 4))]
     retain: Value,
+    /// Apply `retain` also to the chains from before the last restore, quorum recovery or DR full copy. By default, they are kept.
+    delete_earlier_timelines: bool,
 }
 
 fn seconds(value: &Value, default: u64) -> Option<u64> {
@@ -292,11 +294,12 @@ async fn write(cx: At<'_>, given: WithDestination<BackupParameters>) -> Result<(
     let location = location_of(&destination);
     DESTINATIONS.put(core, &location, &mut batch).await?;
     let is_new = config_version(core).await?.is_none();
-    let node = &cx.engine.node;
+    let timeline = cx.engine.node.timeline().unwrap_or_default();
+    let earlier = core.storage().get(REVISION, Layer::Barrier).await?;
+    let was_covered = earlier.is_some_and(|it| covers_earlier_timelines(&it.value, &timeline));
     let mut revision = uuid::Uuid::new_v4().to_string();
-    // A restore may have removed the configuration. Creating it again must not delete the chains from before.
-    if !is_new || is_first_timeline(&node.schedule_timeline().unwrap_or_default()) {
-        revision = format!("{revision}@{}", node.timeline().unwrap_or_default());
+    if given.delete_earlier_timelines || was_covered {
+        revision = format!("{revision}@{timeline}");
     }
     let config = Config {
         destination,
@@ -355,7 +358,7 @@ struct BackupStatus {
     chains: u32,
     /// The ID of the cluster's history. It changes with each restore and quorum recovery.
     timeline: String,
-    /// Whether chains from before a restore or quorum recovery are exempt from `retain`. Writing the configuration ends that.
+    /// Whether chains from before a restore or quorum recovery are exempt from `retain`. `delete_earlier_timelines` ends that.
     keeps_earlier_timelines: bool,
     /// The log index of the current chain's base snapshot.
     base_index: u64,
@@ -390,6 +393,7 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
     if status.chain.is_empty() {
         status.last_index = 0;
     }
+    let is_first = is_first_timeline(&cx.engine.node.schedule_timeline().unwrap_or_default());
     let health = cx.engine.node.backup_health();
     let age_ms = health.and_then(|health| health.age_ms);
     Ok(Data(BackupStatus {
@@ -400,7 +404,8 @@ async fn read_status(cx: At<'_>, (): ()) -> Result<Data<BackupStatus>, Failure> 
         restorable_until: rfc3339(status.last_change_ms.max(status.base_ms)),
         chain: status.chain,
         chains: status.chains,
-        keeps_earlier_timelines: !covers_earlier_timelines(&revision.value, &status.timeline),
+        keeps_earlier_timelines: !is_first
+            && !covers_earlier_timelines(&revision.value, &status.timeline),
         timeline: status.timeline,
         base_index: status.base_index,
         base_time: rfc3339(status.base_ms),

@@ -48,9 +48,8 @@ const LONGEST_INTERVAL: u64 = 366 * 24 * 3600;
 /// A recorded start may be this far ahead of the clock, because the clocks of two leaders differ.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 const STAT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Ends [`Outcome::last_error`] from a restore until the schedule is written again, at feature level 1, which has no `restored_ms`.
-pub const RETENTION_SUSPENDED: &str =
-    "no snapshot is deleted after a restore until the schedule is written again";
+/// Ends [`Outcome::last_error`] from a restore until `delete_earlier_timelines`, at feature level 1, which has no `restored_ms`.
+pub const RETENTION_SUSPENDED: &str = "no snapshot is deleted after a restore until the schedule is written with delete_earlier_timelines=true";
 
 /// One schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -318,6 +317,7 @@ async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Fai
             "cannot create more than {MAX_SCHEDULES} snapshot schedules; delete one first"
         )));
     }
+    let deletes_earlier = given.own.delete_earlier_timelines;
     let (mut schedule, destination) = checked(given, cx.request.fields)?;
     let is_bucket = destination.storage_type != StorageType::Local;
     Feature::VaultSettings.require_for("storage_type", is_bucket, storage.feature_level())?;
@@ -347,10 +347,10 @@ async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Fai
     if storage.feature_level() >= Feature::VaultSettings.level() {
         timeline = sys.node.schedule_timeline().unwrap_or_default();
     }
-    let mut outcome = outcome_after_write(earlier.unwrap_or_default(), &schedule, timeline);
-    // A restore may have removed the schedule. Creating it again must not delete the files that name an earlier timeline.
-    if !known.contains(&name) && !is_first_timeline(&outcome.timeline) {
-        outcome.restored_ms = Some(0);
+    let earlier = earlier.unwrap_or_default();
+    let mut outcome = outcome_after_write(earlier.clone(), &schedule, timeline);
+    if !deletes_earlier {
+        keep_earlier_timelines(&mut outcome, &earlier, cx.request.now_ms);
     }
     let json =
         serde_json::to_vec(&outcome).map_err(|error| Failure::Internal(error.to_string()))?;
@@ -377,6 +377,20 @@ fn outcome_after_write(earlier: Outcome, schedule: &Schedule, timeline: String) 
         } else {
             earlier
         }
+    }
+}
+
+/// Carries the protection of the files from before a restore over a write of the schedule.
+fn keep_earlier_timelines(outcome: &mut Outcome, earlier: &Outcome, now_ms: u64) {
+    if outcome.timeline.is_empty() {
+        if earlier.is_retention_suspended() {
+            RETENTION_SUSPENDED.clone_into(&mut outcome.last_error);
+        }
+    } else if earlier.timeline == outcome.timeline {
+        outcome.restored_ms = earlier.restored_ms;
+    } else if !is_first_timeline(&outcome.timeline) {
+        // The schedule has not run since the restore, or the restore has removed it.
+        outcome.restored_ms = Some(now_ms);
     }
 }
 
@@ -476,6 +490,8 @@ struct Parameters {
     local_max_space: Value,
     /// Must be false: loading snapshots automatically is not supported.
     autoload_enabled: bool,
+    /// Apply `retain` also to the snapshots from before the last restore, quorum recovery or DR full copy. By default, they are kept.
+    delete_earlier_timelines: bool,
 }
 
 fn checked(

@@ -110,7 +110,7 @@ fn named(dir: &Path, prefix: &str, ending: &str) -> io::Result<Vec<PathBuf>> {
 fn check_space(limit: u64, used: u64, size: u64) -> io::Result<()> {
     if limit > 0 && used.saturating_add(size) > limit {
         return Err(io::Error::other(format!(
-            "the snapshot needs about {size} bytes and {used} are already used, including any snapshots that are kept from before a restore; local_max_space allows {limit}"
+            "the snapshot needs about {size} bytes and {used} are already used, including any snapshots that are kept from before a restore (see delete_earlier_timelines); local_max_space allows {limit}"
         )));
     }
     Ok(())

@@ -59,7 +59,7 @@ pub(super) struct Retention {
     pub(super) schedule: String,
     pub(super) timeline: String,
     pub(super) retain: u32,
-    /// When the schedule noticed a restore, unless it has been written since.
+    /// When the schedule noticed a restore, unless it has been written with `delete_earlier_timelines` since.
     pub(super) restored_ms: Option<u64>,
     /// Whether another schedule may write files with the same names.
     pub(super) is_location_shared: bool,

@@ -7,7 +7,7 @@ use crate::backup::names::Base;
 pub(super) enum EarlierTimelines {
     /// They are neither counted nor deleted: the operator may still be looking for the right point in them.
     Kept,
-    /// The configuration was written again since.
+    /// The configuration was written with `delete_earlier_timelines` since.
     Counted,
 }
 
