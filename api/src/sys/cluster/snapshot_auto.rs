@@ -347,7 +347,7 @@ async fn write(cx: At<'_>, given: WithDestination<Parameters>) -> Result<(), Fai
     if storage.feature_level() >= Feature::VaultSettings.level() {
         timeline = sys.node.schedule_timeline().unwrap_or_default();
     }
-    let earlier = earlier.unwrap_or_default();
+    let earlier: Outcome = earlier.unwrap_or_default();
     let mut outcome = outcome_after_write(earlier.clone(), &schedule, timeline);
     if !deletes_earlier {
         keep_earlier_timelines(&mut outcome, &earlier, cx.request.now_ms);
