@@ -26,6 +26,9 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Once the primary has been asked to step aside: its backlog may have taken [`TIMEOUT`] to build up.
 const DISPLACED_TIMEOUT: Duration = Duration::from_secs(20);
+/// Ends the message of a refusal.
+const NO_SERVICE: &str = ". The primary was asked to step aside, so neither cluster may be serving clients. To undo that without a loss, \
+    promote the former primary with force=true";
 
 impl Operation<'_> {
     pub(super) async fn position(&self) -> Result<Position, ClusterError> {
@@ -68,7 +71,8 @@ impl Operation<'_> {
             let obstacle = match situation.next_step() {
                 Step::Promote => return Ok(position.point),
                 Step::Refuse(obstacle) => {
-                    return Err(ClusterError::Refused(obstacle.refusal("", "")));
+                    let service = if has_displaced { NO_SERVICE } else { "" };
+                    return Err(ClusterError::Refused(obstacle.refusal("", service)));
                 }
                 Step::Wait(obstacle) => obstacle,
                 Step::Displace => {
@@ -106,14 +110,18 @@ impl Operation<'_> {
         let state = self.state(self.deadline).await?;
         let point = self.position().await?.point;
         let level = self.running.bundle.load().config.level();
+        let mut may_have_resumed = false;
         if level >= Feature::ReplicationGuards.level() {
-            // The probe shows the result.
-            let _ = self.ask(&state, Purpose::Resume, &point, TIMEOUT).await;
+            let response = self.ask(&state, Purpose::Resume, &point, TIMEOUT).await;
+            may_have_resumed = !matches!(response, Primary::Unreachable);
         }
         let service = match self
             .ask(&state, Purpose::Probe, &point, PROBE_TIMEOUT)
             .await
         {
+            Primary::Unreachable if may_have_resumed => {
+                ". The primary was asked to serve clients again, and has not responded since; check its status"
+            }
             Primary::Unreachable => {
                 return Ok(Point {
                     is_final: false,
@@ -121,10 +129,7 @@ impl Operation<'_> {
                 });
             }
             Primary::Serving | Primary::Refusing(_) => ". The primary serves clients",
-            Primary::Demoted(_) | Primary::Failing(_) => {
-                ". The primary was asked to step aside, so neither cluster may be serving clients. To undo that without a loss, \
-                 promote the former primary with force=true"
-            }
+            Primary::Demoted(_) | Primary::Failing(_) => NO_SERVICE,
         };
         Err(ClusterError::Refused(obstacle.refusal(last_error, service)))
     }
