@@ -430,7 +430,8 @@ async fn with_the_hsm_away_everything_that_does_not_need_it_goes_on() {
         (1, "GET", "plain/a", 200),
         (0, "PUT", "plain/a", 204),
         (0, "GET", "wrapped/written-here", 200),
-        (1, "GET", "wrapped/written-here", 503),
+        // The leader has it cached.
+        (1, "GET", "wrapped/written-here", 200),
         (0, "PUT", "wrapped/new", 503),
     ] {
         let answer = nodes[node]

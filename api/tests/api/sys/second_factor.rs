@@ -85,5 +85,5 @@ async fn a_code_may_come_with_the_login_and_is_right_once() {
     }
     lab.cluster.pass(30);
     let stopped = log_in(0, &code(&lab).await).await;
-    assert!(stopped.error().contains("exceeded"), "{stopped:?}");
+    assert!(stopped.error().contains("too many"), "{stopped:?}");
 }
