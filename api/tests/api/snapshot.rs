@@ -52,8 +52,7 @@ async fn refusals_have_their_own_answers() {
             SAVE,
             "other seal",
             400,
-            "could not verify hash file, possibly the snapshot is using a different autoseal key; use the \
-             snapshot-force API to bypass this check",
+            "could not verify hash file: the snapshot may be protected by another seal key; snapshot-force skips this check",
         ),
         ("POST", FORCE, "other seal", 204, ""),
         (

@@ -55,6 +55,9 @@ impl Server {
     pub(crate) async fn start(fixture: &Fixture) -> Self {
         let (cluster, mut nodes, _) = Cluster::start(1).await;
         *cluster.state.lock().unwrap() = fixture.state.clone();
+        let core = nodes[0].port().core().unwrap();
+        core.storage()
+            .raise_feature_level(strongroom_kit::feature::MAX_LEVEL);
         let file = NamedTempFile::new().unwrap();
         let enable = Call::new("POST", "sys/audit/file", &fixture.root)
             .field("type", json!("file"))

@@ -220,8 +220,7 @@ fn another_seal_is_refused_and_forced_only_if_its_keys_open() {
     let refused = cluster
         .strongroom(1, &words(&["restore", text(&file)]))
         .expect(2);
-    let why = "could not verify hash file, possibly the snapshot is using a different autoseal key; use the \
-               snapshot-force API to bypass this check";
+    let why = "could not verify hash file: the snapshot may be protected by another seal key; snapshot-force skips this check";
     assert!(refused.stderr.contains(why), "{}", refused.stderr);
     assert_values(&mut cluster, &[("kv/a", Some("of the second cluster"))]);
 

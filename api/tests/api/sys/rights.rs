@@ -181,8 +181,11 @@ async fn denied_is_denied() {
                 .await;
         }
         if row.who == Who::Sudo {
-            let some = world.token(&ALL).await;
-            world.is_denied(&asked, Some(&some), "without sudo").await;
+            // It needs `sudo` only with strict policies, which `policies.rs` tests.
+            if row.pattern != "entity/merge" {
+                let some = world.token(&ALL).await;
+                world.is_denied(&asked, Some(&some), "without sudo").await;
+            }
             enough.push("sudo");
         }
         let some = world.token(&enough).await;

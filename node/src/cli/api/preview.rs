@@ -14,6 +14,7 @@ use crate::client::{Pem, TlsParameters};
 const SUDO: &[&str] = &[
     "auth/token/accessors",
     "auth/token/revoke-orphan",
+    "identity/entity/merge",
     "pki/issuer/*/sign-self-issued",
     "pki/root",
     "pki/root/sign-self-issued",

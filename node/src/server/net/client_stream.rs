@@ -78,7 +78,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let read = Pin::new(&mut *self.lock()).poll_read(context, into);
+        let mut stream = self.lock();
+        let has_read_ahead = !stream.buffer().is_empty();
+        let read = Pin::new(&mut *stream).poll_read(context, into);
+        if has_read_ahead && into.remaining() > 0 {
+            // Or a body would arrive byte by byte. After a failure here, the next read ends the stream.
+            let _ = Pin::new(&mut *stream).poll_read(context, into);
+        }
         if read.is_ready() {
             self.activity.on_read();
         }

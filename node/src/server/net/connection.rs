@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - A connection without a request in flight is closed after a bounded time.
-//! - A client that shuts down its sending side gets its response, but a write whose client has given up is not executed later.
+//! - A client that shuts down its sending side gets the response to a read, but a write whose client has given up is not executed later.
 
 use std::{
     future::poll_fn,
@@ -25,7 +25,7 @@ use strongroom_api::{Connection, Payload, Service};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::watch,
-    time::{Instant, Sleep, sleep},
+    time::{Sleep, sleep},
 };
 
 use super::{
@@ -33,9 +33,6 @@ use super::{
     client_stream::{ClientStream, End},
 };
 use crate::config::HttpTimeouts;
-
-/// A client that stops sending so soon after it has connected has piped its request in. One that stops later has given up.
-const HALF_CLOSE_WINDOW: Duration = Duration::from_millis(500);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -52,7 +49,6 @@ pub(super) struct Http {
 /// An accepted connection.
 pub(super) struct Accepted {
     pub(super) client: Connection,
-    pub(super) at: Instant,
     pub(super) shutdown: watch::Receiver<()>,
 }
 
@@ -84,7 +80,7 @@ where
         .max_concurrent_streams(256);
     let activity = Activity::new(protocol, http.timeouts);
     let stream = ClientStream::new(stream, Arc::clone(&activity));
-    let (at, mut shutdown) = (accepted.at, accepted.shutdown);
+    let mut shutdown = accepted.shutdown;
     let own = Arc::new((Arc::clone(&http), accepted.client));
     let (watched, requests) = (stream.clone(), Arc::clone(&activity));
     let service = service_fn(move |request: Request<Incoming>| {
@@ -100,7 +96,7 @@ where
             _in_flight: requests.begin_request(),
             // HTTP/2 cancels a request explicitly.
             stream: (protocol == Protocol::Http1).then(|| watched.clone()),
-            on_eof: OnEof::of(&request, at),
+            survives_eof: survives_eof(&request),
             write_timer: timer(timeouts.write),
         };
         let timer = timer(timeouts.read);
@@ -152,29 +148,17 @@ async fn respond<S: AsyncRead + Unpin>(
 }
 
 fn is_monitor(path: &str) -> bool {
-    path.contains("/sys/monitor")
+    path.trim_end_matches('/').ends_with("/sys/monitor")
 }
 
-/// What becomes of a request when its client stops sending.
-#[derive(Clone, Copy)]
-enum OnEof {
-    Continue,
-    Abort,
-    AbortAfter(Instant),
-}
-
-impl OnEof {
-    fn of<B>(request: &Request<B>, accepted: Instant) -> Self {
-        let path = request.uri().path();
-        match request.method().as_str() {
-            // It has no end, and holds one of a few slots.
-            _ if is_monitor(path) => Self::Abort,
-            "GET" | "HEAD" | "LIST" | "OPTIONS" => Self::Continue,
-            // Its response is the only copy of the keys.
-            _ if path.contains("/sys/init") => Self::Abort,
-            _ => Self::AbortAfter(accepted + HALF_CLOSE_WINDOW),
-        }
-    }
+/// Whether the request goes on after its client has stopped sending. TCP does not tell that from a client that has given up, whose write
+/// must not overwrite a later one. A monitor has no end, and holds one of a few slots.
+fn survives_eof<B>(request: &Request<B>) -> bool {
+    let is_read = matches!(
+        request.method().as_str(),
+        "GET" | "HEAD" | "LIST" | "OPTIONS"
+    );
+    is_read && !is_monitor(request.uri().path())
 }
 
 /// Accompanies a request to the end of its response.
@@ -182,19 +166,14 @@ struct Watch<S> {
     _in_flight: InFlight,
     /// `None` once there is nothing more to learn from it.
     stream: Option<ClientStream<S>>,
-    on_eof: OnEof,
+    survives_eof: bool,
     write_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: AsyncRead + Unpin> Watch<S> {
     fn poll_aborted(&mut self, context: &mut Context<'_>) -> Poll<Aborted> {
         if let Some(Poll::Ready(end)) = self.stream.as_ref().map(|it| it.poll_end(context)) {
-            let is_half_closed = match self.on_eof {
-                OnEof::Continue => true,
-                OnEof::Abort => false,
-                OnEof::AbortAfter(time) => Instant::now() <= time,
-            };
-            if end == End::Reset || !is_half_closed {
+            if end == End::Reset || !self.survives_eof {
                 return Poll::Ready(Aborted::Disconnected);
             }
             self.stream = None;

@@ -30,7 +30,6 @@ use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
     sync::watch,
-    time::Instant,
 };
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -157,7 +156,7 @@ pub(crate) async fn serve(
         let Some((stream, from)) = accepted else {
             continue;
         };
-        let (at, shutdown) = (Instant::now(), http.connections.subscribe());
+        let shutdown = http.connections.subscribe();
         let (acceptor, http, stop) = (acceptor.clone(), Arc::clone(&http), stop.clone());
         let (places, proxies) = (places.clone(), Arc::clone(&proxies));
         tokio::spawn(async move {
@@ -166,7 +165,6 @@ pub(crate) async fn serve(
             };
             let mut accepted = Accepted {
                 client: client.clone(),
-                at,
                 shutdown,
             };
             let serving = Box::pin(async move {

@@ -266,7 +266,12 @@ impl Node for NodePort {
     }
 
     fn strict_policies(&self) -> Option<bool> {
-        self.0.config.strict_policies
+        // Unlike the active level, the recorded one does not fall when an older snapshot is restored.
+        let was_finalized = || {
+            let level = self.0.running()?.raft.recorded_level();
+            (level >= strongroom_kit::Feature::StrictPolicies.level()).then_some(true)
+        };
+        self.0.config.strict_policies.or_else(was_finalized)
     }
 
     fn storage_damage(&self) -> Option<String> {
