@@ -483,7 +483,7 @@ fn keys_lie_behind_the_hsm_and_nothing_else_holds_them() {
 }
 
 #[test]
-fn requests_are_refused_in_vaults_words() {
+fn invalid_requests_are_refused_with_their_cause() {
     let table = endpoints();
     let mount = mount_of(&table);
     root(&mount);
@@ -601,7 +601,7 @@ fn requests_are_refused_in_vaults_words() {
         (
             "root/generate/internal",
             json!({ "common_name": "x", "issuer_name": "default" }),
-            "the issuer name 'default' is reserved",
+            "reserved keyword 'default' can not be used as issuer name",
         ),
         (
             "issuer/default",

@@ -89,21 +89,21 @@ fn a_secret_id_keeps_its_accessor_and_uses() {
     assert_eq!(shown.unwrap()["secret_id_num_uses"], 1);
     log_in().unwrap();
     assert!(log_in().is_err());
-    // The role and its name.
-    assert_eq!(mount.data.all().len(), 2);
+    // The role, its name, and the mark for strict logins.
+    assert_eq!(mount.data.all().len(), 3);
 }
 
 #[test]
 fn an_expired_secret_id_leaves_nothing() {
     let mut mount = approle().mount;
-    assert_eq!(mount.data.all().len(), 6);
+    assert_eq!(mount.data.all().len(), 7);
     mount.now_ms = NOW_MS + 2 * 3_600_000;
     let table = strongroom_methods::table("approle").unwrap();
     let fields = Fields::default();
     let work = mount.within(&fields, async |cx: Cx<'_>| table.work(cx).await);
     let runtime = tokio::runtime::Builder::new_current_thread().build();
     runtime.unwrap().block_on(work).unwrap();
-    assert_eq!(mount.data.all().len(), 2);
+    assert_eq!(mount.data.all().len(), 3);
 }
 
 #[test]

@@ -544,7 +544,7 @@ async fn a_role_tag_narrows_its_role() {
     assert_rejected(aws.login(nonce("n")).await, "verification failed");
     write(&aws.mount, "role/other", role.clone()).await;
     for (name, fields, why) in [
-        ("web", json!({"policies": "a,root"}), "subset"),
+        ("web", json!({"policies": "a,root"}), "the role lacks"),
         (
             "web",
             json!({"instance_id": "i-2"}),
@@ -695,7 +695,7 @@ fn a_role_has_no_setting_that_its_logins_would_not_enforce() {
         (
             &ec2,
             json!({"allow_instance_migration": true, "disallow_reauthentication": true}),
-            "both",
+            "mutually exclusive",
         ),
     ] {
         assert_rejected(mount.ask(Write, "role/r", merged(base.clone(), more)), why);
