@@ -253,7 +253,7 @@ mod tests {
             (r#"length = 20 rule "charset" { charset = "a\tb" }"#.to_owned(), invalid("non-printable character in charset")),
             (
                 r#"length = 20 rule "charset" { charset = "ab" min-chars = 15 } rule "charset" { charset = "cd" min-chars = 15 }"#.to_owned(),
-                invalid("specified rules require at least 30 characters but 20 is specified"),
+                invalid("the rules need 30 characters, but the length is 20"),
             ),
             (
                 r#"length = 100 rule "charset" { charset = "ab" min-chars = 50 } rule "charset" { charset = "cdefghijklmnopq" min-chars = 50 }"#.to_owned(),
