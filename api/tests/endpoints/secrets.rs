@@ -31,6 +31,8 @@ const SHOWN: &[(&str, &str)] = &[
     ("sys/capabilities", "paths"),
     // In a warning.
     ("pki/roles/", "issuer_ref"),
+    ("auth/jwt/config", "unsupported_critical_cert_extensions"),
+    ("auth/oidc/config", "unsupported_critical_cert_extensions"),
 ];
 
 /// Fields of a record that name things in clear text, as in Vault. A response may return the same names.
