@@ -304,7 +304,7 @@ fn files_of_unknown_origin_are_kept_and_stop_no_other_deletion() {
 }
 
 #[test]
-fn future_names_do_not_displace_the_snapshot_of_replaced_data() {
+fn no_snapshot_of_replaced_data_is_deleted() {
     let mut sites = Sites::start(1, BINARY);
     let dir = sites.secondary.data_dir(1).join("replaced");
     fs::create_dir(&dir).unwrap();
@@ -317,7 +317,7 @@ fn future_names_do_not_displace_the_snapshot_of_replaced_data() {
     let found = snapshots(&dir);
     assert_eq!(
         (found.len(), (&found - &future).len()),
-        (3, 1),
+        (4, 1),
         "{found:#?}"
     );
 }

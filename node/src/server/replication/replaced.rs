@@ -1,6 +1,8 @@
 //! Snapshots of the data that a full copy replaces, if the primary may lack some of it.
 //!
-//! Invariant: a node saves the same data once, so a copy that keeps failing does not displace older snapshots.
+//! Invariants
+//! - Only an operator deletes them: each may be the only copy of writes that were never replicated.
+//! - A node saves the same data once, so a copy that keeps failing does not fill the disk.
 
 use std::os::unix::fs::DirBuilderExt as _;
 
@@ -14,9 +16,7 @@ use crate::server::{
     unsealed::{auto, retained::REPLACED},
 };
 
-/// How many snapshots the folder [`REPLACED`] keeps.
-const REPLACED_KEPT: u32 = 3;
-/// The file beside it with the name of the data that was saved last.
+/// The file beside the folder [`REPLACED`] with the name of the data that was saved last.
 const LAST_SAVED: &str = "replaced.last";
 
 /// Names a secondary's data. Without a position, it has not changed since the activation.
@@ -39,7 +39,7 @@ pub(super) async fn save(shared: &Shared, running: &Running, name: &str) -> Resu
     let schedule = Schedule {
         path_prefix: dir.display().to_string(),
         file_prefix: REPLACED.to_owned(),
-        retain: REPLACED_KEPT,
+        retain: u32::MAX,
         local_max_space: u64::MAX,
         interval: 0,
         location: String::new(),
@@ -61,9 +61,5 @@ pub(super) async fn save(shared: &Shared, running: &Running, name: &str) -> Resu
         .await
         .map_err(|why| format!("saving the data that a full copy would replace failed: {why}"))?;
     tracing::warn!(path = %dir.join(&file).display(), "this cluster has data that its primary lacks; saved a snapshot before replacing it");
-    // Not an error: another attempt would save the same data again.
-    if let Err(error) = Box::pin(auto::prune_once(running, &schedule, &file)).await {
-        tracing::warn!(error = %chain(&error), "older snapshots of replaced data remain");
-    }
     Ok(())
 }

@@ -23,15 +23,15 @@ use tokio::{
 };
 
 use super::{
-    auto_files::{ContentCache, ScheduleFiles, directory_of},
+    auto_files::ContentCache,
     auto_folder, auto_history,
     auto_job::{Job, Work},
-    auto_retention::{Retention, unused_name},
+    auto_retention::unused_name,
 };
 use crate::{
     clock,
     server::{
-        process::{chain, options::cluster_uuid},
+        process::chain,
         shared::{Running, Shared},
     },
 };
@@ -169,22 +169,6 @@ pub(crate) async fn save_once(
     let name = unused_name(&schedule.file_prefix, clock::now_ms(), is_used);
     auto_folder::save(shared, running, schedule, &name, None, 0).await?;
     Ok(name)
-}
-
-/// Deletes the snapshots that `newest`, from [`save_once`], supersedes.
-pub(crate) async fn prune_once(
-    running: &Running,
-    schedule: &Schedule,
-    newest: &str,
-) -> io::Result<()> {
-    let retention = Retention {
-        cluster_id: cluster_uuid(&running.cluster_id),
-        retain: schedule.retain,
-        ..Retention::default()
-    };
-    let files = ScheduleFiles::open(directory_of(schedule), schedule, ContentCache::default());
-    let pruned = files.await?.prune(&retention, newest).await;
-    pruned.map_err(io::Error::other)
 }
 
 #[cfg(test)]
