@@ -67,7 +67,7 @@ pub trait Node: Send + Sync + 'static {
     fn schedule_timeline(&self) -> Option<String> {
         None
     }
-    /// The setting `strict_policies`; `None` if it is not set.
+    /// The setting `strict_policies`, or `true` if the cluster has ever reached the level that enables it; otherwise `None`.
     fn strict_policies(&self) -> Option<bool> {
         None
     }

@@ -44,6 +44,8 @@ struct State {
     phase: Phase,
     /// When the phase began, or the client last accepted part of a response.
     since: Instant,
+    /// Since when the client has accepted none of the bytes that wait for it.
+    blocked_since: Option<Instant>,
     is_closing: bool,
 }
 
@@ -57,6 +59,7 @@ impl Activity {
             requests: 0,
             phase: Phase::Idle,
             since: Instant::now(),
+            blocked_since: None,
             is_closing: false,
         };
         Arc::new(Self {
@@ -82,14 +85,21 @@ impl Activity {
     /// Bytes were written to the client.
     pub(super) fn on_write(&self) {
         let mut state = self.state();
+        state.blocked_since = None;
         if state.phase == Phase::Sending || state.is_closing {
             state.since = Instant::now();
         }
     }
 
+    /// The client accepts no bytes for now.
+    pub(super) fn on_blocked(&self) {
+        self.state().blocked_since.get_or_insert_with(Instant::now);
+    }
+
     /// Nothing is left to write.
     pub(super) fn on_flush(&self) {
         let mut state = self.state();
+        state.blocked_since = None;
         if state.phase == Phase::Sending {
             state.enter(Phase::Idle);
         }
@@ -117,8 +127,16 @@ impl Activity {
                     Phase::Idle if is_crowded() => idle.min(read_header),
                     Phase::Idle | Phase::Sending => idle,
                 };
-                let left = timeout.saturating_sub(state.since.elapsed());
-                (state.phase, left, state.is_closing)
+                // A pipelined request or a streamed response stays in flight while its client reads nothing.
+                let (phase, timeout, since) = match state.blocked_since {
+                    Some(since) if state.requests > 0 => (Phase::Sending, idle, since),
+                    Some(_) | None => (state.phase, timeout, state.since),
+                };
+                (
+                    phase,
+                    timeout.saturating_sub(since.elapsed()),
+                    state.is_closing,
+                )
             };
             if left.is_zero() {
                 return phase;
@@ -188,6 +206,21 @@ mod tests {
         activity.on_flush();
         assert_eq!(outcome(&activity, true).await, (Phase::Idle, 10));
         assert_eq!(outcome(&activity, false).await, (Phase::Idle, 290));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_in_flight_times_out_if_its_client_reads_nothing() {
+        let activity = Activity::new(Protocol::Http1, TIMEOUTS);
+        let _request = activity.begin_request();
+        activity.on_blocked();
+        activity.on_write();
+        let busy = tokio::time::timeout(Duration::from_secs(3600), activity.timed_out(|| false));
+        assert!(busy.await.is_err());
+
+        activity.on_blocked();
+        tokio::time::advance(Duration::from_secs(100)).await;
+        activity.on_blocked();
+        assert_eq!(outcome(&activity, false).await, (Phase::Sending, 200));
     }
 
     #[tokio::test(start_paused = true)]

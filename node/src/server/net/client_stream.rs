@@ -44,6 +44,8 @@ impl<S> ClientStream<S> {
     fn note_write(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if written.is_ready() {
             self.activity.on_write();
+        } else {
+            self.activity.on_blocked();
         }
         written
     }
@@ -119,6 +121,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         let flushed = Pin::new(&mut *self.lock()).poll_flush(context);
         if flushed.is_ready() {
             self.activity.on_flush();
+        } else {
+            self.activity.on_blocked();
         }
         flushed
     }
